@@ -23,6 +23,7 @@ pub mod consumers;
 pub mod credit;
 pub mod effects;
 mod expiry;
+mod far_credit;
 mod filed;
 pub mod followed;
 mod held;
@@ -506,7 +507,7 @@ impl Queue {
     /// Whether a message that came now would be handed to a consumer at once.
     #[must_use]
     pub fn delivers_at_once(&self) -> bool {
-        self.consumers.as_ref().is_some_and(|consumers| consumers.any_eligible())
+        self.consumers.as_ref().is_some_and(|consumers| consumers.eligible().next().is_some())
     }
 
     /// Bytes of memory that the messages take, with the lists that hold them.

@@ -420,7 +420,7 @@ impl Broker for Ports<'_, '_> {
             Call::Counts { queue } => Answer::Counts(Ok(self.counts(queue))),
             Call::ShareCredit { queue, consumer, credit } => {
                 match self.node.far_consumer(queue, consumer) {
-                    Some(far) => far.share(credit),
+                    Some(far) => self.node.share_far_credit(&far, credit),
                     None => {
                         self.with(queue, |queue, _| queue.share_credit(consumer, credit));
                     }

@@ -22,6 +22,7 @@
 mod asked;
 mod consumer;
 mod consuming;
+mod credit;
 mod following;
 mod known;
 mod publisher;
@@ -132,7 +133,7 @@ impl State {
     /// Forgets a consumer. What its client has of it stays with its channel.
     fn drop_consumer(&mut self, id: ConsumerId) {
         if let Some(consumer) = self.consumers.remove(&id) {
-            let has = consumer.unsettled();
+            let has = consumer.give_up();
             has.into_iter().for_each(|range| self.earlier.insert(row(range)));
         }
     }

@@ -108,6 +108,7 @@ impl Node {
         let before = self.replicas.lease_until.swap(until.0, Ordering::Relaxed);
         self.tell_operators(now);
         self.refuse_stuck(now);
+        self.tell_held_up();
         if before > now.plus(LAPSES_MS).0 {
             return;
         }

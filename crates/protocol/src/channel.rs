@@ -117,6 +117,8 @@ pub(crate) struct Channel {
     credit: Option<Arc<ChannelCredit>>,
     /// Whether the shared credit may have room that no queue knows of.
     credit_changed: bool,
+    /// Counts through the consumers: each is the first to be offered shared credit in its turn.
+    credit_turn: u32,
     last_queue: Option<Arc<str>>,
     reply: Option<ReplyConsumer>,
     waiting: Option<Waiting>,
@@ -150,6 +152,7 @@ impl Channel {
             prefetch,
             credit: None,
             credit_changed: false,
+            credit_turn: 0,
             last_queue: None,
             reply: None,
             waiting: None,

@@ -89,6 +89,33 @@ fn credit_given_back_reaches_the_other_queue() {
 }
 
 #[test]
+fn long_queues_take_turns_at_a_global_limit() {
+    check(
+        "
+        C1: queue.declare queue=q
+        S1: queue.declare-ok queue=q
+        C1: queue.declare queue=r
+        S1: queue.declare-ok queue=r
+        C1: basic.qos count=1 global
+        S1: basic.qos-ok
+        C1: basic.consume queue=q tag=a
+        S1: basic.consume-ok tag=a
+        C1: basic.consume queue=r tag=b
+        S1: basic.consume-ok tag=b
+        C1: publish key=q body=1
+        S1: basic.deliver tag=a delivery=1 key=q | | 1
+        C1: publish key=q body=2
+        C1: publish key=r body=3
+        C1: publish key=r body=4
+        C1: basic.ack delivery=1
+        S1: basic.deliver tag=b delivery=2 key=r | | 3
+        C1: basic.ack delivery=2
+        S1: basic.deliver tag=a delivery=3 key=q | | 2
+        ",
+    );
+}
+
+#[test]
 fn a_global_limit_holds_for_consumers_that_were_there_before() {
     check(
         "

@@ -25,7 +25,7 @@ pub use greeting::{CLOCK_SKEW_MAX_MS, ClusterId, Hello, Refused};
 pub use proof::{Nonce, Proof, Side};
 
 /// The version of all frames but greetings.
-pub const VERSION: u16 = 1;
+pub const VERSION: u16 = 2;
 
 /// Bytes of a payload, at most: the largest message that RabbitMQ takes, 128 MiB, and what goes with it.
 // rabbitmq: max_message_size

@@ -144,7 +144,7 @@ impl Consumer {
     /// Asks the channel's shared credit for `n` messages.
     pub(super) fn take_credit(&self, n: u32) -> u32 {
         match &self.spec.channel_credit {
-            Some(credit) if !self.spec.no_ack => credit.try_take(n),
+            Some(credit) if !self.spec.no_ack => credit.try_take(self.spec.id, n),
             _ => n,
         }
     }
@@ -454,7 +454,7 @@ impl Consumers {
     }
 
     /// Takes a consumer out of its ring.
-    fn retire(&mut self, key: u32) {
+    pub(super) fn retire(&mut self, key: u32) {
         let Some(consumer) = self.get_mut(key).filter(|consumer| consumer.in_ring) else { return };
         consumer.in_ring = false;
         let priority = consumer.spec.priority;
@@ -485,10 +485,10 @@ impl Consumers {
         self.rings.iter().any(|ring| !ring.turns.is_empty())
     }
 
-    /// Whether somebody would take a message.
-    pub(super) fn any_eligible(&self) -> bool {
-        let mut in_turn = self.rings.iter().flat_map(|ring| &ring.turns);
-        in_turn.any(|key| self.get(*key).is_some_and(|consumer| consumer.room() > 0))
+    /// Those that would take a message.
+    pub(super) fn eligible(&self) -> impl Iterator<Item = &Consumer> {
+        let in_turn = self.rings.iter().flat_map(|ring| &ring.turns);
+        in_turn.filter_map(|key| self.get(*key)).filter(|consumer| consumer.room() > 0)
     }
 
     /// Gives the consumer whose turn it is to `hand`, which says whether it was refused credit.

@@ -1,7 +1,8 @@
 //! The limit of unacknowledged messages that the consumers of one channel share
 //! (`basic.qos` with `global`). Shared by the channel and every queue it consumes from.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use crate::ids::ConsumerId;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// How many more messages the consumers of a channel may be handed together.
 ///
@@ -19,6 +20,8 @@ pub struct ChannelCredit {
     limit: AtomicU32,
     used: AtomicU32,
     refused: AtomicBool,
+    /// The one consumer that may take, plus 1; 0 while all may.
+    kept_for: AtomicU64,
 }
 
 impl ChannelCredit {
@@ -45,13 +48,25 @@ impl ChannelCredit {
         self.used.load(Ordering::SeqCst)
     }
 
-    /// Takes up to `n` and says how many were granted. Less than asked is remembered as a refusal.
-    pub fn try_take(&self, n: u32) -> u32 {
-        let mut granted = self.grant(n);
+    /// Refuses all consumers but one, or none any more. Without that a long queue would take back
+    /// at once what each of its messages gives, and the channel's other queues would wait until it is empty.
+    pub fn keep_for(&self, consumer: Option<ConsumerId>) {
+        self.kept_for.store(consumer.map_or(0, |id| id.0 + 1), Ordering::SeqCst);
+    }
+
+    /// The consumer for which it is kept.
+    #[must_use]
+    pub fn kept_for(&self) -> Option<ConsumerId> {
+        self.kept_for.load(Ordering::SeqCst).checked_sub(1).map(ConsumerId)
+    }
+
+    /// Takes up to `n` for a consumer and says how many were granted. Less than asked is remembered as a refusal.
+    pub fn try_take(&self, consumer: ConsumerId, n: u32) -> u32 {
+        let mut granted = self.grant(consumer, n);
         if granted < n {
             // Between a failed attempt and the mark somebody may give back and not see the mark.
             self.refused.store(true, Ordering::SeqCst);
-            granted += self.grant(n - granted);
+            granted += self.grant(consumer, n - granted);
         }
         granted
     }
@@ -63,7 +78,10 @@ impl ChannelCredit {
         let _ = self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, more);
     }
 
-    fn grant(&self, n: u32) -> u32 {
+    fn grant(&self, consumer: ConsumerId, n: u32) -> u32 {
+        if self.kept_for().is_some_and(|other| other != consumer) {
+            return 0;
+        }
         let mut granted = 0;
         let taken = self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |used| {
             let limit = self.limit();

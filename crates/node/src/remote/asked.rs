@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::proxy::{
-    Ask, Done, How, Messages, Subscriber, Tell, Told, delivery_weight,
-};
+use leveret_cluster::replication::wire::proxy::{Ask, Done, Messages, Subscriber, Tell, Told};
 use leveret_cluster::replication::{NodeId, SessionId};
 use leveret_engine::Command as C;
 use leveret_engine::queue::ops::OpIndex;
@@ -13,8 +11,9 @@ use leveret_engine::{
     QueueId, SeqRange, Settle, Settlement, StreamOffset, StreamRead, Timestamp,
 };
 
+use super::consumer::weight;
 use super::home_of;
-use super::settling::{settle_earlier, settle_of};
+use super::settling::{requeued, settle_earlier, settle_of};
 use crate::effects::Scope;
 use crate::node::Node;
 use crate::ports::told_counts;
@@ -40,6 +39,9 @@ fn is_answered(ask: &Ask) -> bool {
         | Ask::Settle { .. }
         | Ask::Cancel { .. }
         | Ask::Room { .. }
+        | Ask::Credit { .. }
+        | Ask::HeldUp { .. }
+        | Ask::PutBack { .. }
         | Ask::StoodDown { .. } => false,
     }
 }
@@ -54,6 +56,9 @@ fn queue_of(ask: &Ask) -> QueueId {
         | Ask::Cancel { queue, .. }
         | Ask::Finish { queue, .. }
         | Ask::Room { queue, .. }
+        | Ask::Credit { queue, .. }
+        | Ask::HeldUp { queue, .. }
+        | Ask::PutBack { queue, .. }
         | Ask::Get { queue, .. }
         | Ask::Purge { queue, .. }
         | Ask::Apply { queue, .. }
@@ -105,26 +110,7 @@ impl Node {
             Ask::EndSession { queue, session } => {
                 self.end_session(queue, session, scope);
             }
-            Ask::Settle { queue, settles } => {
-                let Some(cell) = self.cell(queue) else { return };
-                let any_earlier = self.with_queue(&cell, scope, |queue, fx| {
-                    if !queue.leads() {
-                        self.settle_when_led(cell.id, settles);
-                        return false;
-                    }
-                    let sorted = self.remote.serving.sort(from, cell.id, &settles);
-                    let present: Vec<_> = sorted.present.iter().map(settle_of).collect();
-                    if !present.is_empty() {
-                        queue.settle(&present, now, fx);
-                    }
-                    let earlier: Vec<_> = sorted.earlier.iter().map(settle_of).collect();
-                    settle_earlier(queue, &cell, &earlier, fx);
-                    !earlier.is_empty()
-                });
-                if any_earlier {
-                    self.look_after(&cell, scope);
-                }
-            }
+            Ask::Settle { queue, settles } => self.asked_settle(from, queue, settles, scope),
             Ask::Consume { request, queue, consumer } => {
                 self.asked_consume(from, (request, queue), &consumer, scope);
             }
@@ -147,6 +133,11 @@ impl Node {
                 if self.remote.serving.more_room(from, consumer, bytes) {
                     self.serve_consumer(consumer, scope);
                 }
+            }
+            Ask::Credit { consumer, limit, .. } => self.asked_credit(consumer, limit, scope),
+            Ask::HeldUp { consumer, .. } => self.asked_held_up(from, consumer),
+            Ask::PutBack { consumer, untaken, .. } => {
+                self.asked_put_back(from, consumer, &untaken, scope)
             }
             Ask::Get { request, queue } => match self.cell(queue) {
                 Some(cell) => self.asked_get(from, request, (&cell, None), scope),
@@ -211,6 +202,34 @@ impl Node {
         self.take_in(Some(from), queue, session, numbers, block, scope);
     }
 
+    fn asked_settle(
+        &self,
+        from: NodeId,
+        queue: QueueId,
+        settles: Vec<Done>,
+        scope: &mut Scope<'_>,
+    ) {
+        let now = scope.now;
+        let Some(cell) = self.cell(queue) else { return };
+        let any_earlier = self.with_queue(&cell, scope, |queue, fx| {
+            if !queue.leads() {
+                self.settle_when_led(cell.id, settles);
+                return false;
+            }
+            let sorted = self.remote.serving.sort(from, cell.id, &settles);
+            let present: Vec<_> = sorted.present.iter().map(settle_of).collect();
+            if !present.is_empty() {
+                queue.settle(&present, now, fx);
+            }
+            let earlier: Vec<_> = sorted.earlier.iter().map(settle_of).collect();
+            settle_earlier(queue, &cell, &earlier, fx);
+            !earlier.is_empty()
+        });
+        if any_earlier {
+            self.look_after(&cell, scope);
+        }
+    }
+
     fn asked_consume(
         &self,
         from: NodeId,
@@ -234,7 +253,8 @@ impl Node {
                 queue.settle(&given_back(Some(id), had), now, fx);
                 queue.cancel(id, HandOver::AtOnce, now, fx);
             }
-            let taken = queue.consume(spec, now, fx);
+            let channel_credit = consumer.channel_limit.map(|n| queue.far_credit(spec.channel, n));
+            let taken = queue.consume(ConsumerSpec { channel_credit, ..spec }, now, fx);
             if taken.is_err() {
                 self.remote.serving.drop_taker(id);
             }
@@ -284,11 +304,8 @@ impl Node {
         hand_over: HandOver,
         scope: &mut Scope<'_>,
     ) {
-        let done =
-            |range: &SeqRange| Done { consumer: Some(consumer), range: *range, how: How::Requeue };
-        let untaken: Vec<_> = untaken.iter().map(done).collect();
         // Not sorted after it has left: then it may be forgotten.
-        let sorted = self.remote.serving.sort(from, queue, &untaken);
+        let sorted = self.remote.serving.sort(from, queue, &requeued(consumer, untaken));
         self.remote.serving.leave(from, consumer);
         let Some(cell) = self.cell(queue) else { return };
         let back: Vec<_> = sorted.present.iter().map(settle_of).collect();
@@ -375,10 +392,9 @@ impl Node {
         now: Timestamp,
         fx: &mut Effects,
     ) -> bool {
-        let Delivery { consumer, first, n, first_seq, .. } = *delivery;
+        let Delivery { consumer, n, first_seq, .. } = *delivery;
         let range = SeqRange { first: first_seq, n };
-        let weight = delivery_weight(n, delivery.block.body_bytes(first..first + n));
-        match self.remote.serving.sending(consumer, range, weight) {
+        match self.remote.serving.sending(consumer, range, weight(delivery)) {
             None => {
                 let how = Settlement::Requeue;
                 queue.settle(&[Settle { consumer: Some(consumer), range, how }], now, fx);

@@ -12,6 +12,7 @@ use leveret_engine::{
 };
 use parking_lot::Mutex;
 
+use super::credit::Share;
 use super::serving::ROOM_BYTES;
 use crate::connections::Handle;
 
@@ -37,8 +38,8 @@ struct Inbox {
     at: Option<NodeId>,
     /// Whether its client has been told that it consumes.
     told: bool,
-    /// The limit that it shares with the other consumers of its channel.
-    credit: Option<Arc<ChannelCredit>>,
+    /// Its part in the limit of its channel; none if its client does not acknowledge.
+    share: Option<Share>,
     /// The offset of a stream that the client is to be handed next, once that is known.
     next: Option<u64>,
     gone: bool,
@@ -49,6 +50,8 @@ struct Inbox {
 pub(crate) struct Taken {
     /// Whether there is more of what came at the same time.
     pub(crate) more: bool,
+    /// Whether something waits for the limit of the channel from now on.
+    pub(crate) is_held_up: bool,
     /// What is to be acknowledged, since the client does not.
     pub(crate) ack: Option<SeqRange>,
     /// For how many bytes the leader has room again, if it is to be told.
@@ -79,6 +82,12 @@ fn positions(delivery: &Delivery) -> SeqRange {
     SeqRange { first: delivery.first_seq, n: delivery.n }
 }
 
+/// What a delivery counts for while it is on its way.
+pub(super) fn weight(delivery: &Delivery) -> u64 {
+    let Delivery { first, n, .. } = *delivery;
+    delivery_weight(n, delivery.block.body_bytes(first..first + n))
+}
+
 /// The delivery that the leader has sent; `None` if it is no such thing.
 pub(super) fn delivery(to: leveret_engine::ConsumerId, messages: &Messages) -> Option<Delivery> {
     let block = Arc::new(Block::unpack(&messages.block).ok()?);
@@ -99,6 +108,7 @@ impl Inbox {
     /// Gives up what the client was not handed.
     fn clear(&mut self) -> Vec<SeqRange> {
         self.held_up = 0;
+        self.share.iter_mut().for_each(Share::give_unspent_back);
         self.deliveries.drain(..).map(|delivery| positions(&delivery)).collect()
     }
 
@@ -117,7 +127,9 @@ impl Consumer {
             StreamOffset::At(offset) => Some(offset),
             _ => None,
         };
-        let inbox = Inbox { credit: spec.channel_credit.clone(), next, ..Inbox::default() };
+        let share = spec.channel_credit.clone().filter(|_| !spec.no_ack);
+        let share = share.map(|credit| Share::new(credit, spec.id, 0));
+        let inbox = Inbox { share, next, ..Inbox::default() };
         Self { queue, spec, handle, inbox: Mutex::new(inbox) }
     }
 
@@ -145,6 +157,7 @@ impl Consumer {
             no_ack: spec.no_ack,
             exclusive: spec.exclusive,
             prefetch: if spec.no_ack { 0 } else { spec.prefetch },
+            channel_limit: self.channel_limit(),
             priority: spec.priority,
             from: next,
             arguments: spec.arguments.clone(),
@@ -155,7 +168,8 @@ impl Consumer {
     /// What the queue here has to know of it, when this node begins to lead.
     pub(crate) fn local_spec(&self) -> ConsumerSpec {
         let inbox = self.inbox.lock();
-        let mut spec = ConsumerSpec { channel_credit: inbox.credit.clone(), ..self.spec.clone() };
+        let channel_credit = inbox.share.as_ref().map(|share| Arc::clone(&share.credit));
+        let mut spec = ConsumerSpec { channel_credit, ..self.spec.clone() };
         if let Some(next) = inbox.next {
             spec.read.from = StreamOffset::At(next);
         }
@@ -218,15 +232,13 @@ impl Consumer {
         let Some(front) = inbox.deliveries.front_mut() else { return taken };
         let fits = front.n.min(budget.records);
         let fits = front.block.fill(front.first..front.first + fits, u64::from(budget.bytes));
-        let n = match &inbox.credit {
-            Some(credit) if !self.spec.no_ack => credit.try_take(fits),
-            _ => fits,
-        };
+        let n = inbox.share.as_mut().map_or(fits, |share| share.spend(fits));
         let part = Delivery { n, ..front.clone() };
         front.skip(n);
         if front.n == 0 {
             inbox.deliveries.pop_front();
         } else if n < fits {
+            taken.is_held_up = inbox.held_up == 0;
             inbox.held_up += 1;
         } else {
             taken.more = true;
@@ -234,8 +246,7 @@ impl Consumer {
         if n == 0 {
             return taken;
         }
-        let bytes = part.block.body_bytes(part.first..part.first + n);
-        inbox.passed += delivery_weight(n, bytes);
+        inbox.passed += weight(&part);
         let range = positions(&part);
         if part.from_stream {
             inbox.next = Some(range.end().index());
@@ -252,37 +263,55 @@ impl Consumer {
         taken
     }
 
-    /// The channel's credit may have grown: how often the connection is to come and take.
-    pub(crate) fn take_held_up(&self) -> u32 {
-        std::mem::take(&mut self.inbox.lock().held_up)
+    /// The limit that it shares with the others of its channel, if it does; 0 is none.
+    pub(super) fn channel_limit(&self) -> Option<u32> {
+        self.inbox.lock().share.as_ref().map(|share| share.credit.limit())
+    }
+
+    /// Whether something waits for that limit.
+    pub(super) fn is_held_up(&self) -> bool {
+        self.inbox.lock().held_up > 0
+    }
+
+    /// The channel's credit may have grown, and is taken for what waits: how often the connection is to come and take.
+    pub(super) fn take_held_up(&self) -> u32 {
+        let Inbox { deliveries, held_up, share, .. } = &mut *self.inbox.lock();
+        let waiting = deliveries.iter().map(|delivery| delivery.n).sum();
+        let goes_on = share.as_mut().is_some_and(|share| share.reserve(waiting) > 0);
+        if goes_on { std::mem::take(held_up) } else { 0 }
+    }
+
+    /// Gives up what `leader` has sent, if it waits for the channel's limit: which messages, and their [`weight`].
+    pub(super) fn recall(&self, leader: NodeId) -> Option<(Vec<SeqRange>, u64)> {
+        let mut inbox = self.inbox.lock();
+        let bytes = inbox.deliveries.iter().map(weight).sum();
+        (inbox.held_up > 0 && inbox.at == Some(leader)).then(|| (inbox.clear(), bytes))
     }
 
     /// Shares the credit of its channel from now on.
-    pub(crate) fn share(&self, credit: Arc<ChannelCredit>) {
+    pub(super) fn share(&self, credit: Arc<ChannelCredit>) {
         let mut inbox = self.inbox.lock();
-        if inbox.credit.is_none() {
-            if !self.spec.no_ack {
-                credit.take_beyond(u32::try_from(inbox.out.len()).unwrap_or(u32::MAX));
-            }
-            inbox.credit = Some(credit);
+        if inbox.share.is_none() && !self.spec.no_ack {
+            let out = u32::try_from(inbox.out.len()).unwrap_or(u32::MAX);
+            inbox.share = Some(Share::new(credit, self.spec.id, out));
         }
     }
 
     /// Its client has settled messages. Says whether nothing of it is left.
     pub(crate) fn settled(&self, range: SeqRange) -> bool {
         let mut inbox = self.inbox.lock();
-        let n = inbox.out.remove(row(range));
-        if let Some(credit) = &inbox.credit
-            && !self.spec.no_ack
-        {
-            credit.give_back(u32::try_from(n).unwrap_or(u32::MAX));
-        }
+        inbox.out.remove(row(range));
+        // A client may have a message twice, of two leaders: `out` has it once.
+        let n = if inbox.out.is_empty() { u32::MAX } else { range.n };
+        inbox.share.iter_mut().for_each(|share| share.give_back(n));
         inbox.gone && inbox.out.is_empty()
     }
 
-    /// What its client has and has not settled.
-    pub(crate) fn unsettled(&self) -> Vec<SeqRange> {
-        self.inbox.lock().out.iter().map(|row| range_of(&row)).collect()
+    /// What its client has and has not settled. It does not hear of these again, so they take none of the channel's credit.
+    pub(crate) fn give_up(&self) -> Vec<SeqRange> {
+        let mut inbox = self.inbox.lock();
+        inbox.share.iter_mut().for_each(|share| share.give_back(u32::MAX));
+        inbox.out.iter().map(|row| range_of(&row)).collect()
     }
 
     /// If it has been made known to another node than `leader`: which one, what this node has of that, and how many ranges at

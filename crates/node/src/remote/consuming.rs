@@ -9,7 +9,6 @@ use leveret_engine::{Budget, ConsumerId, ConsumerSpec, Delivery, HandOver, Queue
 use super::Consumer;
 use super::requests::{Question, Wanted};
 use crate::connections::Handle;
-use crate::effects::Scope;
 use crate::mailbox::{Ready, Source};
 use crate::node::Node;
 
@@ -52,6 +51,9 @@ impl Node {
                 let done = Done { consumer: Some(id), range, how: How::Ack };
                 self.ask(leader, Ask::Settle { queue, settles: vec![done] });
             }
+            if taken.is_held_up {
+                self.ask(leader, Ask::HeldUp { queue, consumer: id });
+            }
             if let Some(bytes) = taken.room {
                 self.ask(leader, Ask::Room { queue, consumer: id, bytes });
             }
@@ -90,15 +92,6 @@ impl Node {
         }
         if let Some(leader) = leader {
             self.ask(leader, Ask::Cancel { queue, consumer: id, untaken, hand_over });
-        }
-    }
-
-    /// The limit that a consumer shares with others of its channel may have room.
-    pub(crate) fn far_credit_changed(&self, consumer: &Arc<Consumer>, scope: &mut Scope<'_>) {
-        for _ in 0..consumer.take_held_up() {
-            let ready =
-                Ready { source: Source::Far(Arc::clone(consumer)), consumer: consumer.spec.id };
-            scope.ready(&consumer.handle, ready);
         }
     }
 

@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::proxy::{Ask, Done, How, Tell};
+use leveret_cluster::replication::wire::proxy::{Ask, Done, Tell};
 use leveret_cluster::replication::{Changes, Epoch, Incarnation, NodeId, SessionId};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{HandOver, QueueId, SeqRange, Timestamp};
+use leveret_engine::{HandOver, QueueId, Timestamp};
 
 use super::asked::given_back;
 use super::consumer::row;
 use super::requests::{Question, Wanted, cancelled};
-use super::settling::{settle_earlier, settle_of};
+use super::settling::{requeued, settle_earlier, settle_of};
 use super::{Consumer, Far, home_of};
 use crate::effects::Scope;
 use crate::node::Node;
@@ -135,7 +135,7 @@ impl Node {
                 }
             }
             if leads == Leads::Here {
-                let out = state.consumers.values().flat_map(|consumer| consumer.unsettled());
+                let out = state.consumers.values().flat_map(|consumer| consumer.give_up());
                 out.for_each(|range| state.earlier.insert(row(range)));
             }
             let moved = before.is_some_and(|before| before != leads);
@@ -145,12 +145,7 @@ impl Node {
                 if let Some((at, untaken, n)) = consumer.turn_from(leader) {
                     let hand_over = HandOver::AtOnce;
                     // The next leader waits for all that clients have.
-                    let back = |range: &SeqRange| Done {
-                        consumer: Some(id),
-                        range: *range,
-                        how: How::Requeue,
-                    };
-                    state.late.extend(untaken[..n].iter().map(back));
+                    state.late.extend(requeued(id, &untaken[..n]));
                     self.ask(at, Ask::Cancel { queue, consumer: id, untaken, hand_over });
                 }
             }
@@ -261,6 +256,7 @@ impl Node {
                 publisher.settle_all(queue, &mut told);
             }
             self.tell_publishers(told, &mut scope);
+            consumers.values().for_each(|consumer| _ = consumer.give_up());
             for consumer in consumers.into_values().filter(|consumer| !consumer.is_gone()) {
                 consumer.leave();
                 cancelled(&consumer);

@@ -43,6 +43,12 @@ pub(super) fn settle_of(done: &Done) -> Settle {
     Settle { consumer: done.consumer, range: done.range, how }
 }
 
+/// What a node says of messages that never reached a consumer's client.
+pub(super) fn requeued(consumer: ConsumerId, untaken: &[SeqRange]) -> Vec<Done> {
+    let (consumer, how) = (Some(consumer), How::Requeue);
+    untaken.iter().map(|range| Done { consumer, range: *range, how }).collect()
+}
+
 impl State {
     /// Notes that a client has settled a range.
     fn note(&mut self, settle: &Settle) {

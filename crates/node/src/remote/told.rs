@@ -31,6 +31,7 @@ impl Node {
                 None => tracing::error!(node = %from, "a delivery with damaged messages"),
             },
             Tell::Cancelled { queue, consumer } => self.cancelled_by_leader(from, queue, consumer),
+            Tell::Recall { queue, consumer } => self.recalled(from, queue, consumer),
             Tell::Reply { token, block } => self.replied(from, &token, &block),
             Tell::Answer { request, queue, told } => {
                 self.answered(from, (request, queue), told, &mut scope);

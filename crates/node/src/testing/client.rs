@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_engine::{
-    Body, Budget, ChannelKey, ConsumerId, ConsumerSpec, Delivery, HandOver, NewRecord, QueueId,
-    SeqRange, Settle, SettleOutcome, Settlement, Table, Timestamp,
+    Body, Budget, ChannelCredit, ChannelKey, ConsumerId, ConsumerSpec, Delivery, HandOver,
+    NewRecord, QueueId, SeqRange, Settle, SettleOutcome, Settlement, Table, Timestamp,
 };
 use leveret_protocol::{Answer, Broker, Call, Event};
 
@@ -24,6 +24,9 @@ pub(crate) struct Client {
     pub(crate) now: Timestamp,
     /// Whether what it publishes is persistent.
     pub(crate) persistent: bool,
+    /// The limit that its consumers share, and those that do.
+    credit: Option<Arc<ChannelCredit>>,
+    sharing: Vec<(QueueId, ConsumerId)>,
     handle: Arc<Handle>,
     pending: Pending,
     own: Own,
@@ -49,6 +52,8 @@ impl Client {
             node,
             now,
             persistent: false,
+            credit: None,
+            sharing: Vec::new(),
             handle,
             pending: Pending::default(),
             own: Own::default(),
@@ -60,6 +65,11 @@ impl Client {
             answers: Vec::new(),
             replies: Vec::new(),
         }
+    }
+
+    /// The same with a limit for all its consumers together.
+    pub(crate) fn with_channel_limit(self, limit: u32) -> Self {
+        Self { credit: Some(Arc::new(ChannelCredit::new(limit))), ..self }
     }
 
     /// Asks the node as a channel does.
@@ -154,7 +164,7 @@ impl Client {
             exclusive: false,
             prefetch,
             priority: 0,
-            channel_credit: None,
+            channel_credit: self.credit.clone(),
             read: Default::default(),
             arguments: Table::default(),
             user: "guest".into(),
@@ -164,6 +174,7 @@ impl Client {
     /// Consumes; the answer comes with [`Client::answer`].
     pub(crate) fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> ConsumerId {
         let id = spec.id;
+        self.sharing.extend(self.credit.as_ref().map(|_| (queue, id)));
         self.call(Call::Consume { queue, spec });
         id
     }
@@ -206,6 +217,10 @@ impl Client {
         let get = delivery.consumer == ConsumerId::GET;
         let consumer = (!get).then_some(delivery.consumer);
         self.turn(|ports| ports.settle(queue, Settle { consumer, range, how }));
+        for (queue, consumer) in self.sharing.clone() {
+            let channel = self.channel;
+            self.turn(|ports| ports.call(channel, Call::Credit { queue, consumer }));
+        }
     }
 
     /// Cancels a consumer; what it is handed before comes with [`Client::answer`].

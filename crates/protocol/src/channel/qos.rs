@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, basic};
-use leveret_engine::ChannelCredit;
+use leveret_engine::{ChannelCredit, ConsumerId, QueueId};
 
 use crate::broker::{Broker, Call};
 use crate::channel::Channel;
-use crate::connection::shared::Context;
+use crate::connection::shared::{Context, Shared};
 use crate::error::{ConnectionError, Fault};
 
 impl Channel {
@@ -67,15 +67,36 @@ impl Channel {
         self.credit.as_ref().is_some_and(|credit| credit.limit() > 0)
     }
 
+    /// Messages of a queue are about to be settled. The shared credit that they free is offered to each consumer first in turn.
+    // rabbitmq: queues that wait for a global limit get it by chance, seen with 3.10
+    #[inline]
+    pub(super) fn free_credit(&mut self, queue: QueueId, shared: &Shared) {
+        let Some(credit) = &self.credit else { return };
+        if std::mem::replace(&mut self.credit_changed, true) || credit.limit() == 0 {
+            return;
+        }
+        self.credit_turn = self.credit_turn.wrapping_add(1);
+        let turn = self.credit_turn as usize % self.consumers.len().max(1);
+        let next = self.consumers.values().nth(turn).and_then(|id| shared.consumers.get(id));
+        // Among its own consumers a queue decides.
+        credit.keep_for(next.filter(|next| next.queue != queue).map(|next| next.id));
+    }
+
     /// Tells the queues of the channel's consumers that its credit may have room again. Done for
     /// all of them, since only they know whether they were refused.
     pub(crate) fn spread_credit<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         self.credit_changed = false;
-        for id in self.consumers.values() {
-            if let Some(consumer) = context.shared.consumers.get(id) {
-                let call = Call::Credit { queue: consumer.queue, consumer: consumer.id };
-                context.call(self.key, call);
-            }
+        let Some(credit) = &self.credit else { return };
+        if let Some(first) = credit.kept_for() {
+            self.offer_credit(first, context);
+            credit.keep_for(None);
+        }
+        self.consumers.values().for_each(|id| self.offer_credit(*id, context));
+    }
+
+    fn offer_credit<B: Broker>(&self, consumer: ConsumerId, context: &mut Context<'_, B>) {
+        if let Some(queue) = context.shared.consumers.get(&consumer).map(|known| known.queue) {
+            context.call(self.key, Call::Credit { queue, consumer });
         }
     }
 }

@@ -208,7 +208,7 @@ impl Channel {
             if *how == Settlement::Ack {
                 self.count_acks(run, context.shared);
             }
-            self.credit_changed |= self.credit.is_some();
+            self.free_credit(run.value.queue, context.shared);
             context.settle(run.value.queue, run.value.consumer, run.range(), *how);
         }
     }

@@ -120,6 +120,31 @@ pub enum Ask {
         /// What clients have and have not settled.
         had: Vec<SeqRange>,
     },
+    /// The limit that a consumer shares with the others of its channel is new, or may have room again.
+    Credit {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer.
+        consumer: ConsumerId,
+        /// How many unacknowledged messages they may have together; 0 is no limit.
+        limit: u32,
+    },
+    /// What has come for a consumer waits, since other queues have used up that limit. May be followed by [`Tell::Recall`].
+    HeldUp {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer.
+        consumer: ConsumerId,
+    },
+    /// What was recalled. The consumer wants nothing until [`Ask::Credit`].
+    PutBack {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer.
+        consumer: ConsumerId,
+        /// What never reached the client.
+        untaken: Vec<SeqRange>,
+    },
 }
 
 /// What a node has that is not durable, for the others to know.
@@ -194,6 +219,13 @@ pub enum Tell {
         /// What it is.
         told: Told,
     },
+    /// Somebody else would take what is [held up](Ask::HeldUp) for a consumer: it is to be [put back](Ask::PutBack).
+    Recall {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer.
+        consumer: ConsumerId,
+    },
 }
 
 /// Messages on their way to a client.
@@ -253,6 +285,8 @@ pub struct Subscriber {
     pub exclusive: bool,
     /// How many unacknowledged messages it may have; 0 is no limit.
     pub prefetch: u16,
+    /// The same together with the others of its channel, if that has ever had such a limit.
+    pub channel_limit: Option<u32>,
     /// Its priority.
     pub priority: i32,
     /// Where in a stream it reads on, if it has begun to.

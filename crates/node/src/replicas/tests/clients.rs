@@ -407,3 +407,18 @@ fn a_consumer_that_asked_for_it_is_cancelled_when_the_lead_is_handed_over() {
     client.look();
     assert_eq!(client.cancelled.len(), 1);
 }
+
+#[test]
+fn a_worker_with_a_limit_for_its_channel_goes_on_when_its_own_node_leads() {
+    let (mut world, queue) = mirrored(54, false);
+    let mut client = Client::new(world.node(1).unwrap(), world.time()).with_channel_limit(1);
+    let spec = client.spec(0);
+    client.consume(queue, spec);
+    client.publish(queue, &["a", "b"]);
+    world.pump();
+    let first = next(&mut world, &mut client);
+    world.move_leader(queue, 1);
+    world.run_for(200);
+    client.settle(queue, &first[0], Settlement::Ack);
+    assert_eq!(bodies(&next(&mut world, &mut client)), ["b"]);
+}
