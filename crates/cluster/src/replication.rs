@@ -35,6 +35,7 @@ mod shared_bytes;
 pub mod stored;
 pub mod wire;
 
+pub use bugs::Bug;
 pub use controller::{Controller, FENCE_AFTER_MS, GONE_AFTER_MS, HEARTBEAT_MS, REPLACE_AFTER_MS};
 pub use effects::{
     Ack, Alteration, Append, Conflict, Effects, Fatal, Happened, Has, Message, Part, PartAck,

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use foldhash::HashMap;
 use leveret_engine::{ConnectionId, QueueId, Timestamp};
 use leveret_protocol::{
     ChannelInfo, Connection, ConnectionCounters, ConnectionInfo, ConnectionState,
 };
 use parking_lot::{Mutex, RwLock};
 
+use crate::id_map::IdMap;
 use crate::mailbox::Mailbox;
 use crate::remote::UNSETTLED_BYTES_MAX;
 use crate::views::Endpoints;
@@ -157,7 +157,7 @@ impl Handle {
 /// All connections by id.
 #[derive(Default)]
 pub(crate) struct ConnectionTable {
-    handles: RwLock<HashMap<ConnectionId, Arc<Handle>>>,
+    handles: RwLock<IdMap<ConnectionId, Arc<Handle>>>,
 }
 
 impl ConnectionTable {

@@ -1,9 +1,10 @@
 //! Dead letters on their way whose queues keep them until every target has confirmed them: who waits for which answers.
 // rabbitmq: quorum queues, at-least-once dead lettering
 
-use foldhash::HashMap;
 use leveret_engine::{ChannelKey, ConfirmRun, ConnectionId, QueueId, Seq, SettleOutcome, Settled};
 use parking_lot::Mutex;
+
+use crate::id_map::IdMap;
 
 /// The connection that dead letters are published by: none of a client's has this id.
 const INSIDE: ChannelKey = ChannelKey { connection: ConnectionId(0), number: 0, incarnation: 0 };
@@ -44,7 +45,7 @@ pub(crate) struct Letters {
 #[derive(Default)]
 struct Inner {
     last: u64,
-    waiting: HashMap<u64, Waiting>,
+    waiting: IdMap<u64, Waiting>,
 }
 
 struct Waiting {

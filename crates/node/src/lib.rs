@@ -27,6 +27,7 @@ mod deaths;
 mod effects;
 mod exchanges;
 mod firehose;
+mod id_map;
 mod journal;
 mod letters;
 mod logins;

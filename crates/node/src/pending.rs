@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
 use leveret_engine::{Block, ChannelKey, ConfirmRun, Incoming, NewRecord, QueueId, Settle};
 use smallvec::SmallVec;
 
+use crate::id_map::IdMap;
 use crate::queues::QueueCell;
 
 /// How large the next block of a batch is made at once, at most: what a full read buffer of small publishes needs.
@@ -94,7 +94,7 @@ pub(crate) enum Push<'a> {
 #[derive(Default)]
 pub(crate) struct Pending {
     batches: Vec<Batch>,
-    by_queue: HashMap<QueueId, usize>,
+    by_queue: IdMap<QueueId, usize>,
     last: usize,
     /// The batches with settles, in the order in which the connection came to them.
     settled: Vec<usize>,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use foldhash::HashMap;
 use leveret_engine::queue::ops::{Keep, Log, OpIndex, Shown};
 use leveret_engine::view::{MessageStats, Totals};
 use leveret_engine::{Effects, Queue, QueueId, QueueKind, QueueMeta, Timestamp};
 use parking_lot::{Mutex, RwLock};
 
+use crate::id_map::IdMap;
 use crate::journal::Place;
 use crate::replicas::CopyPlace;
 
@@ -117,7 +117,7 @@ pub(crate) struct Gone {
 /// a route never names a queue that is not here yet.
 #[derive(Default)]
 pub(crate) struct QueueTable {
-    cells: RwLock<HashMap<QueueId, Arc<QueueCell>>>,
+    cells: RwLock<IdMap<QueueId, Arc<QueueCell>>>,
     /// Locked after `cells`, and before no queue.
     gone: Mutex<Gone>,
     churn: Churn,

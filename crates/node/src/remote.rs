@@ -38,7 +38,7 @@ mod transient;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashSet;
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::{Ask, Tell};
 use leveret_cluster::replication::{Epoch, Incarnation, Known, NodeId, SessionId};
@@ -47,6 +47,7 @@ use leveret_engine::{ConnectionId, ConsumerId, QueueId, Seq, SeqRange, Timestamp
 use parking_lot::{Mutex, RwLock};
 
 use crate::connections::Handle;
+use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::peers::{Leads, Membership};
 
@@ -80,13 +81,13 @@ fn session_connection(me: Membership, publisher: Option<&Arc<Handle>>) -> Connec
 /// All that this node does for its clients with queues that it does not lead alone, and for clients of others.
 #[derive(Default)]
 pub(crate) struct Remote {
-    far: RwLock<HashMap<QueueId, Arc<Far>>>,
+    far: RwLock<IdMap<QueueId, Arc<Far>>>,
     requests: Requests,
     serving: Serving,
     unfit: Unfit,
     spread: Spread,
     /// The nodes that this node's frames reach, with their starts.
-    linked: RwLock<HashMap<NodeId, Incarnation>>,
+    linked: RwLock<IdMap<NodeId, Incarnation>>,
     /// The nodes whose frames come here.
     heard: RwLock<HashSet<NodeId>>,
 }
@@ -105,14 +106,14 @@ struct State {
     followed: Option<(Leads, Epoch)>,
     /// Whether the queue here has not taken in what it was handed, since it did not lead yet.
     deaf: bool,
-    publishers: HashMap<ConnectionId, Publisher>,
+    publishers: IdMap<ConnectionId, Publisher>,
     /// Those with something that the leader has not been sent.
     waiting: VecDeque<ConnectionId>,
     /// Whether somebody is handing it over.
     sending: bool,
     /// Since when nobody takes it.
     stuck_since: Option<Timestamp>,
-    consumers: HashMap<ConsumerId, Arc<Consumer>>,
+    consumers: IdMap<ConsumerId, Arc<Consumer>>,
     /// What clients of this node have from earlier leaders, or from this node when it led before, and have not settled;
     /// but for what is with `consumers`.
     earlier: RangeSet,

@@ -21,10 +21,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, AtomicU64, AtomicUsize, Ordering};
 
-use foldhash::HashMap;
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::{
-    self, ClusterCommand, Entry, Epoch, Fatal, Happened, Known, Message, NodeId, Payload,
+    self, Bug, ClusterCommand, Entry, Epoch, Fatal, Happened, Known, Message, NodeId, Payload,
     SessionId, Ticket,
 };
 use leveret_engine::queue::Queue;
@@ -34,6 +33,7 @@ use leveret_engine::{Effects, QueueId, Timestamp};
 use parking_lot::Mutex;
 
 use crate::effects::Scope;
+use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::QueueCell;
 
@@ -55,7 +55,7 @@ pub(crate) struct Replicas {
     /// The number of the next group to be written.
     next_group: AtomicU64,
     /// Queues that are to be made again from the store, once a group is written.
-    again: Mutex<HashMap<QueueId, (Arc<QueueCell>, u64)>>,
+    again: Mutex<IdMap<QueueId, (Arc<QueueCell>, u64)>>,
     /// Queues of which parts are wanted.
     parts: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
     /// Bytes of parts that may be read while publishers write.
@@ -64,9 +64,6 @@ pub(crate) struct Replicas {
     under_way: Arc<AtomicUsize>,
     /// Why this node must not go on.
     fatal: Mutex<Option<Fatal>>,
-    /// A planted bug: no publish that comes again is recognised.
-    #[cfg(test)]
-    pub(crate) forgetful: std::sync::atomic::AtomicBool,
 }
 
 /// Whether a copy begins to come.
@@ -174,8 +171,7 @@ impl Node {
         session: SessionId,
     ) -> Option<(Epoch, Known)> {
         let known = cell.copy.lock().as_ref().map(|copy| copy.known_of(session));
-        #[cfg(test)]
-        if self.replicas.forgetful.load(Ordering::Relaxed) {
+        if Bug::AppendsResentPublishes.is_planted() {
             return known.map(|(reign, _)| (reign, Known::default()));
         }
         known

@@ -3,7 +3,7 @@
 
 /// A rule that is not kept. M1 and so on are the names of the mutations in the protocol's model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Bug {
+pub enum Bug {
     /// M1: a mirror that is about to be removed no longer counts.
     ShrinksBeforeAgreed,
     /// M2: a mirror that is about to be added does not count yet.
@@ -39,46 +39,38 @@ pub(crate) enum Bug {
     /// A mirror that was copied to forgets which publishes it knows.
     LosesSessions,
     /// A leader delivers without a lease.
-    #[cfg(test)]
     DeliversWithoutLease,
+    /// A checkpoint is written before what it says is committed.
+    CheckpointsEarly,
 }
 
-/// The bug that was planted, if any.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Bugs {
-    #[cfg(test)]
-    planted: Option<Bug>,
+#[cfg(any(test, feature = "planted-bugs"))]
+thread_local! {
+    /// A simulation runs in one thread.
+    static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
-impl Bugs {
-    /// Whether this bug was planted.
-    #[cfg(not(test))]
+impl Bug {
+    /// Plants a bug in this thread, in the place of the one before.
+    #[cfg(any(test, feature = "planted-bugs"))]
+    pub fn plant(bug: Option<Self>) {
+        PLANTED.set(bug);
+    }
+
+    /// The one that was planted.
     #[inline]
-    pub(crate) const fn has(self, _bug: Bug) -> bool {
-        false
+    #[must_use]
+    pub fn planted() -> Option<Self> {
+        #[cfg(any(test, feature = "planted-bugs"))]
+        return PLANTED.get();
+        #[cfg(not(any(test, feature = "planted-bugs")))]
+        None
     }
 
-    /// Whether any was planted, so that what it leads to is not an assertion's business.
-    pub(crate) const fn any(self) -> bool {
-        #[cfg(test)]
-        {
-            self.planted.is_some()
-        }
-        #[cfg(not(test))]
-        {
-            false
-        }
-    }
-
-    /// Whether this bug was planted.
-    #[cfg(test)]
-    pub(crate) fn has(self, bug: Bug) -> bool {
-        self.planted == Some(bug)
-    }
-
-    /// Plants a bug.
-    #[cfg(test)]
-    pub(crate) fn plant(bug: Option<Bug>) -> Self {
-        Self { planted: bug }
+    /// Whether it is this one.
+    #[inline]
+    #[must_use]
+    pub fn is_planted(self) -> bool {
+        Self::planted() == Some(self)
     }
 }

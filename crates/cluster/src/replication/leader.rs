@@ -130,11 +130,11 @@ impl Replica {
     /// [`Gap`] when those before them are missing.
     pub fn admit(&self, origin: Origin) -> Result<Admitted, Gap> {
         let all = Admitted { skip: 0, confirmed: 0 };
-        if self.bugs.has(Bug::AppendsResentPublishes) {
+        if Bug::AppendsResentPublishes.is_planted() {
             return Ok(all);
         }
         let admitted = self.sessions.admit(origin);
-        if self.bugs.has(Bug::AcceptsGaps) { Ok(admitted.unwrap_or(all)) } else { admitted }
+        if Bug::AcceptsGaps.is_planted() { Ok(admitted.unwrap_or(all)) } else { admitted }
     }
 
     /// Takes an op of the queue. Its publishes must have been [admitted](Replica::admit).
@@ -395,7 +395,7 @@ impl Replica {
     pub fn evict(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
         if node != self.node && self.counts(node) {
             self.ask(node, false, now, fx);
-            if self.bugs.has(Bug::ShrinksBeforeAgreed) {
+            if Bug::ShrinksBeforeAgreed.is_planted() {
                 self.advance(now, fx);
             }
         }
@@ -429,18 +429,18 @@ impl Replica {
     /// Rule R10: a mirror may be in sync when it has on disk all that is committed and the start of this epoch, as its
     /// present process has said in this epoch, and holds every message that is still there.
     fn may_join(&self, leader: &Leader, peer: &Peer, now: Timestamp) -> bool {
-        if self.bugs.has(Bug::JoinsUnconditionally) {
+        if Bug::JoinsUnconditionally.is_planted() {
             return true;
         }
         // It would be taken out again at once, or has just not been taken in.
         if self.lags(peer, now) || peer.not_before.is_some() {
             return false;
         }
-        let short = self.bugs.has(Bug::JoinsWithoutEpochStart);
+        let short = Bug::JoinsWithoutEpochStart.is_planted();
         let least = if short { self.commit } else { self.commit.max(leader.start) };
         let whole = peer.lacks_upto == OpIndex(0)
             || leader.oldest_live > peer.lacks_upto
-            || self.bugs.has(Bug::JoinsIncomplete);
+            || Bug::JoinsIncomplete.is_planted();
         peer.incarnation.is_some() && peer.durable >= least && whole && peer.copied_at().is_none()
     }
 
@@ -469,12 +469,12 @@ impl Replica {
         if !record.has_quorum() || !record.is_in_sync(self.node) {
             return None;
         }
-        let early = self.bugs.has(Bug::AcksBeforeSynced);
+        let early = Bug::AcksBeforeSynced.is_planted();
         let end = self.log.end().index;
         let own = if early { end } else { self.log.durable() };
         let (mut visible, mut commit) = (end, own);
         for peer in &leader.peers {
-            if self.is_counted(leader, record, peer.node) && !self.bugs.has(Bug::ConfirmsAlone) {
+            if self.is_counted(leader, record, peer.node) && !Bug::ConfirmsAlone.is_planted() {
                 visible = visible.min(peer.received);
                 commit = commit.min(peer.durable);
             }
@@ -487,8 +487,8 @@ impl Replica {
         let asked = leader.pending.as_ref().map(|pending| pending.alteration);
         let asked = asked.filter(|alteration| alteration.node == node);
         match asked {
-            Some(adds) if adds.in_sync => !self.bugs.has(Bug::IgnoresAdditions),
-            Some(_) if self.bugs.has(Bug::ShrinksBeforeAgreed) => false,
+            Some(adds) if adds.in_sync => !Bug::IgnoresAdditions.is_planted(),
+            Some(_) if Bug::ShrinksBeforeAgreed.is_planted() => false,
             _ => record.is_in_sync(node),
         }
     }

@@ -3,7 +3,7 @@
 //! Old entries leave once they are committed and stored elsewhere (`retire`); what is not committed may be cut off again
 //! (`truncate`). Writes to disk are told with a ticket and reported as done in their order.
 
-use super::bugs::Bugs;
+use super::bugs::Bug;
 use super::ids::{Epoch, Position, SessionId};
 use super::shared_bytes;
 use leveret_engine::OpIndex;
@@ -100,7 +100,6 @@ pub struct OpLog {
     /// What is being written: with each ticket, up to where the log is durable once it is done.
     writing: SmallVec<[(Ticket, OpIndex); 1]>,
     tickets: u64,
-    bugs: Bugs,
 }
 
 impl OpLog {
@@ -113,11 +112,6 @@ impl OpLog {
         }
         log.durable = log.end().index;
         log
-    }
-
-    #[cfg(test)]
-    pub(super) fn set_bugs(&mut self, bugs: Bugs) {
-        self.bugs = bugs;
     }
 
     /// The last entry that is not here any more; everything up to it is committed.
@@ -213,7 +207,10 @@ impl OpLog {
     /// Adds an entry at the end.
     pub fn append(&mut self, entry: Entry) -> OpIndex {
         let end = self.end();
-        debug_assert!(entry.epoch >= end.epoch || self.bugs.any(), "epochs go back in a log");
+        debug_assert!(
+            entry.epoch >= end.epoch || Bug::planted().is_some(),
+            "epochs go back in a log"
+        );
         let index = OpIndex(end.index.0 + 1);
         if entry.epoch > end.epoch || self.starts.is_empty() {
             self.starts.push((entry.epoch, index));
@@ -265,8 +262,7 @@ impl OpLog {
 
     /// Begins again behind `base`: what was before came as a whole. Nothing is durable until it is written.
     pub fn reset(&mut self, base: Position) {
-        let (tickets, bugs) = (self.tickets, self.bugs);
-        *self = Self { base, tickets, bugs, ..Self::default() };
+        *self = Self { base, tickets: self.tickets, ..Self::default() };
     }
 
     /// A write that makes the log durable up to its present end.

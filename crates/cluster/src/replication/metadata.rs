@@ -15,7 +15,6 @@ mod nodes;
 mod records;
 mod replicas;
 
-use super::bugs::Bugs;
 use super::ids::{Incarnation, NodeId, ReplicaId};
 use super::placement::Placement;
 use leveret_engine::command::Change;
@@ -45,16 +44,9 @@ pub struct Metadata {
     last_node: NodeId,
     last_incarnation: Incarnation,
     last_replica: ReplicaId,
-    #[serde(skip)]
-    bugs: Bugs,
 }
 
 impl Metadata {
-    #[cfg(test)]
-    pub(super) fn set_bugs(&mut self, bugs: Bugs) {
-        self.bugs = bugs;
-    }
-
     /// A node.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&NodeRecord> {

@@ -24,10 +24,10 @@ pub(super) struct Mirror {
 impl Replica {
     /// Whether to take what a leader sends. Rules R1 and R5.
     fn heed(&mut self, rid: ReplicaId, epoch: Epoch, leader: NodeId, fx: &mut Effects) -> bool {
-        if self.known.is_none() && !self.bugs.has(Bug::ActsUnregistered) || rid != self.rid {
+        if self.known.is_none() && !Bug::ActsUnregistered.is_planted() || rid != self.rid {
             return false;
         }
-        if epoch < self.promised && !self.bugs.has(Bug::AcceptsLowerEpochs) {
+        if epoch < self.promised && !Bug::AcceptsLowerEpochs.is_planted() {
             let stale = Stale { queue: self.queue, promised: self.promised };
             fx.sends.push((leader, Message::Stale(stale)));
             return false;
@@ -69,13 +69,13 @@ impl Replica {
 
     /// Rule R6: whether the log is the leader's up to here. What has been retired is committed, and so it is.
     fn matches(&self, prev: Position) -> bool {
-        let blind = self.bugs.has(Bug::SkipsLogMatching) && prev.index <= self.log.end().index;
+        let blind = Bug::SkipsLogMatching.is_planted() && prev.index <= self.log.end().index;
         blind || prev.index < self.log.base().index || self.log.has(prev)
     }
 
     /// Takes the entries behind `prev`: those that are here already are left, and what differs is cut off first.
     fn take(&mut self, prev: OpIndex, entries: Vec<Entry>, fx: &mut Effects) -> Result<(), Fatal> {
-        let blind = self.bugs.has(Bug::SkipsLogMatching);
+        let blind = Bug::SkipsLogMatching.is_planted();
         let indexes = (prev.0 + 1..).map(OpIndex);
         let new = indexes.zip(entries).skip_while(|(index, entry)| {
             *index <= self.log.base().index
@@ -87,7 +87,7 @@ impl Replica {
         let (indexes, new): (Vec<_>, Vec<_>) = new.unzip();
         let Some(first) = indexes.first().copied() else { return Ok(()) };
         if first <= self.log.end().index {
-            if first <= self.commit && !self.bugs.any() {
+            if first <= self.commit && Bug::planted().is_none() {
                 let (queue, epoch) = (self.queue, self.promised);
                 return Err(Fatal::CommittedEntryDiffers { queue, epoch, index: first });
             }
@@ -158,7 +158,7 @@ impl Replica {
         self.log.reset(at);
         self.write(WriteWhat::Replace { base: at }, fx);
         self.sessions = Sessions::restored(sessions);
-        if self.bugs.has(Bug::LosesSessions) {
+        if Bug::LosesSessions.is_planted() {
             self.sessions = Sessions::default();
         }
         self.commit = at.index;

@@ -4,7 +4,7 @@
 //! The copy is the log and how far it is committed. What the ops mean is the queue's business: it applies what is
 //! committed, and when its copy begins to lead also what is behind that.
 
-use super::bugs::{Bug, Bugs};
+use super::bugs::Bug;
 use super::effects::{Ack, Effects, Happened, Message, Stale, Write, WriteWhat};
 use super::ids::{Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId};
 use super::leader::Leader;
@@ -61,7 +61,6 @@ pub struct Replica {
     /// From when on those who led before the present epoch deliver no more (rule R14).
     settled_at: Timestamp,
     pub(super) role: Role,
-    pub(super) bugs: Bugs,
 }
 
 /// What a copy is.
@@ -96,14 +95,7 @@ impl Replica {
             known: None,
             settled_at: Timestamp(0),
             role: Role::Mirror(Mirror::default()),
-            bugs: Bugs::default(),
         }
-    }
-
-    #[cfg(test)]
-    pub(super) fn set_bugs(&mut self, bugs: Bugs) {
-        self.bugs = bugs;
-        self.log.set_bugs(bugs);
     }
 
     /// Its log.
@@ -175,8 +167,8 @@ impl Replica {
         fx: &mut Effects,
     ) {
         let unregistered = registered != self.incarnation
-            && !self.bugs.has(Bug::ActsUnregistered)
-            && !self.bugs.has(Bug::LeadsAfterRestart);
+            && !Bug::ActsUnregistered.is_planted()
+            && !Bug::LeadsAfterRestart.is_planted();
         let older = self.known.as_ref().is_some_and(|known| known.cfg > record.cfg);
         let Some(mine) = record.replica(self.node).filter(|_| !unregistered && !older) else {
             return;
@@ -192,7 +184,7 @@ impl Replica {
         }
         if self.leads().is_none() && self.promised < record.epoch {
             // Rule R5: the agreed state fences as much as a leader's message does.
-            if !self.bugs.has(Bug::ActsUnregistered) {
+            if !Bug::ActsUnregistered.is_planted() {
                 self.promise(record.epoch, fx);
             }
         }
@@ -321,7 +313,7 @@ impl Replica {
     }
 
     fn ack_to(&self, leader: NodeId, received: OpIndex, fx: &mut Effects) {
-        let early = self.bugs.has(Bug::AcksBeforeSynced);
+        let early = Bug::AcksBeforeSynced.is_planted();
         let durable = if early { received } else { received.min(self.log.durable()) };
         let ack = Ack {
             queue: self.queue,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_cluster::replication::Bug;
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::checkpoint::Checkpoint;
 use leveret_engine::queue::ops::OpIndex;
@@ -99,7 +100,7 @@ impl Held {
         let Some(copy) = place.as_ref() else {
             return Now::Write(head(cell.id), checkpoint.retires);
         };
-        if copy.checkpoints_upto() < *last {
+        if copy.checkpoints_upto() < *last && !Bug::CheckpointsEarly.is_planted() {
             return Now::Wait;
         }
         copy.head(checkpoint.retires)

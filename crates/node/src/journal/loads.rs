@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use foldhash::HashMap;
 use leveret_cluster::replication::NodeId;
 use leveret_engine::queue::checkpoint::ChunkId;
 use leveret_engine::queue::ops::OpIndex;
@@ -16,6 +15,7 @@ use parking_lot::Mutex;
 use super::retire::chunk_key;
 use crate::connections::Handle;
 use crate::effects::Scope;
+use crate::id_map::IdMap;
 use crate::mailbox::Retry;
 use crate::node::Node;
 use crate::queues::QueueCell;
@@ -39,7 +39,7 @@ struct Inner {
     wanted: VecDeque<Load>,
     wakers: Vec<Waker>,
     /// Calls of `basic.get` that wait for their queue to have its head in memory, or to be allowed to hand it out.
-    gets: HashMap<QueueId, Vec<WaitingGet>>,
+    gets: IdMap<QueueId, Vec<WaitingGet>>,
 }
 
 enum WaitingGet {

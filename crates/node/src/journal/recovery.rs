@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
 use leveret_cluster::replication::Ticket;
 use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, read_kept};
 use leveret_engine::queue::checkpoint::{ChunkId, ChunkMeta};
@@ -17,6 +16,7 @@ use super::copies::is_note;
 use super::retire::Ops;
 use super::seal::{COPY, ENTRY_HEAD};
 use crate::effects::Scope;
+use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::{QueueCell, kept};
 use crate::replicas::ops_of;
@@ -191,7 +191,7 @@ impl FoundQueue {
 /// The queues that a store has.
 #[derive(Default)]
 pub(crate) struct Stock {
-    pub(crate) queues: HashMap<Slot, FoundQueue>,
+    pub(crate) queues: IdMap<Slot, FoundQueue>,
     /// Slots of queues that are not there any more.
     dropped: Vec<Slot>,
     unreadable: Vec<String>,
@@ -260,7 +260,7 @@ impl Node {
         delivered: Option<Delivered>,
         now: Timestamp,
     ) -> Result<Recovered, RecoveryError> {
-        let mut delivered = delivered.map(HashMap::from_iter);
+        let mut delivered = delivered.map(IdMap::from_iter);
         let find = |slot, id| {
             let cell = self.queues.get(id).filter(|cell| cell.keep.is_some())?;
             cell.place.set_slot(slot);
@@ -325,7 +325,7 @@ impl Node {
 fn replay_record(
     gcn: Gcn,
     record: &[u8],
-    queues: &mut HashMap<Slot, FoundQueue>,
+    queues: &mut IdMap<Slot, FoundQueue>,
 ) -> Result<Vec<Ops>, String> {
     let (mut all, mut read, mut left) = (Vec::new(), ReadRecord::new(record), record);
     while !left.is_empty() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use foldhash::{HashMap, HashSet};
+use foldhash::HashSet;
 use leveret_engine::QueueId;
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::checkpoint::{Checkpoint, ChunkBytes, InRecord};
@@ -16,6 +16,7 @@ use leveret_store::{
 };
 
 use super::Journal;
+use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::QueueCell;
 
@@ -160,7 +161,7 @@ impl Window {
 
 /// The queues of some records, oldest first, and the last of their ops there.
 fn last_ops<'a>(records: impl Iterator<Item = &'a Record>) -> Vec<Ops> {
-    let mut last: HashMap<QueueId, Ops> = HashMap::default();
+    let mut last: IdMap<QueueId, Ops> = IdMap::default();
     for ops in records.flat_map(|record| &record.queues) {
         last.insert(ops.cell.id, ops.clone());
     }

@@ -1,7 +1,6 @@
 //! What this node, as the leader of a queue, knows of publishers and consumers of other nodes, and of its own publishers
 //! to queues with several copies.
 
-use foldhash::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -14,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::consumer::{range_of, row};
 use super::home_of;
+use crate::id_map::IdMap;
 use crate::queues::QueueCell;
 
 /// Bytes that may be on their way to one consumer of another node: what its connection takes in one call, a few times.
@@ -22,12 +22,12 @@ pub(crate) const ROOM_BYTES: u64 = 1024 * 1024;
 /// What this node does for others.
 #[derive(Default)]
 pub(crate) struct Serving {
-    sessions: Mutex<HashMap<(QueueId, SessionId), Session>>,
-    takers: Mutex<HashMap<ConsumerId, Taker>>,
+    sessions: Mutex<IdMap<(QueueId, SessionId), Session>>,
+    takers: Mutex<IdMap<ConsumerId, Taker>>,
     /// What other nodes got by `basic.get` and have not settled.
-    gets: Mutex<HashMap<(NodeId, QueueId), RangeSet>>,
+    gets: Mutex<IdMap<(NodeId, QueueId), RangeSet>>,
     /// Who is to be told when this node leads a queue.
-    turned_away: Mutex<HashMap<QueueId, SmallVec<[NodeId; 2]>>>,
+    turned_away: Mutex<IdMap<QueueId, SmallVec<[NodeId; 2]>>>,
 }
 
 /// The publishes of a session to one queue, since this node leads it.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, Life};
 use leveret_cluster::replication::{
-    self, Epoch, Happened, Known, OpBytes, Origin, Part, Position, QueueRecord, Replica,
+    self, Bug, Epoch, Happened, Known, OpBytes, Origin, Part, Position, QueueRecord, Replica,
     ReplicaRole, SessionId, Supply, SyncMode, Ticket, Write, WriteWhat,
 };
 use leveret_engine::queue::Queue;
@@ -210,7 +210,7 @@ impl Copy {
         }
     }
 
-    fn replica(&self) -> Option<&Replica> {
+    pub(super) fn replica(&self) -> Option<&Replica> {
         if let Log::Live(replica) = &self.log { Some(replica) } else { None }
     }
 
@@ -612,7 +612,7 @@ impl Copy {
         let may = queue.leads()
             && self.leads().is_some()
             && now >= self.deliver_from
-            && now < lease_until
+            && (now < lease_until || Bug::DeliversWithoutLease.is_planted())
             && self.record().is_some_and(|record| record.has_quorum());
         if may != self.delivers {
             (self.delivers, self.turned) = (may, true);

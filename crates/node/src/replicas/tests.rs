@@ -21,11 +21,8 @@ fn text(value: &str) -> ParameterValue {
 }
 
 /// Three nodes, and a queue that is mirrored on all of them.
-fn mirrored(seed: u64, forgetful: bool) -> (World, QueueId) {
+fn mirrored(seed: u64) -> (World, QueueId) {
     let mut world = World::new(3, seed);
-    if forgetful {
-        world.forget_publishes();
-    }
     world.set_policy("main", &[("ha-mode", text("all"))]);
     let queue = world.declare(0, "main");
     whole(&mut world, queue);
@@ -92,7 +89,7 @@ fn what_a_mirror_lacks_comes_in_several_frames_if_it_is_much() {
 
 #[test]
 fn what_was_confirmed_is_there_when_its_leader_is_gone() {
-    let (mut world, queue) = mirrored(1, false);
+    let (mut world, queue) = mirrored(1);
     assert_eq!(publish(&mut world, queue, 0..100).len(), 100);
     let first = world.leader(queue).unwrap();
     world.crash(first, 0);
@@ -110,7 +107,7 @@ fn what_was_confirmed_is_there_when_its_leader_is_gone() {
 
 #[test]
 fn confirms_wait_for_a_mirror_that_does_not_answer_until_it_is_out_of_sync() {
-    let (mut world, queue) = mirrored(2, false);
+    let (mut world, queue) = mirrored(2);
     let leader = world.leader(queue).unwrap();
     let other = (leader + 1) % 3;
     world.cut(leader, other);
@@ -129,7 +126,7 @@ fn confirms_wait_for_a_mirror_that_does_not_answer_until_it_is_out_of_sync() {
 
 #[test]
 fn a_message_of_a_mirrored_queue_can_be_got_right_after_its_publish_on_every_node() {
-    let (mut world, queue) = mirrored(4, false);
+    let (mut world, queue) = mirrored(4);
     for on in 0..3 {
         let mut client = Client::new(world.node(on).unwrap(), world.time());
         client.publish(queue, &["a"]);
@@ -149,7 +146,7 @@ fn a_message_of_a_mirrored_queue_can_be_got_right_after_its_publish_on_every_nod
 #[test]
 fn the_first_publish_to_a_new_queue_does_not_wait_for_mirrors_that_hear_of_it_late() {
     for seed in 0..8 {
-        let (mut world, queue) = mirrored(seed, false);
+        let (mut world, queue) = mirrored(seed);
         let leader = world.leader(queue).unwrap();
         let mut publisher = Publisher::connect(&world, leader, queue);
         publisher.publish(&mut world, [1]);
@@ -160,7 +157,7 @@ fn the_first_publish_to_a_new_queue_does_not_wait_for_mirrors_that_hear_of_it_la
 
 #[test]
 fn a_leader_that_was_away_delivers_nothing_by_a_lease_that_is_over() {
-    let (mut world, queue) = mirrored(4, false);
+    let (mut world, queue) = mirrored(4);
     let leader = world.leader(queue).unwrap();
     publish(&mut world, queue, 0..1);
     world.set_away(leader, true);
@@ -208,7 +205,7 @@ fn a_queue_with_one_copy_gets_others_while_it_runs_and_loses_them_again() {
 
 #[test]
 fn a_leader_that_is_cut_off_confirms_nothing_and_takes_back_what_it_had() {
-    let (mut world, queue) = mirrored(4, false);
+    let (mut world, queue) = mirrored(4);
     publish(&mut world, queue, 0..20);
     let old = world.leader(queue).unwrap();
     for other in (0..3).filter(|other| *other != old) {
@@ -293,7 +290,7 @@ fn a_quorum_queue_has_three_copies_and_stops_without_a_majority() {
 #[test]
 fn a_mirror_that_was_away_is_copied_only_what_it_lacks() {
     for seed in 0..6 {
-        let (mut world, queue) = mirrored(seed, false);
+        let (mut world, queue) = mirrored(seed);
         let narrow = |world: &World, on| world.node(on).unwrap().set_window(2_048);
         (0..3).for_each(|on| narrow(&world, on));
         publish(&mut world, queue, 0..1_000);
@@ -358,7 +355,7 @@ fn copies_of_many_queues_wait_for_each_other() {
 
 #[test]
 fn what_stays_in_a_mirrored_queue_is_written_once_on_every_node() {
-    let (mut world, queue) = mirrored(6, false);
+    let (mut world, queue) = mirrored(6);
     (0..3).for_each(|on| world.node(on).unwrap().set_window(1_000_000));
     world.body_bytes = 6_000;
     let before: Vec<_> = (0..3).map(|on| world.written_bytes(on)).collect();
@@ -380,7 +377,7 @@ fn what_stays_in_a_mirrored_queue_is_written_once_on_every_node() {
 
 #[test]
 fn checkpoints_and_retired_records_are_enough_to_come_back() {
-    let (mut world, queue) = mirrored(5, false);
+    let (mut world, queue) = mirrored(5);
     for machine in 0..3 {
         world.node(machine).unwrap().set_window(4_096);
     }

@@ -42,8 +42,6 @@ pub(crate) struct World {
     scheduled: u64,
     /// What happened, to be compared with what the same seed does again.
     pub(crate) history: Vec<String>,
-    /// A planted bug: no publish that comes again is recognised.
-    forgetful: bool,
     /// Bytes that were sent as parts of copies.
     pub(crate) copied: usize,
     /// How long the messages of publishers are, at least.
@@ -160,7 +158,6 @@ impl World {
             events: BinaryHeap::new(),
             scheduled: 0,
             history: Vec::new(),
-            forgetful: false,
             copied: 0,
             body_bytes: 0,
         };
@@ -185,14 +182,6 @@ impl World {
         world.at(0, Event::Beat);
         world.run_for(CONNECT_MS);
         world
-    }
-
-    /// Plants a bug: no publish that comes again is recognised.
-    pub(crate) fn forget_publishes(&mut self) {
-        self.forgetful = true;
-        for node in (0..self.machines.len()).filter_map(|of| self.node(of)) {
-            node.replicas.forgetful.store(true, std::sync::atomic::Ordering::Relaxed);
-        }
     }
 
     pub(crate) fn time(&self) -> Timestamp {
@@ -320,7 +309,6 @@ impl World {
             keeps_messages: true,
         };
         let node = Node::new(config, now);
-        node.replicas.forgetful.store(self.forgetful, std::sync::atomic::Ordering::Relaxed);
         node.recover(&self.machines[of].store, None, now).unwrap();
         let learnt = self.list.items.len();
         let machine = &mut self.machines[of];

@@ -20,7 +20,7 @@ impl Metadata {
     /// only if there is no other.
     // rabbitmq: the oldest mirror is promoted
     pub(super) fn candidate(&self, record: &QueueRecord, last: Option<NodeId>) -> Option<NodeId> {
-        let anybody = self.bugs.has(Bug::ElectsAnybody);
+        let anybody = Bug::ElectsAnybody.is_planted();
         let may = |replica: &&ReplicaRecord| {
             (replica.is_in_sync() || anybody) && self.is_live(replica.node)
         };

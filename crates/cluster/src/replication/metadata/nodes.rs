@@ -64,7 +64,7 @@ impl Metadata {
         if lost {
             changes.notices.push(Notice::NodeLostData(id));
         }
-        let trusted = !lost || self.bugs.has(Bug::TrustsNewDisk);
+        let trusted = !lost || Bug::TrustsNewDisk.is_planted();
         for queue in self.queues_on(id) {
             self.start_again(queue, id, trusted, changes);
         }
@@ -74,7 +74,7 @@ impl Metadata {
 
     /// A copy is there again after its node has started.
     fn start_again(&mut self, queue: QueueId, id: NodeId, trusted: bool, changes: &mut Changes) {
-        let restarted = self.bugs.has(Bug::LeadsAfterRestart);
+        let restarted = Bug::LeadsAfterRestart.is_planted();
         self.change(queue, changes, |record, this| {
             if !trusted {
                 record.lose_sync(id);

@@ -52,7 +52,7 @@ impl Metadata {
                     .get(&node)
                     .is_some_and(|it| it.incarnation == wanted.node_incarnation);
             let unchecked =
-                self.bugs.has(Bug::AddsWithoutCheck) || self.bugs.has(Bug::JoinsUnconditionally);
+                Bug::AddsWithoutCheck.is_planted() || Bug::JoinsUnconditionally.is_planted();
             if !as_reported && !unchecked {
                 // The leader counts the copy until it learns that it need not. The same request must not come true later,
                 // so the record moves on.

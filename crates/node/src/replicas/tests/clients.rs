@@ -54,7 +54,7 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let (world, queue) = mirrored(seed, false);
+        let (world, queue) = mirrored(seed);
         let (began, members) = (world.now, [None, None, None]);
         let (seen, last) = (BTreeMap::new(), BTreeMap::new());
         Self { world, queue, began, members, lives: 0, seen, last }
@@ -295,7 +295,7 @@ fn got(world: &mut World, client: &mut Client, queue: QueueId) -> Delivery {
 /// A client of the leader's node that consumes with a prefetch of one and has the first of two messages; the lead then goes
 /// to another node.
 fn moved(with: impl FnOnce(&mut ConsumerSpec)) -> (World, QueueId, Client, Vec<Delivery>) {
-    let (mut world, queue) = mirrored(50, false);
+    let (mut world, queue) = mirrored(50);
     let old = world.leader(queue).unwrap();
     let mut client = Client::new(world.node(old).unwrap(), world.time());
     client.persistent = true;
@@ -363,7 +363,7 @@ fn what_a_client_acks_and_no_copy_had_is_no_other_message() {
 
 #[test]
 fn what_a_client_acks_while_the_leader_dies_does_not_come_again() {
-    let (mut world, queue) = mirrored(53, false);
+    let (mut world, queue) = mirrored(53);
     let old = world.leader(queue).unwrap();
     let mut client = Client::new(world.node((old + 1) % 3).unwrap(), world.time());
     client.persistent = true;
@@ -410,7 +410,7 @@ fn a_consumer_that_asked_for_it_is_cancelled_when_the_lead_is_handed_over() {
 
 #[test]
 fn a_worker_with_a_limit_for_its_channel_goes_on_when_its_own_node_leads() {
-    let (mut world, queue) = mirrored(54, false);
+    let (mut world, queue) = mirrored(54);
     let mut client = Client::new(world.node(1).unwrap(), world.time()).with_channel_limit(1);
     let spec = client.spec(0);
     client.consume(queue, spec);

@@ -1,5 +1,6 @@
 //! Publishes that come again since their answer was lost: each is in the queue once, and answered once.
 
+use leveret_cluster::replication::Bug;
 use std::collections::BTreeMap;
 
 use leveret_engine::parameter::ParameterValue;
@@ -13,7 +14,8 @@ const N: u32 = 12;
 
 /// A run: numbers are published on a node that does not lead, and the leader goes at some moment.
 fn run(seed: u64, forgetful: bool) -> Result<(), String> {
-    let (mut world, queue) = mirrored(seed, forgetful);
+    Bug::plant(forgetful.then_some(Bug::AppendsResentPublishes));
+    let (mut world, queue) = mirrored(seed);
     let leader = world.leader(queue).unwrap();
     let to = (leader + 1 + seed as usize % 2) % 3;
     let mut publisher = Publisher::connect(&world, to, queue);
@@ -75,7 +77,7 @@ fn a_publish_that_comes_again_is_there_once_and_answered_once() {
 
 #[test]
 fn a_publish_that_comes_again_is_known_when_the_mirrors_are_gone_by_then() {
-    let (mut world, queue) = mirrored(3, false);
+    let (mut world, queue) = mirrored(3);
     let old = world.leader(queue).unwrap();
     let (next, home) = ((old + 1) % 3, (old + 2) % 3);
     let mut publisher = Publisher::connect(&world, home, queue);
@@ -121,7 +123,7 @@ fn a_publish_to_a_queue_whose_node_does_not_come_back_is_refused() {
 
 #[test]
 fn nothing_is_remembered_of_publishers_whose_node_is_forgotten() {
-    let (mut world, queue) = mirrored(5, false);
+    let (mut world, queue) = mirrored(5);
     let leader = world.leader(queue).unwrap();
     let home = (leader + 1) % 3;
     let mut publisher = Publisher::connect(&world, home, queue);

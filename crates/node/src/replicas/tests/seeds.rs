@@ -41,7 +41,7 @@ struct Outcome {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let (mut world, queue) = mirrored(seed, false);
+        let (mut world, queue) = mirrored(seed);
         if seed.is_multiple_of(3) {
             world.body_bytes = LARGE;
         }

@@ -1,6 +1,6 @@
 //! The state that is searched, what can happen next, and what must hold.
 
-use super::super::super::bugs::{Bug, Bugs};
+use super::super::super::bugs::Bug;
 use super::super::super::{
     Alteration, Changes, ClusterCommand, Effects, Entry, Epoch, Happened, Incarnation, Message,
     Metadata, NodeId, OpBytes, Payload, Recovered, Replica, Reply, StoreMark, Ticket, WriteWhat,
@@ -26,7 +26,6 @@ pub(super) struct World {
     /// Who led in which epoch.
     leaders: Vec<(Epoch, usize)>,
     used: Used,
-    bugs: Bugs,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -142,7 +141,7 @@ fn place(node: NodeId) -> usize {
 impl World {
     /// Three registered nodes and an empty queue whose first `in_sync` copies are in sync.
     pub(super) fn new(in_sync: u64, bug: Option<Bug>) -> Self {
-        let bugs = Bugs::plant(bug);
+        Bug::plant(bug);
         let mut agreed = Agreed::of(N as u64);
         let queue =
             Queues::new(&[("ha-mode", "all".into())]).declare("q", leveret_engine::Table::new());
@@ -153,7 +152,6 @@ impl World {
         for node in in_sync + 1..=N as u64 {
             agreed.unfence(node);
         }
-        agreed.metadata.set_bugs(bugs);
         let metadata = agreed.metadata;
         let nodes = std::array::from_fn(|node| {
             let record = metadata.node(id(node)).unwrap();
@@ -173,7 +171,6 @@ impl World {
             ghost: Vec::new(),
             leaders: Vec::new(),
             used: Used::default(),
-            bugs,
         };
         (0..N).for_each(|node| world.open(node));
         world
@@ -214,7 +211,6 @@ impl World {
             ..Recovered::default()
         };
         let mut replica = Replica::new(self.queue, id(node), *incarnation, recovered);
-        replica.set_bugs(self.bugs);
         self.nodes[node].replica = Some(replica);
     }
 
@@ -236,7 +232,7 @@ impl World {
     }
 
     fn learns(&self, node: usize) -> bool {
-        let anyway = self.bugs.has(Bug::ActsUnregistered) || self.bugs.has(Bug::LeadsAfterRestart);
+        let anyway = Bug::ActsUnregistered.is_planted() || Bug::LeadsAfterRestart.is_planted();
         let Some(replica) = &self.nodes[node].replica else { return false };
         let leads = self.record().leader.is_some_and(|leader| {
             leader.node == id(node) && Some(leader.incarnation) == self.nodes[node].incarnation
@@ -385,7 +381,7 @@ impl World {
 
     /// With the bugs that are about it, a process does not wait for its number.
     fn start_unregistered(&mut self, node: usize) {
-        if self.bugs.has(Bug::ActsUnregistered) || self.bugs.has(Bug::LeadsAfterRestart) {
+        if Bug::ActsUnregistered.is_planted() || Bug::LeadsAfterRestart.is_planted() {
             let last = (0..N).map(|node| self.metadata.node(id(node)).unwrap().incarnation).max();
             self.nodes[node].incarnation = Some(last.unwrap().next());
             self.open(node);

@@ -2,7 +2,7 @@
 //! openraft does to get there is tested elsewhere.
 
 use super::world::{Packet, World, id_of};
-use crate::replication::bugs::Bugs;
+use crate::replication::bugs::Bug;
 use crate::replication::{
     Changes, ClusterCommand, Controller, Incarnation, Metadata, NodeId, NodeRole, Reply, StoreMark,
 };
@@ -21,11 +21,9 @@ pub(super) struct Agreement {
 }
 
 impl Agreement {
-    pub(super) fn new(bugs: Bugs) -> Self {
-        let mut metadata = Metadata::default();
-        metadata.set_bugs(bugs);
+    pub(super) fn new() -> Self {
         Self {
-            states: vec![metadata],
+            states: vec![Metadata::default()],
             leader: None,
             controller: Controller::default(),
             next_election: 0,
@@ -115,7 +113,7 @@ impl World {
             // Some of those that are only cut off are behind a firewall that says they are gone.
             let firewalls = (self.now / 1_000).is_multiple_of(2);
             // A planted bug is found sooner where dead nodes keep what they lead for a while.
-            let silent = self.bugs.any();
+            let silent = Bug::planted().is_some();
             let (machines, network) = (&self.machines, &self.network);
             let is_gone = |node: NodeId| {
                 let at = (0..machines.len()).find(|at| id_of(*at) == node);

@@ -154,7 +154,6 @@ impl World {
     fn open(&mut self, node: usize, incarnation: Incarnation) {
         let (recovered, content) = self.machines[node].disk.recovered();
         let mut replica = Replica::new(self.queue, id_of(node), incarnation, recovered);
-        replica.set_bugs(self.bugs);
         let Some(process) = &mut self.machines[node].process else { return };
         (process.checkpoint, process.committed) = (content.clone(), content);
         process.replica = Some(replica);
@@ -449,7 +448,7 @@ impl World {
     /// Delivers what is visible to consumers that have room. Rule R14: with a lease only.
     pub(super) fn deliver(&mut self, node: usize) {
         let now = self.clock(node);
-        let anyway = self.bugs.has(Bug::DeliversWithoutLease);
+        let anyway = Bug::DeliversWithoutLease.is_planted();
         let Some(process) = &mut self.machines[node].process else { return };
         let lease = process.lease.is_valid(now);
         let Some(leading) = &mut process.leading else { return };

@@ -6,7 +6,7 @@ use super::disk::Disk;
 use super::faults::{Fault, Faults};
 use super::network::Network;
 use super::process::Process;
-use crate::replication::bugs::{Bug, Bugs};
+use crate::replication::bugs::Bug;
 use crate::replication::tests::support::{Queues, name_of};
 use crate::replication::wire::{Frame, PAYLOAD_BYTES_MAX};
 use crate::replication::{ClusterCommand, Message, NodeId, NodeRole, StoreMark};
@@ -144,7 +144,6 @@ pub(super) struct World {
     pub(super) faults: Faults,
     pub(super) queues: Queues,
     pub(super) queue: QueueId,
-    pub(super) bugs: Bugs,
     pub(super) next_id: u32,
     hasher: DefaultHasher,
     story: VecDeque<String>,
@@ -186,14 +185,14 @@ pub(super) fn run(setting: Setting) -> Ended {
 impl World {
     fn new(setting: &Setting) -> Self {
         let mut random = StdRng::seed_from_u64(setting.seed);
-        let bugs = Bugs::plant(setting.bug);
+        Bug::plant(setting.bug);
         let mut queues = Queues::new(&setting.policy);
         let mut arguments = Table::new();
         if setting.quorum {
             arguments.insert("x-queue-type", "quorum");
         }
         let queue = queues.declare("q", arguments);
-        let mut agreement = Agreement::new(bugs);
+        let mut agreement = Agreement::new();
         for node in 0..3 {
             let role = if node < setting.n_data { NodeRole::Data } else { NodeRole::Witness };
             agreement.found(name_of(node as u64 + 1), role, store_of(node));
@@ -222,7 +221,6 @@ impl World {
             faults: Faults::default(),
             queues,
             queue: queue.id,
-            bugs,
             next_id: 1,
             hasher: DefaultHasher::new(),
             story: VecDeque::new(),
