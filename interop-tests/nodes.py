@@ -1,11 +1,10 @@
 """Brokers of a test's own that form a cluster by themselves, and waiting with a limit."""
-import base64
+import json
 import os
 import signal
 import socket
 import subprocess
 import time
-import urllib.request
 
 BINARY = os.environ.get("LEVERET_BIN")
 SECRET = "what all nodes know"
@@ -30,15 +29,27 @@ def until(condition, seconds=60):
         time.sleep(0.2)
 
 
+def curl(port, path, method="GET", body=None):
+    host = os.environ.get("AMQP_HOST", "127.0.0.1")
+    command = ["curl", "-fsS", "-m", "10", "-u", "guest:guest", "-X", method, f"http://{host}:{port}/api/{path}"]
+    if body is not None:
+        command += ["-H", "content-type: application/json", "-d", json.dumps(body)]
+    done = subprocess.run(command, capture_output=True, text=True)
+    if done.returncode:
+        raise OSError(done.stderr)
+    return json.loads(done.stdout) if done.stdout else None
+
+
 class Node:
     """One broker, which keeps its ports and its data when it is started again."""
 
     def __init__(self, folder, number, seeds, **environment):
         self.name = f"rabbit@n{number}"
         self.amqp, self.http = free_port(), free_port()
+        self.data = folder / f"data-{number}"
         self.log = open(folder / f"log-{number}", "w+")
         self.command = [
-            BINARY, "serve", "--data-dir", folder / f"data-{number}", "--node-name", self.name,
+            BINARY, "serve", "--data-dir", self.data, "--node-name", self.name,
             "--cluster-listen", seeds[number - 1],
             "--amqp-listen", f"127.0.0.1:{self.amqp}",
             "--management-listen", f"127.0.0.1:{self.http}",
@@ -53,11 +64,10 @@ class Node:
 
     def can_be_missed(self):
         """Whether the others go on without it. A node that has just joined does not vote yet."""
-        request = urllib.request.Request(
-            f"http://127.0.0.1:{self.http}/api/health/checks/node-is-quorum-critical",
-            headers={"authorization": "Basic " + base64.b64encode(b"guest:guest").decode()})
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            return answer.status == 200
+        return curl(self.http, "health/checks/node-is-quorum-critical")["status"] == "ok"
+
+    def ctl(self, *words):
+        subprocess.run([BINARY, "ctl", "--data-dir", self.data, *words], check=True)
 
     def kill(self):
         self.process.send_signal(signal.SIGKILL)

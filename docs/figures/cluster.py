@@ -16,7 +16,7 @@ import time
 import urllib.request
 
 from frames import Connection, method, publish, short, table
-from nodes import Node, free_port, spares, until
+from nodes import cluster
 
 QUEUES = int(sys.argv[2]) if len(sys.argv) > 2 else 10_000
 IDLE_SECONDS = 20
@@ -113,18 +113,10 @@ def kill(nodes):
     print(f"killed the leader of {len(led):,} queues; a message was safe in each after {time.monotonic() - start:.1f} s")
 
 
-with tempfile.TemporaryDirectory() as folder:
-    ports = [free_port() for _ in range(3)]
-    nodes = [Node(folder, number, ports) for number in (1, 2, 3)]
-    try:
-        until(lambda: all(map(spares, nodes)))
-        definition = {"ha-mode": "all", "ha-sync-mode": "automatic"}
-        nodes[0].ask("PUT", "policies/%2F/ha", {"pattern": "^q-", "apply-to": "queues", "definition": definition})
-        idle(nodes)
-        move(nodes)
-        deliver(nodes)
-        kill(nodes)
-    finally:
-        for node in nodes:
-            node.process.kill()
-            node.process.wait()
+with tempfile.TemporaryDirectory() as folder, cluster(folder) as nodes:
+    definition = {"ha-mode": "all", "ha-sync-mode": "automatic"}
+    nodes[0].ask("PUT", "policies/%2F/ha", {"pattern": "^q-", "apply-to": "queues", "definition": definition})
+    idle(nodes)
+    move(nodes)
+    deliver(nodes)
+    kill(nodes)

@@ -9,7 +9,7 @@ import sys
 import tempfile
 import time
 
-from nodes import PROGRAM, Node, free_port, spares, until
+from nodes import PROGRAM, cluster
 
 FOLDER = sys.argv[2] if len(sys.argv) > 2 else "/tmp"
 LOADS = ["--confirms 1000 --consumers 0", "--confirms 100 --consumers 0", "--confirms 1000 --rate 1000"]
@@ -26,27 +26,18 @@ def raw(folder, load):
 
 
 def main():
-    with tempfile.TemporaryDirectory(dir=FOLDER) as folder:
-        ports = [free_port() for _ in range(3)]
-        nodes = [Node(folder, number, ports) for number in (1, 2, 3)]
-        try:
-            until(lambda: all(spares(node) for node in nodes))
-            nodes[0].ask("PUT", "policies/%2F/all", {"pattern": "^perf", "definition": {"ha-mode": "all"}})
-            for number, load in enumerate(LOADS):
-                rate, p99 = raw(folder, load)
-                # The files that were removed keep the disk busy for a while.
-                time.sleep(REST)
-                to = ["--uri", f"amqp://guest:guest@127.0.0.1:{nodes[0].amqp}/%2f", "--queue", f"perf-{number}"]
-                run = subprocess.run([*PERF, "--persistent", "--durable", *load.split(), *to], stdout=subprocess.PIPE, check=True)
-                figures = json.loads(run.stdout)
-                confirmed, own = figures["confirmed_per_second"], figures["confirm_latency_us"]
-                print(f"{load}: {confirmed:,.0f}/s beside {rate:,.0f}/s ({confirmed / rate:.2f}), "
-                      f"confirms p50 {own['p50']:,.0f} µs, p99 {own['p99']:,.0f} µs beside {p99:,.0f} µs", flush=True)
-        finally:
-            for node in nodes:
-                node.process.terminate()
-            for node in nodes:
-                node.process.wait()
+    with tempfile.TemporaryDirectory(dir=FOLDER) as folder, cluster(folder) as nodes:
+        nodes[0].ask("PUT", "policies/%2F/all", {"pattern": "^perf", "definition": {"ha-mode": "all"}})
+        for number, load in enumerate(LOADS):
+            rate, p99 = raw(folder, load)
+            # The files that were removed keep the disk busy for a while.
+            time.sleep(REST)
+            to = ["--uri", nodes[0].uri, "--queue", f"perf-{number}"]
+            run = subprocess.run([*PERF, "--persistent", "--durable", *load.split(), *to], stdout=subprocess.PIPE, check=True)
+            figures = json.loads(run.stdout)
+            confirmed, own = figures["confirmed_per_second"], figures["confirm_latency_us"]
+            print(f"{load}: {confirmed:,.0f}/s beside {rate:,.0f}/s ({confirmed / rate:.2f}), "
+                  f"confirms p50 {own['p50']:,.0f} µs, p99 {own['p99']:,.0f} µs beside {p99:,.0f} µs", flush=True)
 
 
 main()

@@ -1,4 +1,5 @@
 """Brokers of one cluster on this machine, of the program that the command line names first."""
+import contextlib
 import json
 import os
 import socket
@@ -19,6 +20,7 @@ def free_port():
 class Node:
     def __init__(self, folder, number, ports):
         self.name, self.amqp, self.http = f"rabbit@n{number}", free_port(), free_port()
+        self.uri = f"amqp://guest:guest@127.0.0.1:{self.amqp}/%2f"
         seeds = ",".join(f"127.0.0.1:{port}" for port in ports)
         settings = {"SECRET": "what all nodes know", "SEEDS": seeds, "LISTEN": f"127.0.0.1:{ports[number - 1]}"}
         self.process = subprocess.Popen(
@@ -58,3 +60,17 @@ def until(condition):
 
 def spares(node):
     return node.ask("GET", "health/checks/node-is-quorum-critical")["status"] == "ok"
+
+
+@contextlib.contextmanager
+def cluster(folder):
+    """Three nodes, of which any one may fail."""
+    ports = [free_port() for _ in range(3)]
+    nodes = [Node(folder, number, ports) for number in (1, 2, 3)]
+    try:
+        until(lambda: all(map(spares, nodes)))
+        yield nodes
+    finally:
+        for node in nodes:
+            node.process.kill()
+            node.process.wait()

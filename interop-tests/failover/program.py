@@ -9,6 +9,7 @@ import threading
 import time
 
 import pika
+from pika.adapters.utils.connection_workflow import AMQPConnectorException
 
 name, queue, *brokers = sys.argv[1:]
 publishing, consuming = threading.Event(), threading.Event()
@@ -30,14 +31,16 @@ def keep(wanted, work):
         try:
             with pika.BlockingConnection(parameters) as connection:
                 work(connection.channel())
-        except (pika.exceptions.AMQPError, OSError):
+        except (pika.exceptions.AMQPError, AMQPConnectorException, OSError):
             time.sleep(0.1)
 
 
 def publish(channel):
     channel.confirm_delivery()
+    say("connected", "publisher")
     while publishing.is_set():
         message = f"{name}-{next(numbers)}"
+        say("publishes", message)
         persistent = pika.BasicProperties(delivery_mode=2)
         channel.basic_publish("", queue, message.encode(), persistent, mandatory=True)
         say("confirmed", message)
@@ -45,6 +48,7 @@ def publish(channel):
 
 def consume(channel):
     channel.basic_qos(prefetch_count=20)
+    say("connected", "consumer")
     for method, _, body in channel.consume(queue, inactivity_timeout=0.2):
         if method:
             say("again" if method.redelivered else "new", body.decode())

@@ -1,6 +1,5 @@
 """Programs that connect again, while their connections are closed and their brokers are killed."""
 import collections
-import json
 import os
 import subprocess
 import sys
@@ -10,7 +9,7 @@ import urllib.parse
 
 import pytest
 
-from nodes import BINARY, three, until
+from nodes import curl, until
 
 KILLS = int(os.environ.get("LEVERET_KILLS", "2"))
 QUEUE = "failover"
@@ -18,17 +17,6 @@ QUEUE = "failover"
 # As the scripts that people have set it.
 POLICY = {"pattern": "^failover", "apply-to": "queues", "definition": {
     "ha-mode": "all", "ha-sync-mode": "automatic", "ha-promote-on-failure": True}}
-
-
-def curl(port, path, method="GET", body=None):
-    host = os.environ.get("AMQP_HOST", "127.0.0.1")
-    command = ["curl", "-fsS", "-m", "10", "-u", "guest:guest", "-X", method, f"http://{host}:{port}/api/{path}"]
-    if body is not None:
-        command += ["-H", "content-type: application/json", "-d", json.dumps(body)]
-    done = subprocess.run(command, capture_output=True, text=True)
-    if done.returncode:
-        raise OSError(done.stderr)
-    return json.loads(done.stdout) if done.stdout else None
 
 
 class Program:
@@ -102,13 +90,6 @@ def test_programs_go_on_when_their_connections_are_closed(programs):
     running.go_on()
     running.end(port)
     curl(port, f"queues/%2F/{QUEUE}", "DELETE")
-
-
-@pytest.fixture
-def nodes(tmp_path):
-    if not BINARY:
-        pytest.skip("LEVERET_BIN names no broker to start")
-    yield from three(tmp_path)
 
 
 def test_nothing_confirmed_is_lost_when_leaders_are_killed(nodes, programs):

@@ -6,6 +6,8 @@
     reason = "a test that cannot go on fails"
 )]
 
+pub(crate) mod pika;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +27,7 @@ use tokio::task::JoinHandle;
 
 use crate::node::Node;
 use crate::{PATIENCE, eventually};
+use pika::Pika;
 
 /// The queue.
 pub const QUEUE: &str = "mirrored";
@@ -33,6 +36,9 @@ pub const QUEUE: &str = "mirrored";
 pub const POLICY: &str = r#"{"pattern":"^mirrored","apply-to":"queues","definition":
     {"ha-mode":"all","ha-sync-mode":"automatic","ha-promote-on-failure":true}}"#;
 
+/// Publishers, and consumers: lapin on each node, and pika.
+const CLIENTS: usize = 4;
+
 /// What one publisher has under way.
 const WINDOW: u64 = 50;
 
@@ -40,10 +46,10 @@ const WINDOW: u64 = 50;
 #[derive(Default)]
 struct Ledger {
     /// By publisher, how many it has published.
-    published: [u64; 3],
+    published: [u64; CLIENTS],
     /// By publisher, the first that it published on each of its connections. Only what comes on one of them is in order: a node
     /// may still be passing on what it got when the publisher has long gone on elsewhere.
-    connections: [BTreeSet<u64>; 3],
+    connections: [BTreeSet<u64>; CLIENTS],
     confirmed: BTreeSet<(usize, u64)>,
     /// How often each was delivered, and how often that was said to be the first time.
     delivered: BTreeMap<(usize, u64), (u32, u32)>,
@@ -56,6 +62,11 @@ impl Ledger {
     /// A publisher has a new connection.
     fn connect(&mut self, from: usize) {
         self.connections[from].insert(self.published[from]);
+    }
+
+    /// So has a consumer.
+    fn consume(&mut self, at: usize) {
+        self.last.retain(|(to, _), _| *to != at);
     }
 
     /// Numbers the next message of a publisher.
@@ -74,7 +85,7 @@ impl Ledger {
         let text = String::from_utf8_lossy(body);
         let parts =
             text.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-        let Some(id @ (from, number)) = parts.filter(|(from, n)| *n < self.published[*from]) else {
+        let Some(id @ (from, number)) = parts.filter(|(from, _)| *from < CLIENTS) else {
             return self.wrong.push(format!("{text} was never published"));
         };
         let (times, firsts) = self.delivered.entry(id).or_default();
@@ -95,6 +106,9 @@ impl Ledger {
     /// What was wrong, now that all is over.
     fn closed(&mut self) -> Vec<String> {
         let mut wrong = std::mem::take(&mut self.wrong);
+        // Only now: pika's word that it publishes may come after its message.
+        let unknown = self.delivered.keys().filter(|(from, n)| *n >= self.published[*from]);
+        wrong.extend(unknown.map(|(from, number)| format!("{from}-{number} was never published")));
         let lost = self.confirmed.iter().filter(|id| !self.delivered.contains_key(id));
         wrong.extend(
             lost.map(|(from, number)| format!("{from}-{number} was confirmed and is lost")),
@@ -115,6 +129,7 @@ pub struct Load {
     shared: Arc<Shared>,
     publishers: Vec<JoinHandle<()>>,
     consumers: Vec<JoinHandle<()>>,
+    pika: Option<Pika>,
     runtime: Runtime,
 }
 
@@ -148,9 +163,16 @@ impl Load {
             publishers.push(runtime.spawn(publisher(Arc::clone(&shared), at)));
             consumers.push(runtime.spawn(consumer(Arc::clone(&shared), at)));
         }
-        let load = Self { shared, publishers, consumers, runtime };
+        let load = Self { shared, publishers, consumers, pika: None, runtime };
         nodes.iter().enumerate().for_each(|(at, node)| load.up(at, node));
         load
+    }
+
+    /// The same with a program in Python beside them. For nodes on machines of their own, which keep their addresses.
+    #[must_use]
+    pub fn in_two_languages(nodes: &[Node]) -> Self {
+        let load = Self::start(nodes);
+        Self { pika: Some(Pika::start(&load.shared, nodes)), ..load }
     }
 
     /// A node is down.
@@ -178,7 +200,8 @@ impl Load {
 
     /// Ends the publishers, waits until all is consumed, and makes sure that nothing was wrong.
     #[track_caller]
-    pub fn end(self, nodes: &[Node]) {
+    pub fn end(mut self, nodes: &[Node]) {
+        self.pika.iter_mut().for_each(Pika::publish_no_more);
         self.shared.publishing.store(false, Ordering::Relaxed);
         eventually("publishers have ended", PATIENCE * 2, || {
             self.publishers.iter().all(JoinHandle::is_finished).then_some(())
@@ -191,6 +214,9 @@ impl Load {
         eventually("consumers have ended", PATIENCE * 2, || {
             self.consumers.iter().all(JoinHandle::is_finished).then_some(())
         });
+        if let Some(pika) = self.pika {
+            pika.end();
+        }
         self.runtime.shutdown_background();
         let wrong = self.shared.ledger.lock().unwrap().closed();
         assert!(wrong.is_empty(), "{}\n{wrong:#?}", wrong.len());
@@ -283,7 +309,7 @@ impl Shared {
         let consumer =
             channel.basic_consume(QUEUE.into(), "".into(), options, FieldTable::default());
         let mut consumer = within(consumer).await??;
-        self.ledger.lock().unwrap().last.retain(|(to, _), _| *to != at);
+        self.ledger.lock().unwrap().consume(at);
         while self.consuming.load(Ordering::Relaxed) {
             let next = tokio::time::timeout(Duration::from_millis(200), consumer.next());
             let Ok(next) = next.await else { continue };

@@ -51,6 +51,7 @@ impl Network {
             eprintln!("NOT RUN: this test needs network namespaces and nftables: {reason}");
             return None;
         }
+        crate::mirrored::pika::prepare();
         run_apart(test);
         None
     }

@@ -78,7 +78,7 @@ fn suffers<T: Fn()>(test: T, faults: &[Fault]) {
     // A node with the only copy of a queue is not forgotten, even if its disk is lost.
     assert_eq!(nodes[0].http().request("DELETE", "/api/queues/%2f/before", "").0, 204);
     declare(&nodes);
-    let load = Load::start(&nodes);
+    let load = Load::in_two_languages(&nodes);
     let mut scene = Scene { network, nodes, load };
     for seed in seeds(1, rounds(1)) {
         let mut faults = faults.to_vec();

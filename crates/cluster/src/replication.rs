@@ -38,8 +38,8 @@ pub mod wire;
 pub use bugs::Bug;
 pub use controller::{Controller, FENCE_AFTER_MS, GONE_AFTER_MS, HEARTBEAT_MS, REPLACE_AFTER_MS};
 pub use effects::{
-    Ack, Alteration, Append, Conflict, Effects, Fatal, Happened, Has, Message, Part, PartAck,
-    Stale, Supply, Write, WriteWhat,
+    Ack, Alteration, Append, Conflict, Effects, Fatal, Follows, Happened, Has, Message, Part,
+    PartAck, Stale, Supply, Write, WriteWhat,
 };
 pub use ids::{Cfg, Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId, StoreMark};
 pub use lease::{LEASE_MS, LEASE_OVER_MS, Lease};
@@ -50,7 +50,7 @@ pub use metadata::{
     SyncMode,
 };
 pub use peer::{APPEND_BYTES_MAX, RESEND_AFTER_MS, WINDOW_ENTRIES_MAX};
-pub use placement::{HaMode, Locator, Placement, Promote};
+pub use placement::{HaMode, Locator, Placement, Promote, sync_batch_size};
 pub use replica::{ISR_LAG_MS, NotLeading, Recovered, Replica};
 pub use sessions::{Admitted, Gap, Known, Numbers};
 

@@ -266,7 +266,8 @@ impl Block {
     }
 
     /// Whether record `at` stands for a message that is not there.
-    pub(crate) fn is_hole(&self, at: u32) -> bool {
+    #[must_use]
+    pub fn is_hole(&self, at: u32) -> bool {
         record::is_hole(&self.bytes[self.start_of(at)..])
     }
 

@@ -545,6 +545,8 @@ impl Queue {
     fn level_for(&mut self, priority: u8) -> &mut Level {
         let at = self.levels.partition_point(|level| level.priority > priority);
         if self.levels.get(at).is_none_or(|level| level.priority != priority) {
+            // Most queues have one.
+            self.levels.reserve_exact(1);
             self.levels.insert(at, Level::new(priority));
         }
         &mut self.levels[at]

@@ -51,6 +51,7 @@ type Answer = Result<Response, ApiError>;
 
 pub(crate) use definitions::import_bytes as import_definitions;
 pub use definitions::rehearse_definitions;
+pub use messages::message_json;
 pub use node::PLUGINS;
 pub use policies::WARNING;
 

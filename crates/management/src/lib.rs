@@ -36,7 +36,7 @@ mod fake;
 #[cfg(test)]
 mod tests;
 
-pub use api::{PLUGINS, WARNING, rehearse_definitions};
+pub use api::{PLUGINS, WARNING, message_json, rehearse_definitions};
 pub use hashing::Hashing;
 pub use samples::{ROUND_EVERY, Samples};
 

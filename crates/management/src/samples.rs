@@ -133,6 +133,7 @@ struct Row {
 
 impl Row {
     fn new(subject: Subject, values: Box<[u64]>) -> Self {
+        let values = if values.iter().all(|value| *value == 0) { Box::default() } else { values };
         Self { subject, values, delivers_at_once: false }
     }
 }
@@ -149,7 +150,6 @@ impl Series {
 
     fn add(&mut self, at: u64, values: Box<[u64]>, per_object: usize) {
         self.seen = at;
-        let values = if values.iter().all(|value| *value == 0) { Box::default() } else { values };
         if self.points.back().is_some_and(|last| last.values == values) {
             return;
         }
@@ -171,7 +171,7 @@ impl Series {
 fn look(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
     let values = counters::of_node(&registry.totals(), node);
     let mut rows = vec![Row::new(Subject::Node, values)];
-    rows.extend(look_at_queues(registry));
+    look_at_queues(registry, &mut rows);
     for connection in registry.connections() {
         let values = counters::of_connection(&connection);
         rows.push(Row::new(Subject::Connection(connection.id), values));
@@ -187,8 +187,8 @@ fn look(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
     rows
 }
 
-/// The queues, and the vhosts with what their queues hold together.
-fn look_at_queues(registry: &dyn Registry) -> Vec<Row> {
+/// Adds the queues, and the vhosts with what their queues hold together.
+fn look_at_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
     let mut vhosts: Vec<(Arc<str>, Vec<QueueId>)> = Vec::new();
     let mut room = OBJECTS_MAX;
     registry.with_topology(&mut |topology| {
@@ -199,22 +199,21 @@ fn look_at_queues(registry: &dyn Registry) -> Vec<Row> {
         }
     });
     let totals = registry.vhost_totals();
-    let mut rows = Vec::new();
+    // At once: what growing leaves behind stays resident until the next round.
+    rows.reserve((OBJECTS_MAX - room).next_power_of_two());
     for (vhost, queues) in vhosts {
         let mut lengths = Lengths::default();
         for id in queues {
             let Some(figures) = registry.queue_figures(id) else { continue };
             lengths.add(&figures.counts);
             rows.push(Row {
-                subject: Subject::Queue(id),
-                values: counters::of_queue(&figures),
                 delivers_at_once: figures.delivers_at_once,
+                ..Row::new(Subject::Queue(id), counters::of_queue(&figures))
             });
         }
         let totals = totals.get(&vhost).copied().unwrap_or_default();
         rows.push(Row::new(Subject::Vhost(vhost), counters::of_vhost(&totals, lengths)));
     }
-    rows
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod loads;
 mod recovery;
 mod retire;
 mod seal;
+mod set_aside;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
 
 use crate::connections::Handle;
+use crate::id_map::IdMap;
 use crate::queues::QueueCell;
 use held::Holding;
 use loads::Loads;
@@ -47,6 +49,7 @@ pub(crate) use recovery::take_stock;
 pub use recovery::{Delivered, Recovered, RecoveryError};
 pub(crate) use retire::Written;
 pub use seal::Sealed;
+pub use set_aside::OldCopy;
 
 /// Bytes that wait to be written beyond which publishers rest until less does: a disk that is slower than its
 /// publishers must not fill the memory. Some hundredths of a second of what a fast disk takes; several copies of it are on the way.
@@ -80,7 +83,7 @@ const PATIENCE: Duration = Duration::from_millis(1);
 const GIVES_WAY_FOR: Duration = Duration::from_millis(10);
 
 /// What of a group is spoken of by no byte count: ranges and lists.
-const OP_BYTES: usize = 48;
+pub(crate) const OP_BYTES: usize = 48;
 
 /// The ops that wait to be written, and what is known of those that were.
 #[derive(Default)]
@@ -128,6 +131,8 @@ struct Open {
     bytes: usize,
     /// Slots of queues that are gone.
     dropped: Vec<Slot>,
+    /// Slots that are to be read out before they go.
+    set_aside: IdMap<Slot, Arc<QueueCell>>,
     /// Turns that took messages from one queue and have not put them into the next yet.
     holds: u32,
     /// Publishers that are not read until the group is closed.
@@ -150,14 +155,16 @@ struct Closed {
 /// What one queue has in a group.
 struct Entry {
     cell: Arc<QueueCell>,
+    /// How often its copy here had been given up before.
+    given_up: u64,
     content: Content,
 }
 
 enum Content {
     /// The ops of a queue that has no other copy.
     Ops(Vec<LoggedOp>),
-    /// What a copy keeps: in which life of its place, up to which entry and under which ticket.
-    Copy { life: u64, writes: Vec<CopyWrite>, last: OpIndex, ticket: Ticket },
+    /// What a copy keeps: up to which entry and under which ticket.
+    Copy { writes: Vec<CopyWrite>, last: OpIndex, ticket: Ticket },
 }
 
 /// What a queue's cell remembers for the journal.
@@ -353,22 +360,22 @@ impl Open {
     fn entry(&mut self, cell: &Arc<QueueCell>, copy: bool) -> usize {
         self.make_room();
         let place = &cell.place;
+        let given_up = place.given_up.load(Ordering::Relaxed);
         if place.group.load(Ordering::Relaxed) == self.number + 1 {
             let at = place.entry.load(Ordering::Relaxed);
-            let known = self.entries.get(at).map(|entry| &entry.content);
-            if matches!(known, Some(Content::Copy { .. })) == copy {
+            let known = self.entries.get(at).filter(|entry| entry.given_up == given_up);
+            if known.is_some_and(|entry| matches!(entry.content, Content::Copy { .. }) == copy) {
                 return at;
             }
         }
         let at = self.entries.len();
         let content = if copy {
-            let life = place.given_up.load(Ordering::Relaxed);
             let (writes, last, ticket) = Default::default();
-            Content::Copy { life, writes, last, ticket }
+            Content::Copy { writes, last, ticket }
         } else {
             Content::Ops(Vec::new())
         };
-        self.entries.push(Entry { cell: Arc::clone(cell), content });
+        self.entries.push(Entry { cell: Arc::clone(cell), given_up, content });
         place.group.store(self.number + 1, Ordering::Relaxed);
         place.entry.store(at, Ordering::Relaxed);
         at

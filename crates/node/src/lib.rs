@@ -54,7 +54,7 @@ mod timers;
 mod topology;
 mod views;
 
-pub use journal::{Delivered, Load, Recovered, RecoveryError, Sealed};
+pub use journal::{Delivered, Load, OldCopy, Recovered, RecoveryError, Sealed};
 pub use node::{Node, NodeConfig};
 pub use operators::{Taken, Untold};
 pub use passwords::SlowWork;

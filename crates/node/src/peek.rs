@@ -41,13 +41,13 @@ impl Node {
             (queue.peek(from, budget, &mut found, fx), queue.counts().ready)
         });
         self.finish(&mut scope);
-        let messages = found.iter().map(|message| copy(message, keep_bytes)).collect();
+        let messages = found.iter().map(|message| shown(message, keep_bytes)).collect();
         Peeked { messages, ready, next }
     }
 }
 
 /// A message as `basic.get` would show it; how many are behind it, whoever puts them together knows.
-fn copy(found: &Delivery, keep_bytes: usize) -> HandGot {
+pub(crate) fn shown(found: &Delivery, keep_bytes: usize) -> HandGot {
     let record = found.block.record(found.first);
     let body = record.body().bytes();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

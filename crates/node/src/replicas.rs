@@ -11,6 +11,7 @@
 //! *Invariant:* the lock of a copy is taken under that of its queue, and frames are sent under both.
 
 mod copy;
+mod damage;
 mod incoming;
 mod parts;
 mod records;
@@ -60,6 +61,8 @@ pub(crate) struct Replicas {
     parts: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
     /// Bytes of parts that may be read while publishers write.
     credit: AtomicIsize,
+    /// Until when publishers are taken to be ahead of the disk.
+    busy_until: AtomicU64,
     /// Bytes of parts that are on their way to mirrors.
     under_way: Arc<AtomicUsize>,
     /// Why this node must not go on.
@@ -106,6 +109,7 @@ impl Node {
         self.tell_operators(now);
         self.refuse_stuck(now);
         self.tell_held_up();
+        self.journal.loads.try_again();
         if before > now.plus(LAPSES_MS).0 {
             return;
         }
@@ -159,7 +163,7 @@ impl Node {
             if let Some(replica) = copy.replica_mut() {
                 replica.written(upto, now, fx);
             }
-            fx.sends.extend(copy.incoming.written());
+            fx.sends.extend(copy.incoming.as_mut().and_then(|incoming| incoming.written()));
         });
     }
 
@@ -300,6 +304,9 @@ impl Node {
             self.replicas.fatal.lock().get_or_insert(fatal);
             return self.journal.want();
         }
+        if happened.iter().any(|it| matches!(it, Happened::Quarantined { .. })) {
+            self.journal.set_aside(cell);
+        }
         let kept = copy.kept(writes, &happened, cell.place.slot().is_some());
         let again = copy.made_again_for(&kept);
         if !kept.is_empty() {
@@ -310,11 +317,12 @@ impl Node {
                 self.journal.want();
             }
         }
-        copy.incoming.answer(&mut sends);
-        if copy.incoming.wants_checkpoint() && happened.iter().any(begins_copy) {
+        copy.incoming.iter_mut().for_each(|incoming| incoming.answer(&mut sends));
+        if copy.is_filing() && happened.iter().any(begins_copy) {
             self.want_snapshot(cell);
         }
-        let committed = happened.iter().any(|it| matches!(it, Happened::Committed(_)));
+        let committed =
+            happened.iter().any(|it| matches!(it, Happened::Committed(_) | Happened::Final));
         for happened in happened {
             if happened == Happened::Deposed {
                 let had = queue.taken();
@@ -327,7 +335,7 @@ impl Node {
             copy.note(queue, happened, now, fx);
         }
         copy.deliver(queue, self.replicas.lease_until(), now, fx);
-        if committed && copy.waits_for_commit() {
+        if committed && copy.sending.as_ref().is_some_and(|sending| sending.waits_for_commit()) {
             self.journal.want_checkpoints();
         }
         self.send_copies(sends);
@@ -336,14 +344,14 @@ impl Node {
             self.decide(ClusterCommand::Alter(alteration), now, Box::new(|_| {}));
         }
         if !supplies.is_empty() {
-            copy.want_parts(supplies);
+            copy.sending.get_or_insert_default().want(supplies);
             self.replicas.parts.lock().insert(cell.id, Arc::clone(cell));
             self.journal.want();
         }
         if copy.count_under_way() && !self.replicas.parts.lock().is_empty() {
             self.journal.want();
         }
-        for wanted in std::mem::take(&mut copy.later) {
+        if committed && let Some(wanted) = copy.note_oldest(queue, now) {
             self.do_for_copy(cell, copy, queue, wanted, now, fx);
         }
     }

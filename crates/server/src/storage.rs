@@ -7,14 +7,17 @@
 //! the other one:              │ write 2 │ write 3 │ write 4 │ write 5 │ ...
 //! ```
 
+mod set_aside;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
-use leveret_node::{Node, Sealed};
+use leveret_node::{Load, Node, Sealed};
 use leveret_store::{Gcn, MessageStore, ReadError, RocksStore, failpoint};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -62,6 +65,7 @@ impl Drop for Storage {
 struct Shared {
     node: Arc<Node>,
     store: Arc<RocksStore>,
+    data_dir: Arc<Path>,
     clock: Arc<Clock>,
     ending: Arc<AtomicBool>,
     turns: Arc<Turns>,
@@ -86,12 +90,14 @@ impl Storage {
     pub(crate) fn start(
         node: &Arc<Node>,
         store: Arc<RocksStore>,
+        data_dir: &Path,
         clock: &Arc<Clock>,
     ) -> std::io::Result<Self> {
         let ending = Arc::new(AtomicBool::new(false));
         let shared = Shared {
             node: Arc::clone(node),
             store: Arc::clone(&store),
+            data_dir: data_dir.into(),
             clock: Arc::clone(clock),
             ending: Arc::clone(&ending),
             turns: Arc::default(),
@@ -188,6 +194,9 @@ impl Shared {
 
     /// Writes a group, and syncs it unless somebody is syncing: he syncs it next, with all that is written until then.
     fn commit(&self, mut group: Sealed, mut turn: MutexGuard<'_, Option<JoinHandle<()>>>) {
+        for copy in group.old_copies(&*self.store).unwrap_or_else(|failed| give_up(&failed)) {
+            set_aside::save(&self.data_dir, copy).unwrap_or_else(|failed| give_up(&failed));
+        }
         let rest = self.node.divide(&mut group);
         let is_written = self.write_group(&mut group);
         if let Some(rest) = rest {
@@ -264,26 +273,30 @@ impl Shared {
     fn read(self) {
         let waker = waker();
         while !self.ending.load(Ordering::Acquire) {
-            let Some(load) = self.node.next_load(&waker) else {
-                thread::park();
-                continue;
-            };
-            let bytes = match self.store.read_chunk(&load.key) {
-                Ok(bytes) => Some(bytes),
-                Err(ReadError::Store(failed)) => give_up(&failed),
-                Err(damage) => {
-                    error!(
-                        %damage,
-                        "a part of a queue cannot be read; its messages are lost, the rest goes on"
-                    );
-                    None
-                }
-            };
-            let key = load.key;
-            let now = self.clock.now();
-            let sound = self.node.loaded(load, bytes.as_ref(), now);
-            if !sound && bytes.is_some() {
-                error!(chunk = %key, "a part of a queue does not make sense; its messages are lost");
+            match self.node.next_load(&waker) {
+                Some(load) => self.read_chunk(load),
+                None => thread::park(),
+            }
+        }
+    }
+
+    fn read_chunk(&self, load: Load) {
+        let (chunk, read) = (load.key, self.store.read_chunk(&load.key));
+        let load = match &read {
+            Err(ReadError::Store(failed)) => give_up(failed),
+            Err(ReadError::Damaged { .. }) => self.node.mend(load, self.clock.now()),
+            Ok(_) | Err(ReadError::Missing { .. }) => Some(load),
+        };
+        let Some(load) = load else {
+            return error!(%chunk, "a part of a queue cannot be read; a mirror takes over. Look at the disk");
+        };
+        if self.node.loaded(load, read.as_ref().ok(), self.clock.now()) {
+            return;
+        }
+        match read {
+            Ok(_) => error!(%chunk, "a part of a queue does not make sense; its messages are lost"),
+            Err(damage) => {
+                error!(%damage, "a part of a queue cannot be read; its messages are lost, the rest goes on")
             }
         }
     }

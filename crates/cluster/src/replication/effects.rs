@@ -122,6 +122,8 @@ pub enum Happened {
         /// How many.
         n: u32,
     },
+    /// Too few copies are in sync for anything to be committed, but more is [final](super::Replica::final_upto).
+    Final,
     /// A part of a copy arrived, to be kept aside until [`WriteWhat::Replace`].
     Received(Part),
     /// What this copy holds belongs to a history that was given up (rule R13): it is kept aside, not deleted, and the
@@ -130,6 +132,18 @@ pub enum Happened {
         /// The life of the copy that ended.
         rid: ReplicaId,
     },
+}
+
+/// What follows a part of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Follows {
+    /// The next one, unless too many bytes are on their way.
+    AtOnce,
+    /// The next one, when the mirror has this one: a batch ends with it.
+    // rabbitmq: ha-sync-batch-size
+    OnArrival,
+    /// None: the copy is complete.
+    Nothing,
 }
 
 /// Why a node has to end.

@@ -5,7 +5,7 @@
 //! removed counts until that is agreed on (rule R9).
 
 use super::bugs::Bug;
-use super::effects::{Ack, Alteration, Conflict, Effects, Happened, PartAck, WriteWhat};
+use super::effects::{Ack, Alteration, Conflict, Effects, Follows, Happened, PartAck, WriteWhat};
 use super::ids::{Cfg, Epoch, NodeId, Position, SessionId};
 use super::log::{Entry, OpBytes, Origin, Payload};
 use super::metadata::{QueueRecord, ReplicaRole, SyncMode};
@@ -28,6 +28,8 @@ pub(super) struct Leader {
     pub(super) peers: Box<[Peer]>,
     pub(super) pending: Option<Box<Pending>>,
     visible: OpIndex,
+    /// What all copies in sync had on disk when they were too few for it to be committed.
+    final_upto: OpIndex,
     /// No message that an op before this one published is there any more, as far as is committed.
     oldest_live: OpIndex,
 }
@@ -78,6 +80,7 @@ impl Replica {
             peers: Box::default(),
             pending: None,
             visible: self.commit,
+            final_upto: OpIndex(0),
             oldest_live: OpIndex(0),
         };
         leader.meet(record, self.node, now);
@@ -217,7 +220,7 @@ impl Replica {
         peer.begin_copy(at, self.sessions.written(), now);
         if natural {
             let state = [].into();
-            let made = Made { at, part: 0, last: true, natural, state };
+            let made = Made { at, part: 0, follows: Follows::Nothing, natural, state };
             peer.send_part(voice, made, now, fx);
         } else {
             peer.want_part(now, fx);
@@ -234,6 +237,12 @@ impl Replica {
         self.known.as_ref().is_some_and(|record| is_natural(record, node))
     }
 
+    /// Whether any mirror is being sent a copy.
+    #[must_use]
+    pub fn is_copying(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.copied_at().next().is_some())
+    }
+
     /// Bytes of a copy that are on their way to a mirror.
     #[must_use]
     pub fn copying_bytes(&self, node: NodeId) -> usize {
@@ -247,14 +256,14 @@ impl Replica {
         &mut self,
         supply: &super::Supply,
         state: Arc<[u8]>,
-        last: bool,
+        follows: Follows,
         now: Timestamp,
         fx: &mut Effects,
     ) {
         let super::Supply { node, at, part, .. } = *supply;
         let voice = self.voice();
         let Role::Leader(leader) = &mut self.role else { return };
-        let made = Made { at, part, last, natural: false, state };
+        let made = Made { at, part, follows, natural: false, state };
         if let Some(peer) = leader.peer(node) {
             peer.send_part(voice, made, now, fx);
         }
@@ -437,7 +446,7 @@ impl Replica {
             return false;
         }
         let short = Bug::JoinsWithoutEpochStart.is_planted();
-        let least = if short { self.commit } else { self.commit.max(leader.start) };
+        let least = if short { self.commit } else { self.final_upto().max(leader.start) };
         let whole = peer.lacks_upto == OpIndex(0)
             || leader.oldest_live > peer.lacks_upto
             || Bug::JoinsIncomplete.is_planted();
@@ -450,8 +459,12 @@ impl Replica {
             return;
         }
         if let Some((visible, commit)) = self.agreed_upto() {
-            self.show(visible, fx);
-            self.commit_upto(commit, fx);
+            if self.known.as_ref().is_some_and(|record| record.has_quorum()) {
+                self.show(visible, fx);
+                self.commit_upto(commit, fx);
+            } else {
+                self.make_final(commit, fx);
+            }
         }
         let Role::Leader(leader) = &self.role else { return };
         if leader.pending.is_none() {
@@ -462,11 +475,11 @@ impl Replica {
         }
     }
 
-    /// Up to where all copies that count have received the log, and up to where they have it on disk; `None` if there are
-    /// too few of them.
+    /// Up to where all copies that count have received the log, and up to where they have it on disk; `None` if this one
+    /// does not count.
     fn agreed_upto(&self) -> Option<(OpIndex, OpIndex)> {
         let (Role::Leader(leader), Some(record)) = (&self.role, &self.known) else { return None };
-        if !record.has_quorum() || !record.is_in_sync(self.node) {
+        if !record.is_in_sync(self.node) {
             return None;
         }
         let early = Bug::AcksBeforeSynced.is_planted();
@@ -509,6 +522,24 @@ impl Replica {
             }
         }
         fx.happened.push(Happened::Visible(visible));
+    }
+
+    /// Up to where no later leader undoes the log, so that it may go into a checkpoint. That is what is committed; and
+    /// what a quorum queue without a majority has on all copies in sync, since a mirror that is to make the majority may need
+    /// a checkpoint first.
+    #[must_use]
+    pub fn final_upto(&self) -> OpIndex {
+        let Role::Leader(leader) = &self.role else { return self.commit };
+        self.commit.max(leader.final_upto)
+    }
+
+    fn make_final(&mut self, upto: OpIndex, fx: &mut Effects) {
+        if let Role::Leader(leader) = &mut self.role
+            && upto > leader.final_upto
+        {
+            leader.final_upto = upto;
+            fx.happened.push(Happened::Final);
+        }
     }
 
     fn commit_upto(&mut self, commit: OpIndex, fx: &mut Effects) {

@@ -120,6 +120,7 @@ impl Metadata {
             C::AddReplica { queue, node } => self.add_replica(*queue, *node, changes),
             C::DropReplica { queue, node } => self.drop_replica(*queue, *node, changes),
             C::PromoteStale { queue, node } => self.promote_stale(*queue, *node, changes),
+            C::Damaged { queue, node, rid } => self.damaged(*queue, *node, *rid, changes),
             C::NoteLog { .. } => Ok(Reply::Done),
         }
     }

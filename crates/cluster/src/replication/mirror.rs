@@ -128,8 +128,9 @@ impl Replica {
             mirror.incoming = None;
             return self.ack(fx);
         }
-        // One that begins here ends whatever was on its way.
-        let incoming = mirror.incoming.filter(|(of, _)| *of == at && !natural);
+        // One that begins here ends whatever was on its way, and so does one that its leader begins again.
+        let goes_on = |next: u32| !natural && (part.part > 0 || next == 1);
+        let incoming = mirror.incoming.filter(|(of, next)| *of == at && goes_on(*next));
         let next = incoming.map_or(0, |(_, next)| next);
         if part.part == next {
             mirror.incoming = Some((at, next + 1));

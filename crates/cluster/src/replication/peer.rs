@@ -1,6 +1,8 @@
 //! What a leader knows of one of its mirrors, and what it sends it next.
 
-use super::effects::{Ack, Append, Conflict, Effects, Has, Message, Part, PartAck, Supply};
+use super::effects::{
+    Ack, Append, Conflict, Effects, Follows, Has, Message, Part, PartAck, Supply,
+};
 use super::ids::{Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId};
 use super::log::OpLog;
 use leveret_engine::{OpIndex, QueueId, Timestamp};
@@ -97,7 +99,7 @@ pub(super) struct Voice {
 pub(super) struct Made {
     pub(super) at: Position,
     pub(super) part: u32,
-    pub(super) last: bool,
+    pub(super) follows: Follows,
     pub(super) natural: bool,
     pub(super) state: Arc<[u8]>,
 }
@@ -202,6 +204,11 @@ impl Peer {
             self.progress_at = now;
             self.flow = Flow::Stream { next: OpIndex(ack.received.0 + 1), under_way: 0 };
         }
+        if ack.lacks_upto != self.lacks_upto {
+            // A copy has taken the place of its log, which may have gone further.
+            (self.received, self.durable) = (ack.received, ack.durable);
+            self.progress_at = now;
+        }
         let before = self.received;
         if ack.received > self.received || ack.durable > self.durable {
             self.received = self.received.max(ack.received);
@@ -282,7 +289,7 @@ impl Peer {
 
     /// Sends a part of the copy, if it is the one that was asked for, and asks for the next unless enough is on its way.
     pub(super) fn send_part(&mut self, voice: Voice, made: Made, now: Timestamp, fx: &mut Effects) {
-        let Made { at, part, last, natural, state } = made;
+        let Made { at, part, follows, natural, state } = made;
         let Some(copied) = &mut self.copied else { return };
         if self.flow.copies() != Some(at) || copied.asked != part {
             return;
@@ -291,13 +298,13 @@ impl Peer {
         copied.sent = copied.sent.max(part + 1);
         copied.under_way += state.len();
         // What has to be in the others is known when the first has arrived.
-        if part > 0 && !last && copied.under_way < WINDOW_BYTES_MAX {
+        if part > 0 && follows == Follows::AtOnce && copied.under_way < WINDOW_BYTES_MAX {
             copied.asked += 1;
             let (part, has) = (copied.asked, copied.has.clone());
             fx.supplies.push(Supply { node: self.node, at, part, has });
         }
         let Voice { queue, epoch, leader, .. } = voice;
-        let rid = self.rid;
+        let (rid, last) = (self.rid, follows == Follows::Nothing);
         // Of later publishes the entries tell, which follow.
         let sessions = if last { copied.sessions.clone() } else { Vec::new() };
         let part = Part { queue, rid, epoch, leader, at, part, last, natural, sessions, state };
@@ -313,6 +320,9 @@ impl Peer {
             return false;
         }
         let before = std::mem::replace(part, ack.next);
+        if ack.next == copied.sent {
+            copied.under_way = 0;
+        }
         if ack.next == 1 {
             copied.has.clone_from(&ack.has);
         }
@@ -350,7 +360,7 @@ mod tests {
         let mut peer = Peer::new(NodeId(2), ReplicaId(2), OpIndex(0), now);
         peer.begin_copy(at, Vec::new(), now);
         let state = vec![0; 8 << 20].into();
-        let made = Made { at, part: 0, last: false, natural: false, state };
+        let made = Made { at, part: 0, follows: Follows::AtOnce, natural: false, state };
         peer.send_part(voice, made, now, &mut Effects::default());
         assert_eq!(peer.resend_at(), now.plus(RESEND_AFTER_MS + 1024));
         let (node, rid) = (NodeId(2), ReplicaId(2));
@@ -374,7 +384,8 @@ mod tests {
             while let Some(supply) = fx.supplies.pop() {
                 let (part, state) = (supply.part, vec![0; WINDOW_BYTES_MAX / 3].into());
                 assert!(part == 0 || supply.has == has);
-                let made = Made { at, part, last: part == 6, natural: false, state };
+                let follows = if part == 6 { Follows::Nothing } else { Follows::AtOnce };
+                let made = Made { at, part, follows, natural: false, state };
                 peer.send_part(voice, made, now, fx);
                 sent.push(part);
             }

@@ -119,6 +119,18 @@ impl Placement {
     }
 }
 
+/// After how many messages a leader waits until the mirror that it is syncing has them, if a policy says so. A chunk is sent as
+/// a whole, so a batch may have up to one chunk more.
+// rabbitmq: ha-sync-batch-size
+#[must_use]
+pub fn sync_batch_size(queue: &QueueMeta) -> Option<u64> {
+    let policy = effective_definition(queue.policy.as_deref(), queue.operator_policy.as_deref());
+    let ParameterValue::Integer(n) = Keys(&policy).get("ha-sync-batch-size")?.clone() else {
+        return None;
+    };
+    n.try_into().ok()
+}
+
 fn text_argument(queue: &QueueMeta, key: &str) -> Option<String> {
     queue.arguments.get(key).and_then(Value::as_str).map(str::to_owned)
 }

@@ -176,6 +176,7 @@ impl Replica {
         if mine.rid != self.rid {
             self.begin_again(mine.rid, record.lineage, fx);
         }
+        self.lineage = record.lineage;
         if mine.is_in_sync() {
             self.lacks_upto = OpIndex(0);
         }
@@ -251,7 +252,9 @@ impl Replica {
         if let Role::Leader(leader) = &self.role
             && self.log.byte_len() <= bytes_max
         {
-            upto = leader.copied_at().fold(upto, OpIndex::min);
+            // Where some of them are gone already, the others are of no use.
+            let followed = leader.copied_at().filter(|at| *at >= self.log.base().index);
+            upto = followed.fold(upto, OpIndex::min);
         }
         if upto > self.log.base().index {
             self.log.retire(upto);
@@ -288,7 +291,7 @@ impl Replica {
             // Rule R13: set aside, so that an operator may look at it.
             fx.happened.push(Happened::Quarantined { rid: self.rid });
         }
-        (self.rid, self.lineage) = (rid, lineage);
+        self.rid = rid;
         if self.log.end() != Position::default() {
             self.log.reset(Position::default());
             self.write(WriteWhat::Replace { base: Position::default() }, fx);

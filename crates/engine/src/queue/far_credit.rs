@@ -70,9 +70,8 @@ impl Queue {
     fn put_range_back(&mut self, range: SeqRange) {
         let Some(at) = self.level_index(range.first.level()) else { return };
         self.followed.left(range);
-        let (level, mut parts) = (&mut self.levels[at], Vec::new());
-        level.out_parts(positions(range), &mut parts);
-        for part in parts.into_iter().rev() {
+        let level = &mut self.levels[at];
+        for part in level.taken_parts(positions(range)).into_iter().rev() {
             let amount = level.amount(part.clone());
             level.take_back(part);
             self.unacked -= amount;

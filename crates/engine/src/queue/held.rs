@@ -92,34 +92,52 @@ impl Queue {
     /// Carries out that messages are dead and held.
     pub(super) fn carry_out_death(&mut self, range: SeqRange, reason: DropReason) {
         let Some(at) = self.level_index(range.first.level()) else { return };
-        let range = positions(range);
-        let amount = self.take_out(at, &range);
-        let level = &mut self.levels[at];
-        level.marks.get_or_insert_default().hold_dead(range.clone(), reason);
-        let held = self.held.get_or_insert_default();
-        held.dead += amount;
-        held.letters(level.priority).waiting.insert(range);
+        for (part, amount) in self.take_out(at, positions(range)) {
+            let level = &mut self.levels[at];
+            level.marks.get_or_insert_default().hold_dead(part.clone(), reason);
+            let held = self.held.get_or_insert_default();
+            held.dead += amount;
+            held.letters(level.priority).waiting.insert(part);
+        }
     }
 
     /// Carries out that messages wait for their next try.
     pub(super) fn carry_out_delay(&mut self, range: SeqRange, until: Timestamp) {
         let Some(at) = self.level_index(range.first.level()) else { return };
-        let span = positions(range);
-        let amount = self.take_out(at, &span);
-        self.levels[at].marks.get_or_insert_default().hold_until(span, until);
-        let held = self.held.get_or_insert_default();
-        held.delayed += amount;
-        held.due.extend((0..u64::from(range.n)).map(|n| (until, range.first.plus(n))));
+        for (part, amount) in self.take_out(at, positions(range)) {
+            let level = &mut self.levels[at];
+            level.marks.get_or_insert_default().hold_until(part.clone(), until);
+            let held = self.held.get_or_insert_default();
+            held.delayed += amount;
+            held.due.extend(part.map(|position| (until, Seq::new(level.priority, position))));
+        }
     }
 
-    /// Takes live messages out of what is ready or unacknowledged.
-    fn take_out(&mut self, at: usize, range: &Range<u64>) -> Amount {
-        let level = &mut self.levels[at];
-        let amount = level.amount(range.clone());
-        let ready = level.unready(range);
-        self.ready -= ready;
-        self.unacked -= amount - ready;
-        amount
+    /// Takes what is here of some messages out of what is ready or unacknowledged. On a mirror they may still wait for a try:
+    /// no op says that its time has come.
+    fn take_out(&mut self, at: usize, range: Range<u64>) -> Vec<(Range<u64>, Amount)> {
+        self.forget_due(at, &range);
+        let (level, mut parts) = (&mut self.levels[at], Vec::new());
+        level.live_parts(range, &mut parts);
+        let take = |part: Range<u64>| {
+            let (amount, (_, delayed)) = (level.amount(part.clone()), level.held(&part));
+            let ready = level.unready(&part);
+            self.ready -= ready;
+            self.unacked -= amount - ready - delayed;
+            self.held.get_or_insert_default().delayed -= delayed;
+            (part, amount)
+        };
+        parts.into_iter().map(take).collect()
+    }
+
+    /// Forgets when those of some messages are due that wait.
+    #[inline]
+    pub(super) fn forget_due(&mut self, at: usize, range: &Range<u64>) {
+        let level = &self.levels[at];
+        let (Some(held), Some(marks)) = (&mut self.held, &level.marks) else { return };
+        for (position, until) in marks.delayed_in(range) {
+            held.due.remove(&(until, Seq::new(level.priority, position)));
+        }
     }
 
     /// Forgets what was held of messages that are done.

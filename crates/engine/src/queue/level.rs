@@ -342,7 +342,11 @@ impl Level {
 
     /// What is out and not held.
     pub(super) fn taken(&self) -> Vec<Range<u64>> {
-        let all = 0..self.next;
+        self.taken_parts(0..self.next)
+    }
+
+    /// What of a stretch is out and not held.
+    pub(super) fn taken_parts(&self, all: Range<u64>) -> Vec<Range<u64>> {
         let (mut parts, mut taken) = (Vec::new(), RangeSet::new());
         self.out_parts(all.clone(), &mut parts);
         parts.into_iter().for_each(|part| taken.insert(part));

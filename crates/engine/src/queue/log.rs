@@ -202,9 +202,10 @@ impl Queue {
         fx.ops.push(LoggedOp { index, op, trace });
     }
 
-    /// Whether messages are kept whatever their `delivery_mode`.
+    /// Whether messages are kept whatever their `delivery_mode`. With other copies they are, or one that has started again
+    /// would be in sync without them.
     pub(super) fn keeps_all(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.keep == Keep::All)
+        self.log.as_ref().is_some_and(|log| self.copied || log.keep == Keep::All)
     }
 
     /// Applies an op that another copy of this queue emitted: for mirrors. Changes what the queue
@@ -326,6 +327,7 @@ impl Queue {
     /// Marks messages as done, wherever they were, and says how many were not done before.
     fn finish(&mut self, range: SeqRange, trace: &mut Trace) -> u64 {
         let Some(at) = self.level_index(range.first.level()) else { return 0 };
+        self.forget_due(at, &positions(range));
         let done = self.levels[at].finish(positions(range));
         self.followed.left(range);
         *trace = (*trace).max(done.trace);

@@ -35,6 +35,8 @@ impl Marks {
 
     /// Holds positions that died.
     pub(super) fn hold_dead(&mut self, range: Range<u64>, reason: DropReason) {
+        // No op says that they have stopped waiting.
+        self.delayed.extract_if(range.clone(), |_, _| true).for_each(drop);
         match self.dead.iter_mut().find(|(own, _)| *own == reason) {
             Some((_, dead)) => dead.insert(range),
             None => {
@@ -73,6 +75,11 @@ impl Marks {
     /// The positions that wait, lowest first.
     pub(super) fn delayed(&self) -> impl Iterator<Item = (u64, Timestamp)> + '_ {
         self.delayed.iter().map(|(at, until)| (*at, *until))
+    }
+
+    /// Those of a stretch.
+    pub(super) fn delayed_in(&self, range: &Range<u64>) -> impl Iterator<Item = (u64, Timestamp)> {
+        self.delayed.range(range.clone()).map(|(at, until)| (*at, *until))
     }
 
     /// The parts of a stretch that are dead, and those that wait.

@@ -21,6 +21,12 @@ impl Queue {
         self.leads
     }
 
+    /// What [`Queue::may_deliver`] has said, unless it has rested or stood down since.
+    #[must_use]
+    pub fn delivers(&self) -> bool {
+        self.may_deliver
+    }
+
     /// Stops leading. What consumers have is ready again, and they are served no more until they are taken elsewhere;
     /// publishers that still wait for an answer are told no: what they published may be there or not.
     pub fn stand_down(&mut self, fx: &mut Effects) {
@@ -63,7 +69,7 @@ impl Queue {
         let empty = Self::new(self.id, vhost, name, self.settings.clone(), now);
         let before = std::mem::replace(self, empty);
         (self.consumers, self.stats) = (before.consumers, before.stats);
-        self.last_used = before.last_used;
+        (self.last_used, self.letters_stay) = (before.last_used, before.letters_stay);
         self.set_log(log, now, fx);
         self.stand_down(fx);
     }
@@ -109,6 +115,7 @@ impl Queue {
         if copied {
             // The records of a copy are another matter.
             self.levels.iter_mut().for_each(Level::forget_records);
+            self.levels.iter_mut().for_each(Level::make_persistent);
         }
         let shown = if copied || self.is_stream() { Shown::WhenVisible } else { Shown::AtOnce };
         let Some(log) = &mut self.log else { return };

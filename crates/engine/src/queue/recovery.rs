@@ -142,6 +142,11 @@ impl Recovery {
         }
     }
 
+    /// Makes all that was taken in ready: also dead letters, and what waits for its time.
+    pub fn hold_nothing(&mut self) {
+        self.levels.iter_mut().for_each(|recovered| recovered.level.marks = None);
+    }
+
     /// The last op that the checkpoint includes.
     #[must_use]
     pub fn included(&self) -> OpIndex {

@@ -155,6 +155,12 @@ fn needed_integer(fields: &Fields, key: &str) -> Result<i64, ApiError> {
     text.parse().map_err(|_| ApiError::bad_value("not_integer", &text))
 }
 
+/// A message as the API shows it, and takes it to be published.
+#[must_use]
+pub fn message_json(message: &HandGot) -> Value {
+    show(message, Encoding::Auto)
+}
+
 fn show(message: &HandGot, encoding: Encoding) -> Value {
     let text = match encoding {
         Encoding::Auto => str::from_utf8(&message.body).ok(),

@@ -63,7 +63,7 @@ impl Journal {
         let (number, waker) = {
             let mut open = self.open.lock();
             let at = open.entry(cell, true);
-            if let Some(Content::Copy { writes, last: upto, ticket: newest, .. }) =
+            if let Some(Content::Copy { writes, last: upto, ticket: newest }) =
                 open.entries.get_mut(at).map(|entry| &mut entry.content)
             {
                 writes.extend(kept);

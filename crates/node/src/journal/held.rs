@@ -103,8 +103,9 @@ impl Held {
         if copy.checkpoints_upto() < *last && !Bug::CheckpointsEarly.is_planted() {
             return Now::Wait;
         }
-        copy.head(checkpoint.retires)
-            .map_or(Now::Wait, |head| Now::Write(copy_head(cell.id, &head), head.base.index))
+        let Some(head) = copy.head(checkpoint.retires) else { return Now::Wait };
+        // Where the log begins later, records from before it still hold messages.
+        Now::Write(copy_head(cell.id, &head), checkpoint.retires.min(head.base.index))
     }
 }
 

@@ -28,6 +28,17 @@ pub struct Load {
     id: ChunkId,
 }
 
+impl Load {
+    pub(crate) fn queue(&self) -> QueueId {
+        self.cell.id
+    }
+
+    /// Whether it belongs to the copy that is here now.
+    fn is_wanted(&self) -> bool {
+        self.cell.place.slot() == Some(self.key.slot)
+    }
+}
+
 /// What has been asked for and not been handed out. Bounded by the read-ahead of the queues.
 #[derive(Default)]
 pub(crate) struct Loads {
@@ -37,6 +48,8 @@ pub(crate) struct Loads {
 #[derive(Default)]
 struct Inner {
     wanted: VecDeque<Load>,
+    /// Damaged ones of which nothing could be agreed on.
+    put_off: Vec<Load>,
     wakers: Vec<Waker>,
     /// Calls of `basic.get` that wait for their queue to have its head in memory, or to be allowed to hand it out.
     gets: IdMap<QueueId, Vec<WaitingGet>>,
@@ -73,6 +86,16 @@ impl Loads {
         self.inner.lock().gets.entry(cell.id).or_default().push(get);
     }
 
+    /// Forgets those of a node. It asks again; or it is another process by then, whose questions have the same numbers.
+    pub(crate) fn forget_gets_of(&self, node: NodeId) {
+        self.inner.lock().gets.retain(|_, gets| {
+            gets.retain(
+                |get| !matches!(get, WaitingGet::Node { question, .. } if question.0 == node),
+            );
+            !gets.is_empty()
+        });
+    }
+
     /// Has the calls of `basic.get` tried again that waited for a queue; those of other nodes are given back.
     fn retry_gets(&self, cell: &Arc<QueueCell>) -> Vec<((NodeId, u64), OpIndex)> {
         let gets = self.inner.lock().gets.remove(&cell.id);
@@ -92,6 +115,19 @@ impl Loads {
     /// Takes a chunk back that was not read.
     pub(crate) fn give_back(&self, load: Load) {
         self.inner.lock().wanted.push_front(load);
+    }
+
+    /// Keeps a chunk until [`Self::try_again`].
+    pub(crate) fn put_off(&self, load: Load) {
+        self.inner.lock().put_off.push(load);
+    }
+
+    /// Asks for what was put off.
+    pub(crate) fn try_again(&self) {
+        let put_off = std::mem::take(&mut self.inner.lock().put_off);
+        for Load { cell, id, .. } in put_off.into_iter().filter(Load::is_wanted) {
+            self.ask(&cell, &mut vec![id]);
+        }
     }
 
     /// Asks for chunks of a queue.
@@ -121,6 +157,9 @@ impl Node {
     /// A chunk has been read; `None` if its bytes are damaged or gone. Says whether its messages are in memory now or
     /// nobody wanted them any more; otherwise those that the queue still had are lost.
     pub fn loaded(&self, load: Load, bytes: Option<&Bytes>, now: Timestamp) -> bool {
+        if !load.is_wanted() {
+            return true;
+        }
         let Load { cell, id, .. } = load;
         let mut scope = Scope::new(now);
         let sound =

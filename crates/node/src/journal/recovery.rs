@@ -1,9 +1,10 @@
 //! Queues from what the store holds of them, before the first client comes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::replication::Ticket;
 use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, read_kept};
+use leveret_cluster::replication::{Entry, Ticket};
 use leveret_engine::queue::checkpoint::{ChunkId, ChunkMeta};
 use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::queue::ops::encode::{ReadRecord, WholeBlock, decode_ops_of};
@@ -108,6 +109,9 @@ pub(crate) struct FoundQueue {
     pub(crate) cell: Arc<QueueCell>,
     recovery: Recovery,
     copy: Option<FoundCopy>,
+    /// All entries that the records have of the log so far. If that ends, the checkpoint may be of a later time, know nothing
+    /// of it, and need it all the same.
+    entries: BTreeMap<OpIndex, Entry>,
     /// The op at which its copy began.
     began: OpIndex,
     /// What records have as chunks of it, and which.
@@ -133,22 +137,35 @@ impl FoundQueue {
 
     fn replay_log(&mut self, copy: &FoundCopy, upto: OpIndex) {
         for (index, entry) in copy.entries().take_while(|(index, _)| *index <= upto) {
-            self.recovery.saw(index);
-            for (index, op) in ops_of(entry) {
-                self.recovery.replay(index, op);
-            }
+            self.replay_entry(index, entry);
+        }
+    }
+
+    fn replay_entry(&mut self, index: OpIndex, entry: &Entry) {
+        self.recovery.saw(index);
+        for (index, op) in ops_of(entry) {
+            self.recovery.replay(index, op);
         }
     }
 
     fn take(&mut self, kept: Kept) {
+        match &kept {
+            Kept::Begins { .. } => self.entries.clear(),
+            Kept::Append { first, entries } => {
+                self.entries.extend((first.0..).map(OpIndex).zip(entries.iter().cloned()))
+            }
+            Kept::Truncate { first } => _ = self.entries.split_off(first),
+            Kept::Life(_) | Kept::Ends => {}
+        }
         match kept {
             Kept::Begins { life, base } if self.copy.is_none() => {
                 self.began = base.index;
                 self.copy = Some(FoundCopy::beginning(life, base));
             }
             Kept::Ends => {
-                if let Some(copy) = self.copy.take() {
-                    self.replay_log(&copy, OpIndex(u64::MAX));
+                self.copy = None;
+                for (index, entry) in std::mem::take(&mut self.entries) {
+                    self.replay_entry(index, &entry);
                 }
             }
             kept => {
@@ -215,8 +232,8 @@ pub(crate) fn take_stock(
             stock.unreadable.push(format!("the checkpoint of slot {slot}: {error}"));
         }
         let copy = copy.map(FoundCopy::with_head);
-        let (began, logged) = Default::default();
-        stock.queues.insert(slot, FoundQueue { cell, recovery, copy, began, logged });
+        let (entries, began, logged) = Default::default();
+        stock.queues.insert(slot, FoundQueue { cell, recovery, copy, entries, began, logged });
     })?;
     for (slot, one) in &mut stock.queues {
         store.chunk_indexes(*slot, &mut |key, index| {

@@ -13,6 +13,7 @@ use leveret_store::{Batch, Gcn, Slot, StoreError};
 use super::retire::{Ops, Written};
 use super::{Closed, Content, Entry, Journal, Open, PATIENCE, Place, copies};
 use crate::effects::Scope;
+use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::QueueCell;
 
@@ -26,6 +27,8 @@ pub struct Sealed {
     number: u64,
     /// Checkpoints in the batch.
     checkpoints: Vec<Written>,
+    /// Slots that are to be read out before it is written.
+    pub(super) set_aside: IdMap<Slot, Arc<QueueCell>>,
     record_bytes: u64,
     gcn: Gcn,
     /// Whether the ops may be written before the rest.
@@ -64,8 +67,8 @@ impl Node {
     /// there is nothing to do; then `waker` is woken when there is. `slot` gives slots to queues that had nothing on
     /// disk yet.
     ///
-    /// Whoever calls writes [`Sealed::batch`], calls [`Node::written`], syncs, and calls [`Node::synced`]. Groups are
-    /// written in the order in which they were sealed.
+    /// Whoever calls saves [`Sealed::old_copies`], writes [`Sealed::batch`], calls [`Node::written`], syncs, and calls
+    /// [`Node::synced`]. Groups are written in the order in which they were sealed.
     ///
     /// # Errors
     /// Those of `slot`.
@@ -95,6 +98,8 @@ impl Node {
             queues: Vec::with_capacity(entries.len()),
             number,
             checkpoints,
+            // After the group is closed: none of them goes with an earlier one.
+            set_aside: std::mem::take(&mut journal.open.lock().set_aside),
             record_bytes: 0,
             gcn: Gcn(0),
             is_divisible: false,
@@ -129,6 +134,7 @@ impl Node {
             queues: Vec::new(),
             number: group.number,
             checkpoints: std::mem::take(&mut group.checkpoints),
+            set_aside: IdMap::default(),
             record_bytes: 0,
             gcn: Gcn(0),
             is_divisible: false,
@@ -203,8 +209,8 @@ impl Node {
                 Some(ticket) => self.copy_written(&cell, ticket, &mut scope),
             }
         }
+        self.allow_parts(sealed.record_bytes, now);
         self.journal.writing_bytes.fetch_sub(sealed.record_bytes, Ordering::Relaxed);
-        self.allow_parts(sealed.record_bytes);
         let window = self.journal.window.lock().bytes_max();
         for done in sealed.checkpoints {
             done.cell.retire_log(window);
@@ -220,7 +226,10 @@ impl Sealed {
         bodies: &mut WrittenBodies,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
-        let Entry { cell, content } = entry;
+        let Entry { cell, given_up, content } = entry;
+        if cell.place.given_up.load(Ordering::Relaxed) != given_up {
+            return Ok(());
+        }
         let mut copied = Vec::new();
         let (last, ticket, whole) = match content {
             Content::Ops(ops) => {
@@ -230,9 +239,8 @@ impl Sealed {
                     if is_gone { Vec::new() } else { self.encode(&cell, &ops, bodies, slot)? };
                 (last, None, whole)
             }
-            Content::Copy { life, writes, last, ticket } => {
-                let given_up = cell.place.given_up.load(Ordering::Relaxed) != life;
-                if given_up || cell.place.is_gone() {
+            Content::Copy { writes, last, ticket } => {
+                if cell.place.is_gone() {
                     return Ok(());
                 }
                 copied = copies::encode(&mut self.batch, &cell, writes, slot)?;

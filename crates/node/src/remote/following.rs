@@ -345,6 +345,7 @@ impl Node {
 
     /// What clients of a node had goes back to the queues here.
     pub(super) fn take_leave(&self, node: NodeId, scope: &mut Scope<'_>) {
+        self.journal.loads.forget_gets_of(node);
         let left = self.remote.serving.left(node);
         let now = scope.now;
         for (consumer, cell, ranges) in left.takers {

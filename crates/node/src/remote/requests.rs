@@ -72,6 +72,11 @@ pub(crate) enum Wanted {
 }
 
 impl Wanted {
+    /// Whether it is for a consumer that was cancelled while it was being moved to another leader.
+    fn is_void(&self) -> bool {
+        matches!(self, Self::Consuming { consumer, .. } if consumer.is_told() && consumer.is_gone())
+    }
+
     fn channel(&self) -> ChannelKey {
         match self {
             Self::Consuming { channel, .. }
@@ -166,7 +171,10 @@ impl Requests {
 
     /// The open questions of a queue.
     pub(super) fn of_queue(&self, queue: QueueId) -> Vec<u64> {
-        let inner = self.inner.lock();
+        let mut inner = self.inner.lock();
+        inner
+            .open
+            .retain(|_, open| open.question.queue != queue || !open.question.wanted.is_void());
         let of_queue = inner.open.iter().filter(|(_, open)| open.question.queue == queue);
         of_queue.map(|(number, _)| *number).collect()
     }
@@ -240,10 +248,7 @@ impl Node {
         question.answer(match &question.wanted {
             Wanted::Finished { consumer } => return finish(consumer),
             Wanted::Consuming { consumer, .. } => {
-                if let Some(far) = self.remote.far(question.queue) {
-                    far.state.lock().drop_consumer(consumer.spec.id);
-                }
-                Answer::Consuming(Err(error))
+                return self.consuming(question, consumer, Err(error));
             }
             Wanted::Got { .. } => Answer::Got(Err(error)),
             Wanted::Purged { .. } => Answer::Purged(Err(error)),
@@ -268,10 +273,7 @@ impl Node {
                 let spec = consumer.local_spec();
                 // The answer has to be there before what the consumer is handed.
                 self.with_queue(&cell, scope, |queue, fx| {
-                    let taken = queue.consume(spec, now, fx);
-                    if !consumer.tell() || taken.is_err() {
-                        question.answer(Answer::Consuming(taken));
-                    }
+                    question.answer_consumer(consumer, queue.consume(spec, now, fx));
                 });
             }
             Wanted::Finished { consumer } => finish(consumer),
@@ -308,7 +310,9 @@ impl Node {
         }
         question.answer(match &question.wanted {
             Wanted::Finished { consumer } => return finish(consumer),
-            Wanted::Consuming { .. } => Answer::Consuming(Ok(())),
+            Wanted::Consuming { consumer, .. } => {
+                return question.answer_consumer(consumer, Ok(()));
+            }
             Wanted::Got { .. } => Answer::Got(Ok(None)),
             Wanted::Purged { .. } => Answer::Purged(Ok(0)),
             Wanted::Counts { .. } | Wanted::Applied { .. } => Answer::Counts(Ok(None)),
@@ -376,14 +380,7 @@ impl Node {
         {
             far.state.lock().drop_consumer(consumer.spec.id);
         }
-        let taken = taken.map(|offset| consumer.begins(offset));
-        let was_told = consumer.tell();
-        match taken {
-            taken if !was_told => question.answer(Answer::Consuming(taken)),
-            Ok(()) => {}
-            // It was moved to another leader, which does not take it.
-            Err(_) => cancelled(consumer),
-        }
+        question.answer_consumer(consumer, taken.map(|offset| consumer.begins(offset)));
     }
 
     fn got(
@@ -460,6 +457,15 @@ pub(super) fn cancelled(consumer: &Consumer) {
 }
 
 impl Question {
+    /// The client of a consumer that is moved to another leader waits for no answer, and hears only if that does not take it.
+    fn answer_consumer(&self, consumer: &Consumer, taken: Result<(), BrokerError>) {
+        if !consumer.tell() {
+            self.answer(Answer::Consuming(taken));
+        } else if taken.is_err() && !consumer.is_gone() {
+            cancelled(consumer);
+        }
+    }
+
     fn answer(&self, answer: Answer) {
         if let Some(handle) = &self.handle {
             let channel = self.wanted.channel();

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, Life};
 use leveret_cluster::replication::{
     self, Bug, Epoch, Happened, Known, OpBytes, Origin, Part, Position, QueueRecord, Replica,
-    ReplicaRole, SessionId, Supply, SyncMode, Ticket, Write, WriteWhat,
+    ReplicaRole, SessionId, SyncMode, Ticket, Write, WriteWhat,
 };
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::ops::encode::{WholeBlock, encode_op};
@@ -19,8 +19,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::incoming::{Incoming, goes_on};
 use super::ops_of;
-use super::parts::Outgoing;
-use crate::journal::CopyWrite;
+use super::parts::Sending;
+use crate::journal::{CopyWrite, OP_BYTES};
 use crate::queues::QueueCell;
 use crate::remote::{key_of, row, session_of};
 
@@ -39,7 +39,7 @@ pub(crate) struct CopyPlace {
     copy: Mutex<Option<Box<Copy>>>,
 }
 
-/// A copy of a queue.
+/// A copy of a queue. What an idle one has no use for is in boxes: a node may have very many.
 #[derive(Debug)]
 pub(crate) struct Copy {
     log: Log,
@@ -67,17 +67,14 @@ pub(crate) struct Copy {
     ticket: Ticket,
     /// The ops up to here are committed, though the leader may not have said so: a checkpoint has them.
     found_upto: OpIndex,
-    /// A copy that is on its way here.
-    pub(super) incoming: Incoming,
-    /// Copies that are on their way to mirrors, and the parts that these wait for.
-    pub(super) outgoing: Vec<Outgoing>,
-    pub(super) supplies: Vec<Supply>,
+    /// `None` while no copy is on its way here.
+    pub(super) incoming: Option<Box<Incoming>>,
+    /// `None` while none is on its way from here.
+    pub(super) sending: Option<Box<Sending>>,
     /// The oldest op that has a message in the queue, as it was after another.
-    oldest: Option<(OpIndex, OpIndex)>,
-    /// What its log wants done besides.
-    pub(super) later: Vec<replication::Effects>,
+    oldest: Option<Box<(OpIndex, OpIndex)>>,
     /// What clients of this node had when it was deposed.
-    left: RangeSet,
+    left: Option<Box<RangeSet>>,
     /// Blocks of entries that the queue has not done yet, which group commits have written whole.
     logged: VecDeque<(Position, WholeBlock, u64)>,
     /// Whose publishes are in ops that the queue has just emitted.
@@ -191,12 +188,10 @@ impl Copy {
             life,
             ticket: Ticket::default(),
             found_upto: applied,
-            incoming: Incoming::default(),
-            outgoing: Vec::new(),
-            supplies: Vec::new(),
+            incoming: None,
+            sending: None,
             oldest: None,
-            later: Vec::new(),
-            left: RangeSet::new(),
+            left: None,
             logged: VecDeque::new(),
             origins: VecDeque::new(),
         }
@@ -225,10 +220,12 @@ impl Copy {
 
     /// Counts what is on its way to mirrors; whether it is less than before.
     pub(super) fn count_under_way(&mut self) -> bool {
-        let Self { log: Log::Live(replica), outgoing, .. } = self else { return false };
-        let mut less = false;
-        for it in outgoing {
-            less |= it.count_under_way(replica);
+        let Self { log: Log::Live(replica), sending: Some(sending), .. } = self else {
+            return false;
+        };
+        let less = sending.count_under_way(replica);
+        if !replica.is_copying() {
+            self.sending = None;
         }
         less
     }
@@ -247,9 +244,9 @@ impl Copy {
         self.replica().map(Replica::commit).unwrap_or_default()
     }
 
-    /// How far its checkpoints may go: what was committed when this process found it, and since.
+    /// How far its checkpoints may go: what was final when this process found it, and since.
     pub(crate) fn checkpoints_upto(&self) -> OpIndex {
-        self.commit().max(self.found_upto)
+        self.replica().map(Replica::final_upto).unwrap_or_default().max(self.found_upto)
     }
 
     fn may_checkpoint(&self) -> bool {
@@ -277,11 +274,12 @@ impl Copy {
         for happened in happened {
             if let Happened::Received(part) = happened {
                 if part.part == 0 {
-                    self.incoming.begin(stored && self.is_part_of(part));
+                    let is_part = stored && self.is_part_of(part);
+                    self.incoming.get_or_insert_default().begin(is_part);
                     // So that there is a group behind which the queue can be made again.
                     kept.push(CopyWrite::Kept(Kept::Life(self.life)));
                 }
-                kept.extend(self.incoming.receive(part));
+                kept.extend(self.incoming.get_or_insert_default().receive(part));
             }
         }
         let Log::Live(replica) = &self.log else { return kept };
@@ -299,7 +297,7 @@ impl Copy {
                 WriteWhat::Truncate { first } => CopyWrite::Kept(Kept::Truncate { first }),
                 WriteWhat::Replace { base } => {
                     let head = Head { life, base, sessions: replica.sessions() };
-                    let (state, from) = self.incoming.complete();
+                    let (state, from) = self.incoming.take().unwrap_or_default().complete();
                     CopyWrite::Replace { head, state, from }
                 }
             });
@@ -318,7 +316,8 @@ impl Copy {
 
     /// Whether what is to be written makes the queue another than it is, so that it has to be made again.
     pub(super) fn made_again_for(&mut self, kept: &[CopyWrite]) -> bool {
-        let strays = self.incoming.has_strays() && goes_on(kept);
+        let has_strays = self.incoming.as_deref().is_some_and(Incoming::has_strays);
+        let strays = has_strays && goes_on(kept);
         let undone = kept.iter().any(|write| match write {
             CopyWrite::Kept(Kept::Truncate { first }) => {
                 self.applied.is_some_and(|applied| *first <= applied)
@@ -327,15 +326,20 @@ impl Copy {
             CopyWrite::Kept(_) | CopyWrite::Chunk { .. } => false,
         });
         // What the queue has done and may be undone is no part of a copy.
-        let begins = self.incoming.wants_checkpoint()
-            && (self.incoming.has_strays() || self.applied > Some(self.checkpoints_upto()));
+        let begins =
+            self.is_filing() && (has_strays || self.applied > Some(self.checkpoints_upto()));
         if undone || strays || begins {
             self.applied = None;
             self.logged.clear();
-            self.outgoing.clear();
-            self.incoming.forget_strays();
+            self.sending = None;
+            self.incoming.iter_mut().for_each(|incoming| incoming.forget_strays());
         }
         undone || strays || begins
+    }
+
+    /// Whether a copy on its way here waits for a checkpoint of what this one has.
+    pub(super) fn is_filing(&self) -> bool {
+        self.incoming.as_deref().is_some_and(Incoming::wants_checkpoint)
     }
 
     /// The last entry of the log, and the ticket of the last write.
@@ -371,17 +375,19 @@ impl Copy {
 
     /// This copy is about to be deposed: what clients of this node have.
     pub(super) fn note_left(&mut self, left: RangeSet) {
-        left.iter().for_each(|range| self.left.insert(range));
+        left.iter().for_each(|range| self.left.get_or_insert_default().insert(range));
     }
 
     /// A client has settled some of what it had then.
     pub(crate) fn forget_left(&mut self, settled: Range<u64>) {
-        self.left.remove(settled);
+        if let Some(left) = &mut self.left {
+            left.remove(settled);
+        }
     }
 
     /// What clients of this node had when it was deposed, and have not settled.
     pub(crate) fn take_left(&mut self) -> RangeSet {
-        std::mem::take(&mut self.left)
+        self.left.take().map(|left| *left).unwrap_or_default()
     }
 
     /// In which reign this copy leads, and what its log has of a session.
@@ -410,7 +416,16 @@ impl Copy {
         wanted: &mut replication::Effects,
     ) {
         let Log::Live(replica) = &mut self.log else { return };
-        let mut bytes = Vec::new();
+        // A mirror that was promoted right after it had been sent a copy lacks entries that its queue has done. Others that say
+        // nothing take their places.
+        for _ in replica.log().end().index.0 + 1..logged.index.0 {
+            _ = replica.end_session(SessionId::default(), now, wanted);
+        }
+        // At once: growing step by step copies it several times.
+        let mut bytes = Vec::with_capacity(match &logged.op {
+            Op::Publish { block, .. } => block.memory() + OP_BYTES,
+            _ => OP_BYTES,
+        });
         encode_op(logged, &mut bytes);
         let transient = matches!(&logged.op, Op::Publish { block, .. } if !block.any_persistent());
         let origin = self.origins.pop_front_if(|(op, _)| *op == logged.index);
@@ -467,7 +482,7 @@ impl Copy {
             }
             Happened::Deposed => {
                 self.to_lead = None;
-                (self.outgoing, self.supplies) = (Vec::new(), Vec::new());
+                (self.sending, self.oldest) = (None, None);
                 let before = fx.settled.len();
                 queue.stand_down(fx);
                 // Whoever published in a session does so again, to the next leader.
@@ -483,14 +498,11 @@ impl Copy {
                 }
             }
             Happened::Committed(_) => self.committed(queue, now, fx),
-            Happened::Quarantined { rid } => {
-                tracing::warn!(copy = %rid, "a copy belongs to a history that was given up");
-            }
             Happened::Confirmed { session, first, n } => {
                 let (channel, outcome) = (key_of(session), SettleOutcome::Accepted);
                 fx.settled.push(Settled { channel, first_tag: first, n, outcome });
             }
-            Happened::Received(_) => {}
+            Happened::Final | Happened::Received(_) | Happened::Quarantined { .. } => {}
         }
     }
 
@@ -514,10 +526,8 @@ impl Copy {
         let last = OpIndex(next.0 - 1);
         self.apply_upto(queue, last);
         queue.lead(last, now, fx);
-        // Another copy in sync has all that was delivered.
-        if let Some(record) = self.record().filter(|record| record.in_sync().count() == 1) {
-            queue.leads_after(record.epoch.before());
-        }
+        // Even a copy in sync may lack what was delivered: it had received that, and crashed before it was on its disk.
+        queue.leads_after(self.reign.before());
     }
 
     /// What is committed is done; by a leader it has been.
@@ -529,8 +539,6 @@ impl Copy {
         if self.leads().is_none() {
             self.apply_upto(queue, commit);
             queue.visible(commit, now, fx);
-        } else {
-            self.note_oldest(queue, now);
         }
         queue.durable(commit, now, fx);
     }
@@ -573,26 +581,26 @@ impl Copy {
         }
     }
 
-    /// Mirrors that take only what is new wait until what is older is gone; for sure, so not by what may be undone.
-    fn note_oldest(&mut self, queue: &Queue, now: Timestamp) {
+    /// Mirrors that take only what is new wait until what is older is gone; for sure, so not by what may be undone. Says what
+    /// the log of a leader wants done then.
+    pub(super) fn note_oldest(
+        &mut self,
+        queue: &Queue,
+        now: Timestamp,
+    ) -> Option<replication::Effects> {
         let natural = |record: &Arc<QueueRecord>| {
             let natural = ReplicaRole::Learner(SyncMode::Natural);
             record.replicas.iter().any(|replica| replica.role == natural)
         };
-        if !self.record().is_some_and(natural) {
-            return;
+        if !queue.leads() || !self.record().is_some_and(natural) {
+            return None;
         }
-        let commit = self.commit();
-        let last = queue.last_op().unwrap_or_default();
-        let (oldest, at) = *self.oldest.get_or_insert_with(|| (queue.oldest_op(), last));
-        if at <= commit
-            && let Some(replica) = self.replica_mut()
-        {
-            let mut wanted = replication::Effects::default();
-            replica.set_oldest_live(oldest, now, &mut wanted);
-            self.later.push(wanted);
-            self.oldest = None;
-        }
+        let (commit, last) = (self.commit(), queue.last_op().unwrap_or_default());
+        self.oldest.get_or_insert_with(|| Box::new((queue.oldest_op(), last)));
+        let (oldest, _) = *self.oldest.take_if(|found| found.1 <= commit)?;
+        let mut wanted = replication::Effects::default();
+        self.replica_mut()?.set_oldest_live(oldest, now, &mut wanted);
+        Some(wanted)
     }
 
     /// Lets the queue deliver, or forbids it. Rule R14.
@@ -655,20 +663,6 @@ impl Copy {
         let next = replica.next_deadline().into_iter().chain(delivery).min();
         // What cannot be helped now is not looked at without a pause.
         next.map(|at| at.max(self.looked_at.plus(LOOK_AGAIN_MS)))
-    }
-
-    /// Whether something waits for more to be committed.
-    pub(super) fn waits_for_commit(&self) -> bool {
-        self.outgoing.iter().any(Outgoing::waits)
-    }
-
-    /// Mirrors want parts.
-    pub(super) fn want_parts(&mut self, supplies: Vec<Supply>) {
-        for supply in supplies {
-            if !self.supplies.contains(&supply) {
-                self.supplies.push(supply);
-            }
-        }
     }
 }
 

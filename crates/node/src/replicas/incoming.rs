@@ -91,10 +91,8 @@ impl Incoming {
     }
 
     /// The copy is complete, or the queue begins again with nothing: its state, and where its chunks are.
-    pub(super) fn complete(&mut self) -> (Arc<[u8]>, Destination) {
-        let place = std::mem::take(&mut self.place);
-        self.strays = false;
-        match (self.state.take(), place) {
+    pub(super) fn complete(self) -> (Arc<[u8]>, Destination) {
+        match (self.state, self.place) {
             (Some(state), Place::Beside { .. }) => (state, Destination::Beside),
             (Some(state), Place::Apart { bare }) => (state, Destination::Apart { first: bare }),
             (state, _) => (state.unwrap_or_default(), Destination::Apart { first: true }),

@@ -8,8 +8,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use leveret_cluster::replication::stored::{PartChunk, PartState};
-use leveret_cluster::replication::{Message, NodeId, Position, Replica, Supply};
+use leveret_cluster::replication::{
+    Follows, Message, NodeId, Position, Replica, Supply, sync_batch_size,
+};
 use leveret_engine::queue::checkpoint::{ChunkMeta, cut_chunk};
 use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::{Queue, Timestamp};
@@ -28,6 +31,10 @@ const PARTS_BYTES: isize = 1 << 20;
 /// While publishers write as fast as the disk can, one byte in so many may be read for copies: they keep most of their speed.
 const PARTS_SHARE: u64 = 16;
 
+/// For how long after they were ahead of the disk they are taken to be, in milliseconds: between a confirm and the messages
+/// that follow it the disk only seems to have time.
+const BUSY_FOR_MS: u64 = 3;
+
 /// As what a smaller part counts of these.
 const PART_BYTES_MIN: usize = 4 << 10;
 
@@ -35,13 +42,22 @@ const PART_BYTES_MIN: usize = 4 << 10;
 /// the disk behind it, takes memory here and there.
 pub(super) const UNDER_WAY_MAX: usize = if cfg!(test) { 4 << 10 } else { 64 << 20 };
 
+/// The copies of a queue that are on their way to mirrors, and the parts that these wait for.
+#[derive(Debug, Default)]
+pub(super) struct Sending {
+    outgoing: Vec<Outgoing>,
+    supplies: Vec<Supply>,
+}
+
 /// A copy on its way to a mirror.
 #[derive(Debug)]
-pub(super) struct Outgoing {
+struct Outgoing {
     node: NodeId,
     at: Position,
     snapshot: Snapshot,
     under_way: Counted,
+    /// Messages that were sent since the last batch has ended.
+    in_batch: u64,
 }
 
 /// Bytes that count in a sum for as long as they are known here.
@@ -80,19 +96,20 @@ enum Snapshot {
 }
 
 impl Outgoing {
+    /// Counts a part with `n` messages.
+    fn follows(&mut self, n: u32, batch_size: Option<u64>) -> Follows {
+        self.in_batch += u64::from(n);
+        if batch_size.is_none_or(|size| self.in_batch < size) {
+            return Follows::AtOnce;
+        }
+        self.in_batch = 0;
+        Follows::OnArrival
+    }
+
     fn begin_again(&mut self) {
         if let Snapshot::Listed { state, .. } = &self.snapshot {
             self.snapshot = Snapshot::Stored { state: Arc::clone(state) };
         }
-    }
-
-    /// Counts what is on its way; whether it is less than before.
-    pub(super) fn count_under_way(&mut self, replica: &Replica) -> bool {
-        self.under_way.set(replica.copying_bytes(self.node))
-    }
-
-    pub(super) fn waits(&self) -> bool {
-        matches!(self.snapshot, Snapshot::Wanted | Snapshot::Made { .. })
     }
 }
 
@@ -113,10 +130,34 @@ impl From<StoreError> for CopiesError {
     }
 }
 
-impl Copy {
+impl Sending {
+    /// Mirrors want parts. Only the last one counts that each has asked for: what it said that it has may be gone since.
+    pub(super) fn want(&mut self, supplies: Vec<Supply>) {
+        for supply in supplies {
+            self.supplies.retain(|earlier| earlier.node != supply.node);
+            self.supplies.push(supply);
+        }
+    }
+
+    /// Counts what is on its way; whether it is less than before.
+    pub(super) fn count_under_way(&mut self, replica: &Replica) -> bool {
+        let mut less = false;
+        for it in &mut self.outgoing {
+            less |= it.under_way.set(replica.copying_bytes(it.node));
+        }
+        less
+    }
+
+    /// Whether something waits for more to be committed.
+    pub(super) fn waits_for_commit(&self) -> bool {
+        self.outgoing
+            .iter()
+            .any(|it| matches!(it.snapshot, Snapshot::Wanted | Snapshot::Made { .. }))
+    }
+
     /// Forgets copies that no mirror asks for any more, and begins those that it asks for now; whether there are any.
     fn begin_outgoing(&mut self, under_way: &Arc<AtomicUsize>) -> bool {
-        let Self { outgoing, supplies, .. } = self;
+        let Self { outgoing, supplies } = self;
         let mut any = false;
         for Supply { node, at, part, .. } in supplies {
             match outgoing.iter_mut().find(|it| it.node == *node && it.at == *at) {
@@ -124,7 +165,7 @@ impl Copy {
                     outgoing.retain(|it| it.node != *node);
                     let under_way = Counted { own: 0, all: Arc::clone(under_way) };
                     let (node, at, snapshot) = (*node, *at, Snapshot::Wanted);
-                    outgoing.push(Outgoing { node, at, snapshot, under_way });
+                    outgoing.push(Outgoing { node, at, snapshot, under_way, in_batch: 0 });
                     any = true;
                 }
                 // It begins again, and may have something else by now.
@@ -134,20 +175,25 @@ impl Copy {
         }
         any
     }
+}
+
+impl Copy {
+    fn outgoing(&mut self) -> impl Iterator<Item = &mut Outgoing> {
+        self.sending.iter_mut().flat_map(|sending| &mut sending.outgoing)
+    }
 
     /// Whether a checkpoint is to be made for a copy.
     fn wants_snapshot(&self) -> bool {
-        self.incoming.wants_checkpoint()
-            || self.outgoing.iter().any(|it| matches!(it.snapshot, Snapshot::Wanted))
+        let mut outgoing = self.sending.iter().flat_map(|sending| &sending.outgoing);
+        self.is_filing() || outgoing.any(|it| matches!(it.snapshot, Snapshot::Wanted))
     }
 
     /// The checkpoint has been made.
     fn snapshot_made(&mut self, number: u64, queue: &Queue) {
-        if self.incoming.wants_checkpoint() {
-            self.incoming.checkpoint_made(number, queue.ends());
+        if let Some(incoming) = &mut self.incoming {
+            incoming.checkpoint_made(number, queue.ends());
         }
-        let mut wanted =
-            self.outgoing.iter_mut().filter(|it| matches!(it.snapshot, Snapshot::Wanted));
+        let mut wanted = self.outgoing().filter(|it| matches!(it.snapshot, Snapshot::Wanted));
         if let Some(first) = wanted.next() {
             let state: Arc<[u8]> = queue.state_for_copy().into();
             for it in std::iter::once(first).chain(wanted) {
@@ -158,14 +204,14 @@ impl Copy {
 
     /// A checkpoint has been written. What a leader is to be answered that waits for it.
     fn snapshot_stored(&mut self, written: u64) -> Option<(NodeId, Message)> {
-        for it in &mut self.outgoing {
+        for it in self.outgoing() {
             if let Snapshot::Made { number, state } = &it.snapshot
                 && *number == written
             {
                 it.snapshot = Snapshot::Stored { state: Arc::clone(state) };
             }
         }
-        self.incoming.checkpoint_stored(written)
+        self.incoming.as_mut()?.checkpoint_stored(written)
     }
 }
 
@@ -263,9 +309,13 @@ impl Node {
     }
 
     fn serve_parts(&self, store: &dyn MessageStore, now: Timestamp) -> Result<(), CopiesError> {
-        let busy = self.journal.is_busy();
-        let before = if busy { self.replicas.credit.load(Ordering::Relaxed) } else { PARTS_BYTES };
-        let (mut room, mut waiting) = (before, Vec::new());
+        let busy =
+            self.journal.is_busy() || now.0 < self.replicas.busy_until.load(Ordering::Relaxed);
+        if busy && self.replicas.credit.load(Ordering::Relaxed) < PARTS_BYTES {
+            // Parts that go together cost the mirror's disk one sync.
+            return Ok(());
+        }
+        let (mut room, mut waiting) = (PARTS_BYTES, Vec::new());
         let under_way = &self.replicas.under_way;
         let next = || {
             let may = under_way.load(Ordering::Relaxed) < UNDER_WAY_MAX;
@@ -278,11 +328,13 @@ impl Node {
             let supplies = {
                 let _queue = cell.queue.lock();
                 let mut place = cell.copy.lock();
-                let Some(copy) = place.as_mut() else { continue };
-                if copy.begin_outgoing(under_way) {
-                    self.journal.want_checkpoints();
-                }
-                std::mem::take(&mut copy.supplies)
+                let sending = place.as_mut().and_then(|copy| copy.sending.as_mut());
+                sending.map_or_else(Vec::new, |sending| {
+                    if sending.begin_outgoing(under_way) {
+                        self.journal.want_checkpoints();
+                    }
+                    std::mem::take(&mut sending.supplies)
+                })
             };
             let mut left = Vec::new();
             for supply in supplies {
@@ -294,25 +346,31 @@ impl Node {
             if let Some(copy) = cell.copy.lock().as_mut()
                 && (!left.is_empty() || copy.wants_snapshot())
             {
-                copy.want_parts(left);
+                if let Some(sending) = &mut copy.sending {
+                    let newer = std::mem::replace(&mut sending.supplies, left);
+                    sending.want(newer);
+                }
                 waiting.push((id, Arc::clone(&cell)));
             }
         }
         self.replicas.parts.lock().extend(waiting);
         if busy {
-            self.replicas.credit.fetch_sub(before - room, Ordering::Relaxed);
+            self.replicas.credit.fetch_sub(PARTS_BYTES - room, Ordering::Relaxed);
         }
-        // Otherwise it goes on when a group has been synced.
-        if room <= 0 && !self.journal.is_busy() {
+        // Otherwise it goes on when a group has been synced, or a part is asked for again.
+        if room <= 0 && !busy {
             self.journal.want();
         }
         Ok(())
     }
 
     /// So many bytes of ops are on disk: as many in proportion may be read for copies.
-    pub(crate) fn allow_parts(&self, written: u64) {
+    pub(crate) fn allow_parts(&self, written: u64, now: Timestamp) {
         if self.replicas.parts.lock().is_empty() {
             return;
+        }
+        if self.journal.is_busy() {
+            self.replicas.busy_until.store(now.plus(BUSY_FOR_MS).0, Ordering::Relaxed);
         }
         let (credit, more) = (&self.replicas.credit, (written / PARTS_SHARE) as isize);
         let add = |has: isize| Some((has + more).min(PARTS_BYTES));
@@ -329,17 +387,22 @@ impl Node {
         room: &mut isize,
         now: Timestamp,
     ) -> Result<bool, CopiesError> {
+        if !self.with_metadata(|metadata| metadata.is_live(supply.node)) {
+            // It would be on its way for ever, and keep others waiting. It is asked for again.
+            return Ok(true);
+        }
         let Some(slot) = cell.place.slot() else { return Ok(false) };
         let Some(number) = supply.part.checked_sub(1) else {
-            self.send_part(cell, supply, &PartState::Begins, now);
+            self.send_part(cell, supply, &PartState::Begins, Follows::OnArrival, now);
             return Ok(true);
         };
-        let found = {
+        let batch_size = self.queue_meta(cell.id).as_deref().and_then(sync_batch_size);
+        let (found, follows) = {
             let _queue = cell.queue.lock();
             let mut place = cell.copy.lock();
             let Some(copy) = place.as_mut() else { return Ok(true) };
             let own = |it: &&mut Outgoing| it.node == supply.node && it.at == supply.at;
-            let Some(outgoing) = copy.outgoing.iter_mut().find(own) else { return Ok(true) };
+            let Some(outgoing) = copy.outgoing().find(own) else { return Ok(true) };
             if let Snapshot::Stored { state } = &outgoing.snapshot {
                 let mut chunks = Vec::new();
                 store.chunk_indexes(slot, &mut |key, index| {
@@ -353,13 +416,29 @@ impl Node {
                 outgoing.snapshot = Snapshot::Listed { state: Arc::clone(state), chunks };
             }
             let Snapshot::Listed { state, chunks } = &outgoing.snapshot else { return Ok(false) };
-            chunks.get(number as usize).copied().ok_or_else(|| Arc::clone(state))
+            match chunks.get(number as usize).copied() {
+                Some((key, index)) => (Ok((key, index)), outgoing.follows(index.n, batch_size)),
+                None => (Err(Arc::clone(state)), Follows::Nothing),
+            }
         };
         let state = match found {
-            Ok((key, index)) => read_part(store, &key, index, has(supply, key.priority))?,
+            Ok((key, index)) => match store.read_chunk(&key) {
+                Ok(data) => part_from(&data, &key, index, has(supply, key.priority)),
+                Err(ReadError::Store(error)) => return Err(error.into()),
+                Err(damage @ ReadError::Damaged { .. })
+                    if let Some(command) = self.way_around_damage(cell.id) =>
+                {
+                    tracing::error!(%damage, "a part of a queue cannot be copied; a mirror takes over. Look at the disk");
+                    // The part is asked for again for as long as this node leads.
+                    self.decide(command, now, Box::new(|_| {}));
+                    return Ok(true);
+                }
+                // What is damaged is lost here too, and the queue says so when it comes to it.
+                Err(ReadError::Missing { .. } | ReadError::Damaged { .. }) => PartState::Gone,
+            },
             Err(state) => PartState::State(state),
         };
-        *room -= self.send_part(cell, supply, &state, now).max(PART_BYTES_MIN) as isize;
+        *room -= self.send_part(cell, supply, &state, follows, now).max(PART_BYTES_MIN) as isize;
         Ok(true)
     }
 
@@ -369,13 +448,14 @@ impl Node {
         cell: &Arc<QueueCell>,
         supply: &Supply,
         state: &PartState,
+        follows: Follows,
         now: Timestamp,
     ) -> usize {
-        let (bytes, last) = (state.to_bytes(), matches!(state, PartState::State(_)));
+        let bytes = state.to_bytes();
         let n = bytes.len();
         let mut scope = Scope::new(now);
         self.with_copy(cell, &mut scope, |replica, now, fx| {
-            replica.supply(supply, bytes, last, now, fx);
+            replica.supply(supply, bytes, follows, now, fx);
         });
         self.finish(&mut scope);
         n
@@ -387,28 +467,17 @@ fn has(supply: &Supply, priority: u8) -> u64 {
     supply.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
 }
 
-/// Reads what a chunk has from a position on.
-fn read_part(
-    store: &dyn MessageStore,
-    key: &ChunkKey,
-    index: ChunkIndex,
-    from: u64,
-) -> Result<PartState, CopiesError> {
-    let data = match store.read_chunk(key) {
-        Ok(data) => data,
-        Err(ReadError::Store(error)) => return Err(error.into()),
-        // What is damaged is lost here too, and the queue says so when it comes to it.
-        Err(ReadError::Missing { .. } | ReadError::Damaged { .. }) => return Ok(PartState::Gone),
-    };
+/// What a chunk has from a position on.
+fn part_from(data: &Bytes, key: &ChunkKey, index: ChunkIndex, from: u64) -> PartState {
     let ChunkIndex { n, end_seq: end, bytes, min_expiry, first_at, flags } = index;
     let meta = ChunkMeta { n, end, bytes, min_expiry, first_at, flags };
     if key.first_seq >= from {
-        return Ok(part(key.priority, key.first_seq, meta, &data));
+        return part(key.priority, key.first_seq, meta, data);
     }
-    Ok(match cut_chunk(&data, &meta, from) {
+    match cut_chunk(data, &meta, from) {
         Ok(Some((meta, rest))) => part(key.priority, from, meta, &rest),
         Ok(None) | Err(_) => PartState::Gone,
-    })
+    }
 }
 
 fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> PartState {

@@ -30,6 +30,18 @@ struct Known {
     registered: Incarnation,
 }
 
+impl Known {
+    /// Whether what this node has of the queue may belong to a history that was given up, and no log of it is going to say so.
+    fn leaves_behind(&self, copy: Option<&Copy>) -> bool {
+        let Self { record, mine, me, .. } = self;
+        match copy {
+            Some(copy) => mine.is_none() && copy.life().lineage < record.lineage,
+            // It had the queue alone, and never heard of the mirror that took over.
+            None => record.lineage > 0 && !record.is_in_sync(me.node) && !record.is_lost(),
+        }
+    }
+}
+
 impl Node {
     /// Records of queues have changed.
     pub(crate) fn learn(&self, changes: &Changes, now: Timestamp) {
@@ -78,6 +90,10 @@ impl Node {
         fx: &mut Effects,
     ) {
         let mut place = cell.copy.lock();
+        if known.leaves_behind(place.as_deref()) {
+            self.journal.set_aside(cell);
+            self.give_copy_up(cell, &mut place, queue, now, fx);
+        }
         let Some(mine) = known.mine else {
             return self.give_copy_up(cell, &mut place, queue, now, fx);
         };
@@ -138,9 +154,8 @@ impl Node {
         self.journal.keep(cell, vec![CopyWrite::Kept(begins)], copy.written_upto());
         queue.set_copied(true, now, fx);
         if known.record.is_led_by(known.me.node) && queue.leads() {
-            // It may have rested until now.
-            queue.may_deliver(true, now, fx);
-            return copy.delivers_already();
+            // If it has rested until now, it goes on behind the start of its epoch.
+            return if queue.delivers() { copy.delivers_already() } else { copy };
         }
         queue.stand_down(fx);
         copy

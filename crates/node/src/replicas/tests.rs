@@ -1,8 +1,9 @@
 //! Queues with copies on several nodes: what was confirmed is there whatever happens to the node that confirmed it.
 
 mod clients;
+mod losses;
 mod resent;
-mod seeds;
+mod simulation;
 mod streams;
 
 use std::sync::atomic::Ordering;
@@ -323,6 +324,28 @@ fn a_mirror_that_was_away_is_copied_only_what_it_lacks() {
         assert_eq!(led_again(&mut world, queue), away);
         assert_eq!(drain(&mut world, queue), (200..1_150).collect::<Vec<_>>(), "seed {seed}");
     }
+}
+
+#[test]
+fn a_mirror_is_sent_the_next_batch_when_it_has_the_last_one() {
+    let sent_to_a_slow_disk = |batch_size| {
+        let (mut world, queue) = mirrored(62);
+        world.set_window(256);
+        publish(&mut world, queue, 0..200);
+        let size = ("ha-sync-batch-size", ParameterValue::Integer(batch_size));
+        world.change_policy("main", &[("ha-mode", text("all")), size]);
+        world.wipe(1);
+        while world.copied <= 1 {
+            world.run_for(1);
+        }
+        world.slow_disk(1, 400);
+        world.run_for(300);
+        let sent = world.copied;
+        whole(&mut world, queue);
+        sent
+    };
+    let sent = [1, 40, 4096].map(sent_to_a_slow_disk);
+    assert!(sent[0] < sent[1] && sent[1] < sent[2], "{sent:?}");
 }
 
 #[test]

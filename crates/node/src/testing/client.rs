@@ -24,6 +24,7 @@ pub(crate) struct Client {
     pub(crate) now: Timestamp,
     /// Whether what it publishes is persistent.
     pub(crate) persistent: bool,
+    pub(crate) priority: u8,
     /// The limit that its consumers share, and those that do.
     credit: Option<Arc<ChannelCredit>>,
     sharing: Vec<(QueueId, ConsumerId)>,
@@ -52,6 +53,7 @@ impl Client {
             node,
             now,
             persistent: false,
+            priority: 0,
             credit: None,
             sharing: Vec::new(),
             handle,
@@ -94,7 +96,7 @@ impl Client {
 
     /// Publishes, and asks for confirms.
     pub(crate) fn publish(&mut self, queue: QueueId, bodies: &[&str]) {
-        let (channel, persistent) = (self.channel, self.persistent);
+        let (channel, persistent, priority) = (self.channel, self.persistent, self.priority);
         let mut tag = self.next_tag;
         self.turn(|ports| {
             for body in bodies {
@@ -103,7 +105,7 @@ impl Client {
                     address: b"\x00\x01q",
                     properties: &[0, 0],
                     persistent,
-                    priority: 0,
+                    priority,
                     expires_at: None,
                     body: Body::Inline(body.as_bytes()),
                 };

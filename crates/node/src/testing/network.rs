@@ -26,19 +26,16 @@ impl Network {
         self.link(a, b).cut
     }
 
-    /// Cuts or mends both directions.
-    pub(super) fn set(&mut self, a: usize, b: usize, cut: bool) {
-        for (from, to) in [(a, b), (b, a)] {
-            let link = self.link(from, to);
-            link.cut = cut;
-            link.number += 1;
-        }
+    /// Cuts or mends one direction.
+    pub(super) fn set(&mut self, from: usize, to: usize, cut: bool) {
+        self.link(from, to).cut = cut;
+        self.renew(from, to);
     }
 
-    /// A new connection takes the place of the one before.
+    /// New connections take the place of those before.
     pub(super) fn reset(&mut self, a: usize, b: usize) {
-        let cut = self.is_cut(a, b);
-        self.set(a, b, cut);
+        self.renew(a, b);
+        self.renew(b, a);
     }
 
     /// Which connection it is now.

@@ -1,7 +1,10 @@
 //! The nodes, and the one loop that moves them.
 
+mod faults;
+
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -14,7 +17,7 @@ use leveret_cluster::replication::{
 use leveret_engine::command::{ApplyTo, PolicySpec, QueueDeclare};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueId, Table, Timestamp};
-use leveret_store::{MemoryStore, MessageStore, StoreId};
+use leveret_store::{MemoryStore, MessageStore, ReadError, StoreId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -42,6 +45,12 @@ pub(crate) struct World {
     scheduled: u64,
     /// What happened, to be compared with what the same seed does again.
     pub(crate) history: Vec<String>,
+    /// The same for every byte that was sent or written.
+    pub(crate) digest: DefaultHasher,
+    /// The bodies of messages that were set aside.
+    pub(crate) set_aside: Vec<Vec<u8>>,
+    /// Bytes of records that nodes keep, if not as many as usual.
+    window: Option<u64>,
     /// Bytes that were sent as parts of copies.
     pub(crate) copied: usize,
     /// How long the messages of publishers are, at least.
@@ -57,6 +66,10 @@ struct Machine {
     process: Option<Process>,
     /// Whether it reaches the agreement.
     away: bool,
+    /// Until when no sync ends.
+    slow_until: u64,
+    /// Its disk as it was once.
+    backup: Option<MemoryStore>,
 }
 
 struct Process {
@@ -67,6 +80,8 @@ struct Process {
     learnt: usize,
     syncing: Option<Sealed>,
     tick_at: u64,
+    /// While it hangs, what it is going to find.
+    missed: Option<Vec<Event>>,
 }
 
 struct Scheduled {
@@ -103,6 +118,35 @@ enum Event {
         life: u32,
     },
     Beat,
+    /// Frames of a machine reach another one no more.
+    Down {
+        of: usize,
+        to: usize,
+    },
+    /// The other one notices that.
+    Silent {
+        from: usize,
+        to: usize,
+    },
+    Wakes {
+        of: usize,
+        life: u32,
+    },
+}
+
+impl Event {
+    /// The machine whose process it happens to.
+    fn machine(&self) -> Option<usize> {
+        match *self {
+            Self::Frame { to, .. } | Self::Silent { to, .. } => Some(to),
+            Self::Up { of, .. }
+            | Self::Down { of, .. }
+            | Self::Learn { of, .. }
+            | Self::Synced { of, .. }
+            | Self::Tick { of, .. } => Some(of),
+            Self::Agree(_) | Self::Beat | Self::Wakes { .. } => None,
+        }
+    }
 }
 
 fn policy(prefix: &str, definition: &[(&str, ParameterValue)]) -> Command {
@@ -146,10 +190,18 @@ impl Ord for Scheduled {
 }
 
 impl World {
+    /// The time at first, in milliseconds.
+    pub(crate) const BEGINS: u64 = 1_000_000;
+
     /// `n` nodes that are up.
     pub(crate) fn new(n: usize, seed: u64) -> Self {
+        Self::of(&vec![NodeRole::Data; n], seed)
+    }
+
+    /// The same with a role for each.
+    pub(crate) fn of(roles: &[NodeRole], seed: u64) -> Self {
         let mut world = Self {
-            now: 1_000_000,
+            now: Self::BEGINS,
             random: StdRng::seed_from_u64(seed),
             list: List::new(),
             controller: Controller::new(),
@@ -158,12 +210,15 @@ impl World {
             events: BinaryHeap::new(),
             scheduled: 0,
             history: Vec::new(),
+            digest: DefaultHasher::new(),
+            set_aside: Vec::new(),
+            window: None,
             copied: 0,
             body_bytes: 0,
         };
-        for at in 0..n {
+        for (at, &role) in roles.iter().enumerate() {
             let name = format!("rabbit@{at}").into();
-            let add = ClusterCommand::AddNode { name, addresses: Vec::new(), role: NodeRole::Data };
+            let add = ClusterCommand::AddNode { name, addresses: Vec::new(), role };
             let Ok(Reply::Added(id)) = world.list.decide(add, world.time()) else {
                 panic!("not added")
             };
@@ -174,9 +229,11 @@ impl World {
                 life: 0,
                 process: None,
                 away: false,
+                slow_until: 0,
+                backup: None,
             });
         }
-        for at in 0..n {
+        for at in 0..roles.len() {
             world.start(at);
         }
         world.at(0, Event::Beat);
@@ -191,6 +248,23 @@ impl World {
     /// The node of a machine that is up.
     pub(crate) fn node(&self, of: usize) -> Option<&Arc<Node>> {
         self.machines[of].process.as_ref().map(|process| &process.node)
+    }
+
+    /// The same unless it hangs.
+    pub(crate) fn running(&self, of: usize) -> Option<&Arc<Node>> {
+        let process = self.machines[of].process.as_ref()?;
+        process.missed.is_none().then_some(&process.node)
+    }
+
+    /// What the others call a machine.
+    pub(crate) fn id(&self, of: usize) -> NodeId {
+        self.machines[of].id
+    }
+
+    /// Nodes keep so many bytes of records from now on: with few, checkpoints and whole copies are made all the time.
+    pub(crate) fn set_window(&mut self, bytes: u64) {
+        self.window = Some(bytes);
+        (0..self.len()).filter_map(|of| self.node(of)).for_each(|node| node.set_window(bytes));
     }
 
     /// Bytes that the store of a machine has written so far.
@@ -309,88 +383,28 @@ impl World {
             keeps_messages: true,
         };
         let node = Node::new(config, now);
+        self.window.inspect(|bytes| node.set_window(*bytes));
         node.recover(&self.machines[of].store, None, now).unwrap();
         let learnt = self.list.items.len();
         let machine = &mut self.machines[of];
         machine.life += 1;
-        machine.process =
-            Some(Process { incarnation, node, door, learnt, syncing: None, tick_at: u64::MAX });
+        machine.process = Some(Process {
+            incarnation,
+            node,
+            door,
+            learnt,
+            syncing: None,
+            tick_at: u64::MAX,
+            missed: None,
+        });
         self.note(format!("start {of} as {incarnation}"));
         for other in 0..self.machines.len() {
-            if other != of && !self.network.is_cut(of, other) {
+            if other != of {
                 self.network.reset(of, other);
                 self.connect(of, other);
             }
         }
         self.pump();
-    }
-
-    /// A process ends; of what was not synced its disk keeps the first `kept` group commits.
-    pub(crate) fn crash(&mut self, of: usize, kept: usize) {
-        let machine = &mut self.machines[of];
-        if machine.process.take().is_none() {
-            return;
-        }
-        machine.store = machine.store.crash(kept);
-        self.note(format!("crash {of}"));
-        for other in (0..self.machines.len()).filter(|other| *other != of) {
-            self.network.reset(of, other);
-            self.disconnect(of, other);
-        }
-    }
-
-    /// A machine that is down does not come back.
-    pub(crate) fn forget(&mut self, of: usize) {
-        let (node, now) = (self.machines[of].id, self.time());
-        assert!(self.list.decide(ClusterCommand::Forget { node }, now).is_ok());
-        self.spread();
-    }
-
-    /// Moves the lead of a queue to another machine, if its copy is in sync.
-    pub(crate) fn move_leader(&mut self, queue: QueueId, to: usize) {
-        let Some(epoch) = self.metadata().queue(queue).map(|record| record.epoch) else { return };
-        let to = self.machines[to].id;
-        let transfer = ClusterCommand::Transfer { queue, to, epoch, stopped: false };
-        self.note(format!("{transfer:?}"));
-        let now = self.time();
-        let _ = self.list.decide(transfer, now);
-        self.spread();
-    }
-
-    /// Cuts two machines off from each other.
-    pub(crate) fn cut(&mut self, a: usize, b: usize) {
-        if !self.network.is_cut(a, b) {
-            self.network.set(a, b, true);
-            self.disconnect(a, b);
-            self.note(format!("cut {a} {b}"));
-        }
-    }
-
-    /// Mends what was cut between two machines.
-    pub(crate) fn mend(&mut self, a: usize, b: usize) {
-        if self.network.is_cut(a, b) {
-            self.network.set(a, b, false);
-            self.connect(a, b);
-            self.note(format!("mend {a} {b}"));
-        }
-    }
-
-    /// The connection from one machine to another ends and begins again; the one back stays.
-    pub(crate) fn flap(&mut self, of: usize, to: usize) {
-        if self.network.is_cut(of, to) {
-            return;
-        }
-        self.note(format!("flap {of} {to}"));
-        self.network.renew(of, to);
-        self.disconnect_one(of, to);
-        self.pump();
-        self.connect_one(of, to);
-    }
-
-    /// Cuts a machine off from the agreement, or lets it back.
-    pub(crate) fn set_away(&mut self, of: usize, away: bool) {
-        self.machines[of].away = away;
-        self.note(format!("away {of} {away}"));
     }
 
     /// Each machine connects to the other when it comes to it: for a while frames go one way only.
@@ -420,14 +434,9 @@ impl World {
         self.pump();
     }
 
-    fn disconnect_one(&self, of: usize, to: usize) {
-        let now = self.time();
-        if let Some(node) = self.node(of) {
-            node.peer_down(self.machines[to].id, now);
-        }
-        if let Some(node) = self.node(to) {
-            node.peer_silent(self.machines[of].id, now);
-        }
+    fn disconnect_one(&mut self, of: usize, to: usize) {
+        self.happens(Event::Down { of, to });
+        self.happens(Event::Silent { from: of, to });
     }
 
     /// Lets some time pass.
@@ -448,20 +457,20 @@ impl World {
     pub(crate) fn run_until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
         let until = self.now + 120_000;
         while !holds(self) {
-            assert!(self.now < until, "never: {what}\n{}", self.copies());
+            assert!(self.now < until, "L1: never {what}\n{}", self.copies());
             self.run_for(10);
         }
     }
 
     /// The copies of all queues, for whoever has to find out what is wrong with them.
-    fn copies(&self) -> String {
+    pub(crate) fn copies(&self) -> String {
         let mut all = format!("{:?}\n", self.metadata());
         for (at, machine) in self.machines.iter().enumerate() {
             let cells = machine.process.iter().flat_map(|process| process.node.queues.all());
             for cell in cells {
                 let queue = cell.queue.lock();
-                let last = queue.last_op();
-                all += &format!("{at}: {last:?} {:?}\n", cell.copy.lock());
+                let (name, last, counts) = (queue.name(), queue.last_op(), queue.counts());
+                all += &format!("{at}: {name} {last:?} {counts:?} {:?}\n", cell.copy.lock());
             }
         }
         all
@@ -469,7 +478,25 @@ impl World {
 
     fn happens(&mut self, event: Event) {
         let now = self.time();
+        let process = event.machine().and_then(|of| self.machines[of].process.as_mut());
+        if let Some(missed) = process.and_then(|process| process.missed.as_mut()) {
+            return missed.push(event);
+        }
         match event {
+            Event::Down { of, to } => {
+                _ = self.node(of).inspect(|node| node.peer_down(self.id(to), now))
+            }
+            Event::Silent { from, to } => {
+                _ = self.node(to).inspect(|node| node.peer_silent(self.id(from), now))
+            }
+            Event::Wakes { of, life } => {
+                let machine = &mut self.machines[of];
+                let process = machine.process.as_mut().filter(|_| machine.life == life);
+                for missed in process.and_then(|process| process.missed.take()).unwrap_or_default()
+                {
+                    self.happens(missed);
+                }
+            }
             Event::Frame { from, to, link, frame } => {
                 if self.network.arrives(from, to, link) {
                     let id = self.machines[from].id;
@@ -528,10 +555,9 @@ impl World {
 
     fn learn(&mut self, of: usize, life: u32, upto: usize) {
         let machine = &mut self.machines[of];
-        if machine.away {
-            return self.at(100, Event::Learn { of, life, upto });
-        }
-        let Some(process) = machine.process.as_mut().filter(|_| machine.life == life) else {
+        let Some(process) =
+            machine.process.as_mut().filter(|_| machine.life == life && !machine.away)
+        else {
             return;
         };
         while process.learnt < upto {
@@ -544,8 +570,13 @@ impl World {
 
     fn beat(&mut self) {
         let now = self.time();
+        for of in 0..self.len() {
+            // Only who knows what is agreed on is given a lease.
+            let (life, upto) = (self.machines[of].life, self.list.items.len());
+            self.happens(Event::Learn { of, life, upto });
+        }
         for machine in self.machines.iter().filter(|machine| !machine.away) {
-            if let Some(process) = &machine.process {
+            if let Some(process) = machine.process.as_ref().filter(|it| it.missed.is_none()) {
                 let durable = machine.store.figures().durable.0;
                 self.controller.heartbeat(machine.id, process.incarnation, durable, now);
                 process.node.set_lease(now.plus(LEASE_MS), now);
@@ -555,10 +586,8 @@ impl World {
             self.machines.iter().any(|machine| machine.id == node && machine.process.is_none())
         };
         for command in self.controller.tick(&self.list.state.metadata, is_gone, now) {
-            self.note(format!("{command:?}"));
-            let _ = self.list.decide(command, now);
+            self.command(command);
         }
-        self.spread();
         self.at(BEAT_MS, Event::Beat);
     }
 
@@ -577,6 +606,9 @@ impl World {
     /// Does what every node wants done now.
     pub(crate) fn pump(&mut self) {
         for of in 0..self.machines.len() {
+            if self.running(of).is_none() {
+                continue;
+            }
             self.write(of);
             self.read(of);
             self.send(of);
@@ -594,6 +626,9 @@ impl World {
             process.node.serve_copies(store, now).unwrap();
             let sealed = process.node.seal(Waker::noop(), &mut || store.allocate_slot()).unwrap();
             let Some(mut sealed) = sealed else { return };
+            let old = sealed.old_copies(store).unwrap().into_iter().flatten();
+            self.set_aside.extend(old.map(|message| message.unwrap().body));
+            self.digest.write(&sealed.batch.record);
             if sealed.batch.is_empty() {
                 process.node.synced(sealed, now);
                 continue;
@@ -601,7 +636,8 @@ impl World {
             let gcn = store.write(std::mem::take(&mut sealed.batch)).unwrap();
             process.node.written(&mut sealed, gcn);
             process.syncing = Some(sealed);
-            let takes = self.random.random_range(1..9);
+            let takes =
+                self.random.random_range(1..9) + machine.slow_until.saturating_sub(self.now);
             self.at(takes, Event::Synced { of, life });
             return;
         }
@@ -612,8 +648,11 @@ impl World {
         let machine = &self.machines[of];
         let Some(process) = &machine.process else { return };
         while let Some(load) = process.node.next_load(Waker::noop()) {
-            let bytes = machine.store.read_chunk(&load.key).ok();
-            assert!(process.node.loaded(load, bytes.as_ref(), now), "a chunk that is lost");
+            let is_sound = match machine.store.read_chunk(&load.key) {
+                Err(ReadError::Damaged { .. }) => process.node.mend(load, now).is_none(),
+                read => process.node.loaded(load, read.ok().as_ref(), now),
+            };
+            assert!(is_sound, "D1: a chunk is lost");
         }
     }
 
@@ -623,6 +662,9 @@ impl World {
             let Some(to) = self.machines.iter().position(|machine| machine.id == to) else {
                 continue;
             };
+            let mut bytes = Vec::new();
+            frame.encode(0, &mut bytes).unwrap();
+            self.digest.write(&bytes);
             self.copied += copied_bytes(&frame);
             let delay = self.random.random_range(1..6);
             if let Some((at, link)) = self.network.send(of, to, self.now, delay) {

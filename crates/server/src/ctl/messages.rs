@@ -2,10 +2,13 @@
 
 use super::table::Table;
 use super::{Options, segment};
-use anyhow::bail;
+use anyhow::{Context, bail};
 use clap::{Subcommand, ValueEnum};
 use hyper::Method;
-use serde_json::json;
+use serde_json::{Map, Value, json};
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
 
 /// Messages.
 #[derive(Debug, Subcommand)]
@@ -22,6 +25,13 @@ pub(super) enum MessageVerb {
         /// Properties as JSON, such as `{"delivery_mode": 2, "headers": {"x": 1}}`.
         #[arg(long, value_name = "JSON", default_value = "{}")]
         properties: String,
+    },
+    /// Publish the messages of a file to a queue, such as those in the folder set-aside of a data directory.
+    PublishFile {
+        /// The queue.
+        queue: String,
+        /// The file: a line of JSON for each message, with `properties`, `payload` and `payload_encoding`.
+        file: PathBuf,
     },
     /// Look at messages of a queue, in the order in which consumers would get them. They stay as they are.
     Peek {
@@ -97,6 +107,7 @@ impl MessageVerb {
                 options.say("Message published");
                 Ok(())
             }
+            Self::PublishFile { queue, file } => publish_file(options, queue, file).await,
             Self::Peek { queue, count } => {
                 options.say(&format!("Looking at messages of queue {queue} ..."));
                 let path = format!("/api/leveret/queues/{vhost}/{}/messages", segment(queue));
@@ -125,6 +136,29 @@ impl MessageVerb {
             }
         }
     }
+}
+
+async fn publish_file(options: &Options, queue: &str, file: &Path) -> anyhow::Result<()> {
+    let opened = File::open(file).with_context(|| format!("{} cannot be read", file.display()))?;
+    let mut n = 0;
+    for line in BufReader::new(opened).lines() {
+        n += 1;
+        let failed =
+            || format!("line {n} of {} failed; those before it are published", file.display());
+        publish_line(options, queue, &line.with_context(failed)?).await.with_context(failed)?;
+    }
+    options.say(&format!("{n} messages published"));
+    Ok(())
+}
+
+async fn publish_line(options: &Options, queue: &str, line: &str) -> anyhow::Result<()> {
+    let mut message: Map<String, Value> = serde_json::from_str(line)?;
+    message.insert("routing_key".into(), queue.into());
+    let path = format!("/api/exchanges/{}/amq.default/publish", segment(&options.vhost));
+    if options.target.call(Method::POST, &path, Some(&message.into())).await?["routed"] != true {
+        bail!("there is no queue {queue} in vhost {}: see list_queues", options.vhost);
+    }
+    Ok(())
 }
 
 fn delayed(vhost: &str, exchange: &str) -> String {

@@ -59,7 +59,7 @@ pub(super) fn start(
     let delivered = delivered::take(data_dir.path(), store.sync()?);
     let recovered = node.recover(&**store, delivered, begun)?;
     tell(&recovered, Duration::from_millis(clock.now().since(begun)));
-    Storage::start(node, Arc::clone(store), clock).map_err(StartError::Threads)
+    Storage::start(node, Arc::clone(store), data_dir.path(), clock).map_err(StartError::Threads)
 }
 
 /// The defaults; tests have small buffers, so that what takes hours otherwise happens in a second.

@@ -2,7 +2,7 @@
 
 use super::{NodeRole, QueueRecord, ReplicaRole, SyncMode};
 use crate::replication::effects::Alteration;
-use crate::replication::ids::{Epoch, Incarnation, NodeId, StoreMark};
+use crate::replication::ids::{Epoch, Incarnation, NodeId, ReplicaId, StoreMark};
 use leveret_engine::{QueueId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -117,6 +117,15 @@ pub enum ClusterCommand {
         node: NodeId,
         /// The entry, which everybody is to have.
         last: u64,
+    },
+    /// A part of a copy cannot be read: another one in sync is to lead, and this one is made anew.
+    Damaged {
+        /// Which queue.
+        queue: QueueId,
+        /// Where.
+        node: NodeId,
+        /// The life of the copy.
+        rid: ReplicaId,
     },
 }
 

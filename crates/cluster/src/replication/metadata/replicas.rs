@@ -6,7 +6,7 @@ use super::{
 };
 use crate::replication::bugs::Bug;
 use crate::replication::effects::Alteration;
-use crate::replication::ids::{Epoch, NodeId};
+use crate::replication::ids::{Epoch, NodeId, ReplicaId};
 use leveret_engine::QueueId;
 
 impl Metadata {
@@ -163,6 +163,36 @@ impl Metadata {
         }
         self.change(queue, changes, |record, this| {
             this.promote_unclean(record, node, Handover::LeaseMayRun);
+        });
+        Ok(Reply::Done)
+    }
+
+    /// Whether a queue could go on without its copy on a node: another one is in sync and heard of.
+    #[must_use]
+    pub fn can_spare(&self, queue: QueueId, node: NodeId) -> bool {
+        let mut in_sync = self.queue(queue).into_iter().flat_map(|record| record.in_sync());
+        in_sync.any(|other| other != node && self.is_live(other))
+    }
+
+    pub(super) fn damaged(
+        &mut self,
+        queue: QueueId,
+        node: NodeId,
+        rid: ReplicaId,
+        changes: &mut Changes,
+    ) -> Result<Reply, Refusal> {
+        if self.record(queue)?.replica(node).is_none_or(|replica| replica.rid != rid) {
+            return Err(Refusal::Outdated(queue));
+        }
+        if !self.can_spare(queue, node) {
+            return Err(Refusal::OnlyCopies { node, n_queues: 1 });
+        }
+        self.change(queue, changes, |record, this| {
+            this.take_out(record, node, false, Handover::LeaseMayRun);
+            if let Some(replica) = record.replica_mut(node) {
+                replica.rid = this.next_replica();
+                replica.role = ReplicaRole::Learner(SyncMode::Copy);
+            }
         });
         Ok(Reply::Done)
     }

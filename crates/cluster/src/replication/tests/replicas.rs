@@ -2,9 +2,9 @@
 
 use super::super::leader::ASK_AGAIN_MS;
 use super::super::{
-    APPEND_BYTES_MAX, ClusterCommand, Effects, Epoch, Happened, ISR_LAG_MS, Incarnation, LEASE_MS,
-    Message, NodeId, NotLeading, OpBytes, Origin, Payload, RESEND_AFTER_MS, Recovered, Replica,
-    SessionId, SyncMode, Ticket,
+    APPEND_BYTES_MAX, ClusterCommand, Effects, Epoch, Follows, Happened, ISR_LAG_MS, Incarnation,
+    LEASE_MS, Message, NodeId, NotLeading, OpBytes, Origin, Payload, RESEND_AFTER_MS, Recovered,
+    Replica, SessionId, SyncMode, Ticket,
 };
 use super::support::{Agreed, Queues};
 use leveret_engine::{OpIndex, ParameterValue, QueueMeta, Table, Timestamp};
@@ -87,7 +87,8 @@ impl Cluster {
             let state = [u8::try_from(supply.part).unwrap()].into();
             let mut made = Effects::default();
             let copy = self.copies.get_mut(&node).unwrap();
-            copy.supply(&supply, state, last, self.now, &mut made);
+            let follows = if last { Follows::Nothing } else { Follows::AtOnce };
+            copy.supply(&supply, state, follows, self.now, &mut made);
             self.net.extend(made.sends);
         }
         for alteration in fx.alterations {

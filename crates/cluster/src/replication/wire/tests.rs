@@ -76,8 +76,8 @@ fn strangers_are_told_why_they_are_refused() {
     let (ours, now) = (hello(), Timestamp(1_000_000));
     assert_eq!(ours.check(&hello(), now), Ok(VERSION));
     let text = |theirs: Hello| ours.check(&theirs, now).unwrap_err().to_string();
-    let newer = Hello { oldest: 2, newest: 3, ..hello() };
-    assert!(text(newer).starts_with("node 'rabbit@a' speaks versions 2 to 3 of the cluster"));
+    let newer = Hello { oldest: 8, newest: 9, ..hello() };
+    assert!(text(newer).starts_with("node 'rabbit@a' speaks versions 8 to 9 of the cluster"));
     let other = Hello { cluster: ClusterId(10), ..hello() };
     assert!(text(other).contains("belongs to cluster 0000000000000000000000000000000a, and"));
     let ahead = Hello { now: Timestamp(1_600_000), ..hello() };

@@ -11,6 +11,7 @@ use crate::queue::stats::Amount;
 use crate::wire::Damaged;
 use bytes::Bytes;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// How many slots are looked at where a quick answer is wanted.
 const SLOTS_LOOKED_AT: usize = 8;
@@ -106,6 +107,16 @@ impl Level {
     /// Takes all blocks for such as no record has whole.
     pub(in crate::queue) fn forget_records(&mut self) {
         self.slots.iter_mut().for_each(|slot| slot.in_record = None);
+    }
+
+    /// Lets the transient messages that are in no chunk yet last as the others do, from the next checkpoint on.
+    pub(in crate::queue) fn make_persistent(&mut self) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.kind != Kind::Persistent) {
+            if let (Some(block), None) = (&mut slot.block, &slot.filed) {
+                Arc::make_mut(block).make_persistent();
+                slot.kind = Kind::Persistent;
+            }
+        }
     }
 
     /// Takes a slot for one that is in no chunk.

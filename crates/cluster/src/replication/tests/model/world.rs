@@ -210,7 +210,7 @@ impl World {
             entries: disk.entries.clone(),
             ..Recovered::default()
         };
-        let mut replica = Replica::new(self.queue, id(node), *incarnation, recovered);
+        let replica = Replica::new(self.queue, id(node), *incarnation, recovered);
         self.nodes[node].replica = Some(replica);
     }
 

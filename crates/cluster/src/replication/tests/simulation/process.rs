@@ -5,8 +5,8 @@ use super::disk::{What, Written};
 use super::world::{Event, Packet, World, id_of, index_of};
 use crate::replication::bugs::Bug;
 use crate::replication::{
-    ClusterCommand, Effects, Epoch, Happened, Incarnation, Lease, Position, Replica, SessionId,
-    Supply, Write, WriteWhat,
+    ClusterCommand, Effects, Epoch, Follows, Happened, Incarnation, Lease, Position, Replica,
+    SessionId, Supply, Write, WriteWhat,
 };
 use leveret_engine::{OpIndex, Timestamp};
 use rand::Rng;
@@ -153,7 +153,7 @@ impl World {
 
     fn open(&mut self, node: usize, incarnation: Incarnation) {
         let (recovered, content) = self.machines[node].disk.recovered();
-        let mut replica = Replica::new(self.queue, id_of(node), incarnation, recovered);
+        let replica = Replica::new(self.queue, id_of(node), incarnation, recovered);
         let Some(process) = &mut self.machines[node].process else { return };
         (process.checkpoint, process.committed) = (content.clone(), content);
         process.replica = Some(replica);
@@ -304,7 +304,7 @@ impl World {
                 }
             }
             Happened::Confirmed { session, first, n } => self.confirm(node, session, first, n),
-            Happened::Received(_) | Happened::Quarantined { .. } => {}
+            Happened::Final | Happened::Received(_) | Happened::Quarantined { .. } => {}
         }
         Ok(())
     }
@@ -336,7 +336,8 @@ impl World {
         let process = self.machines[node].process.as_mut();
         let Some(replica) = process.and_then(|process| process.replica.as_mut()) else { return };
         let mut fx = Effects::default();
-        replica.supply(supply, state, last, now, &mut fx);
+        let follows = if last { Follows::Nothing } else { Follows::AtOnce };
+        replica.supply(supply, state, follows, now, &mut fx);
         for (to, message) in fx.sends {
             self.send(node, index_of(to), Packet::Copy(message));
         }

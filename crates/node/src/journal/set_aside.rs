@@ -1,0 +1,99 @@
+//! Copies of a history that was given up (rule R13). A mirror that lacked messages leads their queue, so they may hold the
+//! last of what was confirmed: whoever owns the store reads them out before it writes the group with which they go.
+
+use std::sync::Arc;
+
+use leveret_engine::queue::ops::Log;
+use leveret_engine::settings::QueueSettings;
+use leveret_engine::view::HandGot;
+use leveret_engine::{Effects, Queue, Timestamp};
+use leveret_store::{MessageStore, ReadError, Slot, StoreError};
+
+use super::recovery::FoundQueue;
+use super::retire::chunk_key;
+use super::{Journal, RecoveryError, Sealed, take_stock};
+use crate::peek::shown;
+use crate::queues::QueueCell;
+
+/// The time at which they are read, so that nothing has expired.
+const BEFORE_ALL: Timestamp = Timestamp(0);
+
+/// The messages of a copy that is given up, in the order of their queue. Takes memory for a few chunks, however many there are.
+pub struct OldCopy<'a> {
+    /// Where the store has it. No other copy ever has this slot.
+    pub slot: Slot,
+    store: &'a dyn MessageStore,
+    queue: Queue,
+    fx: Effects,
+}
+
+impl Journal {
+    /// What is on disk of a queue is about to go, and is to be read out before. The caller holds the queue's lock.
+    pub(crate) fn set_aside(&self, cell: &Arc<QueueCell>) {
+        self.open.lock().set_aside.extend(cell.place.slot().map(|slot| (slot, Arc::clone(cell))));
+    }
+}
+
+impl Sealed {
+    /// The copies with messages that are to be put in a safe place before this group is written; as a rule none.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn old_copies<'a>(
+        &self,
+        store: &'a dyn MessageStore,
+    ) -> Result<Vec<OldCopy<'a>>, RecoveryError> {
+        if self.set_aside.is_empty() {
+            return Ok(Vec::new());
+        }
+        let find = |slot, _| self.set_aside.get(&slot).cloned();
+        let found = take_stock(store, &find, &mut |_, _, _| {})?.queues.into_iter();
+        let copies = found.map(|(slot, found)| OldCopy::new(store, slot, found));
+        Ok(copies.filter(|copy| copy.queue.counts().ready > 0).collect())
+    }
+}
+
+impl<'a> OldCopy<'a> {
+    fn new(store: &'a dyn MessageStore, slot: Slot, found: FoundQueue) -> Self {
+        let mut queue = {
+            let live = found.cell.queue.lock();
+            let (vhost, name) = (Arc::clone(live.vhost()), Arc::clone(live.name()));
+            Queue::new(live.id(), vhost, name, QueueSettings::default(), BEFORE_ALL)
+        };
+        let (mut recovery, _) = found.finish(true);
+        recovery.hold_nothing();
+        let mut fx = Effects::default();
+        queue.recover(recovery, Log::Memory, BEFORE_ALL, &mut fx);
+        Self { slot, store, queue, fx }
+    }
+
+    /// The vhost and the name of its queue.
+    #[must_use]
+    pub fn names(&self) -> (Arc<str>, Arc<str>) {
+        (Arc::clone(self.queue.vhost()), Arc::clone(self.queue.name()))
+    }
+}
+
+/// What is damaged is left out.
+impl Iterator for OldCopy<'_> {
+    type Item = Result<HandGot, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            while let Some(id) = self.fx.loads.pop() {
+                let bytes = match self.store.read_chunk(&chunk_key(self.slot, id)) {
+                    Err(ReadError::Store(failed)) => return Some(Err(failed)),
+                    read => read.ok(),
+                };
+                self.queue.loaded(id, bytes.as_ref(), BEFORE_ALL, &mut self.fx);
+            }
+            match self.queue.get_no_ack(BEFORE_ALL, &mut self.fx) {
+                Some((got, message_count)) if !got.block.is_hole(got.first) => {
+                    return Some(Ok(HandGot { message_count, ..shown(&got, usize::MAX) }));
+                }
+                None if self.fx.loads.is_empty() => return None,
+                _ => {}
+            }
+        }
+    }
+}

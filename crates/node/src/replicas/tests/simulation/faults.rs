@@ -1,0 +1,97 @@
+//! What goes wrong in a run, and how it is healed. No disk is lost that has the last copy of anything.
+
+use leveret_cluster::replication::{ClusterCommand, SyncMode};
+use rand::Rng;
+
+use super::plan::{Kind, MACHINES};
+use super::{GOES_ON_MS, Run};
+use crate::testing::World;
+
+/// How long a fault lasts that ends by itself, in milliseconds at most: longer than it takes to fence a node.
+pub(super) const LASTS_MS: u64 = 6_000;
+
+impl Run {
+    /// Something happens to a machine, or stops happening.
+    pub(super) fn fail(&mut self, at: usize) {
+        let world = &mut self.world;
+        let other = (at + world.random.random_range(1..MACHINES)) % MACHINES;
+        let ms = LASTS_MS >> world.random.random_range(0..6);
+        match world.random.random_range(0..30) {
+            0..2 => self.crash(at),
+            2 => self.restart(at),
+            3 => self.power_cut(),
+            4 => self.lose_disk(at, World::wipe),
+            5 => self.lose_disk(at, World::set_back),
+            6..8 => world.slow_disk(at, ms),
+            8 => world.hang(at, ms),
+            9 => world.cut(at, other),
+            10 => world.cut_one_way(at, other),
+            11 => world.flap(at, other),
+            12 => world.stall(at, other, ms),
+            13 => world.set_away(at, true),
+            14 => {
+                world.set_away(at, true);
+                (1..MACHINES).for_each(|n| world.cut(at, (at + n) % MACHINES));
+            }
+            15..17 => world.move_leader(self.main, at),
+            17 => {
+                world.command(ClusterCommand::Drain { node: world.id(at) });
+                self.pass(ms / 10);
+                self.restart(at);
+            }
+            18 => _ = world.running(at).inspect(|node| node.limit_memory(0)),
+            19 if self.plan.is_long => self.pass(12 * ms),
+            20..23 if self.plan.kind == Kind::Changing => {
+                world.change_policy("main", &self.plan.policy(at + 1));
+            }
+            _ => self.heal([at, other].into_iter()),
+        }
+    }
+
+    /// A process ends. Of a write that was under way the disk has all, or what its checksum makes nothing.
+    pub(super) fn crash(&mut self, at: usize) {
+        let kept = self.world.random.random_range(0..2);
+        self.users[at] = None;
+        self.world.crash(at, kept);
+        self.ledger.crashed();
+    }
+
+    fn restart(&mut self, at: usize) {
+        self.crash(at);
+        self.world.start(at);
+    }
+
+    pub(super) fn power_cut(&mut self) {
+        (0..MACHINES).for_each(|at| self.crash(at));
+        (0..MACHINES).for_each(|at| self.world.start(at));
+    }
+
+    fn lose_disk(&mut self, at: usize, lose: fn(&mut World, usize)) {
+        let spares = |queue| self.world.metadata().can_spare(queue, self.world.id(at));
+        if spares(self.main) && spares(self.dead) && !self.plan.promotes_always {
+            self.crash(at);
+            lose(&mut self.world, at);
+        }
+    }
+
+    /// Some machines run, and reach each other and the agreement.
+    pub(super) fn heal(&mut self, machines: impl Iterator<Item = usize> + Clone) {
+        for at in machines.clone() {
+            machines.clone().for_each(|other| self.world.mend(at, other));
+            self.world.set_away(at, false);
+            self.world.start(at);
+        }
+    }
+
+    /// Waits until all copies are in sync and have heard what is committed, also those that an operator has to ask for.
+    pub(super) fn sync_all(&mut self) {
+        self.wait_until("L1: a mirror does not get in sync", 2 * GOES_ON_MS, |run| {
+            run.world.command(ClusterCommand::SetSync { queue: run.main, mode: SyncMode::Copy });
+            run.pass(LASTS_MS);
+            let mut copies = run.world.metadata().queues().flat_map(|(_, record)| &record.replicas);
+            copies.all(|copy| copy.is_in_sync())
+        });
+        // Also what expires has done so.
+        self.pass(LASTS_MS);
+    }
+}

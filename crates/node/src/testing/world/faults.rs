@@ -1,0 +1,142 @@
+//! What can happen to machines, their disks and the network between them, and what operators do.
+
+use leveret_cluster::replication::{ClusterCommand, StoreMark};
+use leveret_engine::QueueId;
+use leveret_store::{MemoryStore, MessageStore, Place};
+
+use super::World;
+
+impl World {
+    /// A process ends; of what was not synced its disk keeps the first `kept` group commits.
+    pub(crate) fn crash(&mut self, of: usize, kept: usize) {
+        let machine = &mut self.machines[of];
+        if machine.process.take().is_none() {
+            return;
+        }
+        machine.store = machine.store.crash(kept);
+        self.note(format!("crash {of}"));
+        for other in (0..self.machines.len()).filter(|other| *other != of) {
+            self.network.reset(of, other);
+            self.disconnect(of, other);
+        }
+    }
+
+    /// A machine that is down does not come back.
+    pub(crate) fn forget(&mut self, of: usize) {
+        let (node, now) = (self.machines[of].id, self.time());
+        assert!(self.list.decide(ClusterCommand::Forget { node }, now).is_ok());
+        self.spread();
+    }
+
+    /// Moves the lead of a queue to another machine, if its copy is in sync.
+    pub(crate) fn move_leader(&mut self, queue: QueueId, to: usize) {
+        let Some(epoch) = self.metadata().queue(queue).map(|record| record.epoch) else { return };
+        let to = self.machines[to].id;
+        self.command(ClusterCommand::Transfer { queue, to, epoch, stopped: false });
+    }
+
+    /// Cuts two machines off from each other.
+    pub(crate) fn cut(&mut self, a: usize, b: usize) {
+        self.cut_one_way(a, b);
+        self.cut_one_way(b, a);
+    }
+
+    /// Mends what was cut between two machines.
+    pub(crate) fn mend(&mut self, a: usize, b: usize) {
+        for (of, to) in [(a, b), (b, a)] {
+            if self.network.is_cut(of, to) {
+                self.note(format!("mend {of} {to}"));
+                self.network.set(of, to, false);
+                self.connect_one(of, to);
+            }
+        }
+    }
+
+    /// The connection from one machine to another ends and begins again; the one back stays.
+    pub(crate) fn flap(&mut self, of: usize, to: usize) {
+        if self.network.is_cut(of, to) {
+            return;
+        }
+        self.note(format!("flap {of} {to}"));
+        self.network.renew(of, to);
+        self.disconnect_one(of, to);
+        self.pump();
+        self.connect_one(of, to);
+    }
+
+    /// Cuts a machine off from the agreement, or lets it back.
+    pub(crate) fn set_away(&mut self, of: usize, away: bool) {
+        self.machines[of].away = away;
+        self.note(format!("away {of} {away}"));
+        self.spread();
+    }
+
+    /// Cuts the way from one machine to another; the way back stays.
+    pub(crate) fn cut_one_way(&mut self, of: usize, to: usize) {
+        if !self.network.is_cut(of, to) {
+            self.note(format!("cut {of} {to}"));
+            self.network.set(of, to, true);
+            self.disconnect_one(of, to);
+            self.pump();
+        }
+    }
+
+    /// For a while nothing arrives on a connection, and nobody knows.
+    pub(crate) fn stall(&mut self, of: usize, to: usize, ms: u64) {
+        self.note(format!("stall {of} {to} for {ms}"));
+        self.network.send(of, to, self.now, ms);
+    }
+
+    /// For a while a process does nothing, as after SIGSTOP.
+    pub(crate) fn hang(&mut self, of: usize, ms: u64) {
+        if let Some(process) = self.machines[of].process.as_mut().filter(|it| it.missed.is_none()) {
+            process.missed = Some(Vec::new());
+            self.note(format!("hang {of} for {ms}"));
+            self.at(ms, super::Event::Wakes { of, life: self.machines[of].life });
+        }
+    }
+
+    /// For a while no sync of a disk comes to its end.
+    pub(crate) fn slow_disk(&mut self, of: usize, ms: u64) {
+        self.note(format!("slow disk {of} for {ms}"));
+        self.machines[of].slow_until = self.now + ms;
+    }
+
+    /// A machine starts again with an empty disk.
+    pub(crate) fn wipe(&mut self, of: usize) {
+        self.crash(of, 0);
+        self.note(format!("wipe {of}"));
+        let machine = &mut self.machines[of];
+        machine.store = MemoryStore::new(machine.store.id());
+        (machine.mark, machine.backup) = (StoreMark(machine.mark.0 + 100), None);
+        self.start(of);
+    }
+
+    /// A machine starts again with its disk as it was when this was last called, if the others know that it had more.
+    pub(crate) fn set_back(&mut self, of: usize) {
+        let known = self.metadata().node(self.id(of)).map_or(0, |node| node.durable);
+        let machine = &mut self.machines[of];
+        machine.backup.get_or_insert_with(|| machine.store.crash(0));
+        if let Some(backup) = machine.backup.take_if(|old| old.figures().durable.0 < known) {
+            self.crash(of, 0);
+            self.note(format!("set back {of}"));
+            self.machines[of].store = backup;
+            self.start(of);
+        }
+    }
+
+    /// A bit flips in every chunk that a machine has of a queue; how many these are.
+    pub(crate) fn rot(&mut self, of: usize, queue: QueueId) -> usize {
+        let slot = self.node(of).unwrap().queues.get(queue).unwrap().place.slot().unwrap();
+        let (store, mut keys) = (&self.machines[of].store, Vec::new());
+        store.chunk_indexes(slot, &mut |key, _| keys.push(key)).unwrap();
+        keys.into_iter().filter(|key| store.damage(Place::Chunk(*key))).count()
+    }
+
+    /// Something is agreed on at once, if it is possible.
+    pub(crate) fn command(&mut self, command: ClusterCommand) {
+        self.note(format!("{command:?}"));
+        let _ = self.list.decide(command, self.time());
+        self.spread();
+    }
+}
