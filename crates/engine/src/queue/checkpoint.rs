@@ -75,7 +75,7 @@ pub struct ChunkMeta {
 }
 
 impl ChunkMeta {
-    /// No restart brings back anything of it.
+    /// No restart brings back anything of it, unless the checkpoint names it: its queue has got mirrors since.
     pub const TRANSIENT: u8 = 1;
 }
 
@@ -293,7 +293,7 @@ fn write_gone(level: &Level, out: &mut Vec<u8>) {
 
 fn write_entries(level: &Level, out: &mut Vec<u8>) {
     let mut entries: Vec<_> = level
-        .filed_partly()
+        .unlike_their_chunks()
         .map(|slot| {
             let mut parts = Vec::new();
             let bytes = slot.lasting(&mut parts);
@@ -318,7 +318,7 @@ fn write_entries(level: &Level, out: &mut Vec<u8>) {
     }
 }
 
-/// What a checkpoint says of a chunk that is not live as a whole.
+/// What a checkpoint says of a chunk that is not live as a whole, or was written as transient.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) first: u64,

@@ -48,6 +48,8 @@ pub(super) struct Filed {
     pub(super) min_expiry: u64,
     /// One bit for each transient record, if there are others.
     pub(super) transient: Box<[u64]>,
+    /// The chunk has [`ChunkMeta::TRANSIENT`].
+    pub(super) as_transient: bool,
     /// Its loading was asked for.
     pub(super) loading: bool,
     /// It is to leave memory once it is stored.
@@ -141,11 +143,13 @@ impl Slot {
             Kind::Mixed => transient_bits(&block),
             Kind::Persistent | Kind::Transient => Box::default(),
         };
+        let as_transient = self.kind == Kind::Transient;
         self.filed = Some(Box::new(Filed {
             place: Place::Writing(checkpoint),
             nominal: 0,
             min_expiry,
             transient,
+            as_transient,
             loading: false,
             leaving: false,
         }));
@@ -155,7 +159,7 @@ impl Slot {
             bytes,
             min_expiry,
             first_at: self.at.0,
-            flags: if self.kind == Kind::Transient { ChunkMeta::TRANSIENT } else { 0 },
+            flags: if as_transient { ChunkMeta::TRANSIENT } else { 0 },
         };
         Some(StoredChunk { first, meta, data })
     }

@@ -215,7 +215,8 @@ fn part_of(block: &Arc<Block>, all: &Range<u64>, part: Range<u64>) -> Arc<Block>
 fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Slot> {
     let (first, end) = (id.first.index(), meta.end);
     let n = u32::try_from(end.checked_sub(first)?).ok().filter(|n| *n > 0)?;
-    if meta.flags & ChunkMeta::TRANSIENT != 0 || end >> Seq::INDEX_BITS != 0 {
+    let as_transient = meta.flags & ChunkMeta::TRANSIENT != 0;
+    if as_transient && entry.is_none() || end >> Seq::INDEX_BITS != 0 {
         return None;
     }
     let mut slot = Slot {
@@ -233,6 +234,7 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
             nominal: nominal(meta.bytes, n, meta.n),
             min_expiry: meta.min_expiry,
             transient: Box::default(),
+            as_transient,
             loading: false,
             leaving: false,
         })),

@@ -406,10 +406,7 @@ impl Node {
             if let Snapshot::Stored { state } = &outgoing.snapshot {
                 let mut chunks = Vec::new();
                 store.chunk_indexes(slot, &mut |key, index| {
-                    // What no restart brings back is not in a copy either.
-                    if index.flags & ChunkMeta::TRANSIENT == 0
-                        && index.end_seq > has(supply, key.priority)
-                    {
+                    if index.end_seq > has(supply, key.priority) {
                         chunks.push((key, index));
                     }
                 })?;
@@ -482,6 +479,8 @@ fn part_from(data: &Bytes, key: &ChunkKey, index: ChunkIndex, from: u64) -> Part
 
 fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> PartState {
     let ChunkMeta { n, end, bytes, min_expiry, first_at, flags } = meta;
+    // All messages of a copy last.
+    let flags = flags & !ChunkMeta::TRANSIENT;
     let data = Arc::from(data);
     PartState::Chunk(PartChunk {
         priority,

@@ -109,13 +109,13 @@ impl Level {
         self.slots.iter_mut().for_each(|slot| slot.in_record = None);
     }
 
-    /// Lets the transient messages that are in no chunk yet last as the others do, from the next checkpoint on.
+    /// Lets transient messages last as the others do, from the next checkpoint on.
     pub(in crate::queue) fn make_persistent(&mut self) {
         for slot in self.slots.iter_mut().filter(|slot| slot.kind != Kind::Persistent) {
             if let (Some(block), None) = (&mut slot.block, &slot.filed) {
                 Arc::make_mut(block).make_persistent();
-                slot.kind = Kind::Persistent;
             }
+            slot.kind = Kind::Persistent;
         }
     }
 
@@ -188,10 +188,13 @@ impl Level {
         }
     }
 
-    /// Slots in chunks of which a restart does not bring back everything.
-    pub(in crate::queue) fn filed_partly(&self) -> impl Iterator<Item = &Slot> {
-        let filed = self.slots.iter().filter(|slot| slot.filed.is_some() && slot.is_live());
-        filed.filter(|slot| slot.kind != Kind::Transient && !slot.lasts_wholly())
+    /// Slots of which a restart brings back something else than their chunks say: a part, or what was transient then.
+    pub(in crate::queue) fn unlike_their_chunks(&self) -> impl Iterator<Item = &Slot> {
+        let lasting =
+            self.slots.iter().filter(|slot| slot.is_live() && slot.kind != Kind::Transient);
+        lasting.filter(|slot| {
+            slot.filed.as_ref().is_some_and(|filed| filed.as_transient || !slot.lasts_wholly())
+        })
     }
 
     pub(in crate::queue) fn has_away(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Copies that cannot go on: those that are damaged, and those that a mirror with less has taken the place of.
 
-use leveret_engine::QueueId;
 use leveret_engine::parameter::ParameterValue;
+use leveret_engine::{QueueId, Settlement};
 
 use super::{led_again, mirrored, publish, text, whole};
 use crate::testing::{Publisher, World, drain, get};
@@ -91,4 +91,37 @@ fn a_mirror_that_takes_over_with_a_copy_and_not_the_log_behind_it_goes_on() {
     world.crash(1, 0);
     led_again(&mut world, queue);
     assert!(drain(&mut world, queue).ends_with(&[5, 6, 7]));
+}
+
+#[test]
+fn transient_messages_that_had_left_memory_are_copied_and_outlast_a_restart() {
+    // None is persistent, or every third.
+    for every in [u32::MAX, 3] {
+        let mut world = World::new(3, 64);
+        world.body_bytes = 6_000;
+        let queue = world.declare(0, "main");
+        let mut publisher = Publisher::connect(&world, 0, queue);
+        (1..400).for_each(|n| publisher.publish_as(&mut world, [n], n % every == 0));
+        world.node(0).unwrap().limit_memory(0);
+        world.pump();
+        world.run_for(100);
+        assert_eq!(get(&mut world, 0, queue, Some(Settlement::Ack)), Some((1, false)));
+        world.set_policy("main", &[("ha-mode", text("all"))]);
+        whole(&mut world, queue);
+        // The second start finds a checkpoint that the first one has made.
+        for n in 400..402 {
+            world.crash(0, 0);
+            world.start(0);
+            led_again(&mut world, queue);
+            world.set_window(512);
+            publish(&mut world, queue, n..n + 1);
+        }
+        for at in [1, 2, 0] {
+            world.move_leader(queue, at);
+            assert_eq!(led_again(&mut world, queue), at);
+            let cell = world.node(at).unwrap().queues.get(queue).unwrap();
+            assert_eq!(cell.queue.lock().counts().ready, 400, "machine {at}");
+        }
+        assert_eq!(drain(&mut world, queue), Vec::from_iter(2..402));
+    }
 }

@@ -63,9 +63,6 @@ impl Run {
 
     /// What has to hold at rest.
     pub(super) fn check_copies_are_alike(&self) {
-        if !self.plan.keeps_transient() {
-            return;
-        }
         for queue in [self.main, self.dead] {
             let messages = |at| {
                 let cell = self.cell(at, queue).unwrap();

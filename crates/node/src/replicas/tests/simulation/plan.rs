@@ -111,7 +111,7 @@ impl Plan {
         !matches!(self.kind, Kind::Quorum | Kind::Stream)
     }
 
-    /// Whether no transient message is lost: a queue loses them while it has one copy, and copies none that were on disk then.
+    /// Whether no transient message is lost: a queue loses them while it has one copy.
     pub(super) fn keeps_transient(&self) -> bool {
         let may_be_alone = self.kind == Kind::Changing || self.kind == Kind::Two && self.is_long;
         self.extra != Extra::Transient || !may_be_alone
