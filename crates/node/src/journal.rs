@@ -71,10 +71,6 @@ const REST_MAX_MS: u64 = 1000;
 /// before that sync is over.
 const EARLY_BYTES: usize = 256 * 1024;
 
-/// Bytes on their way to the disk with which it is busy: more than what comes to it during two syncs unless publishers wait
-/// for it.
-const BUSY_BYTES: u64 = 256 * 1024;
-
 /// How long a group waits for the dead letters that are on their way before turns that might begin others wait for it: on many
 /// cores there may always be some.
 const PATIENCE: Duration = Duration::from_millis(1);
@@ -117,8 +113,6 @@ pub(crate) struct Journal {
     looks: AtomicUsize,
     /// Bytes of the open group and of the full ones. Changed under their lock, and read without.
     waiting_bytes: AtomicUsize,
-    /// Bytes of records that are being written or synced.
-    writing_bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -297,12 +291,6 @@ impl Journal {
             open.resting.push(Arc::clone(publisher));
         }
         REST_MAX_MS
-    }
-
-    /// Whether publishers are ahead of the disk, so that whatever else it does holds them up.
-    pub(crate) fn is_busy(&self) -> bool {
-        let waiting = self.waiting_bytes.load(Ordering::Relaxed) as u64;
-        waiting + self.writing_bytes.load(Ordering::Relaxed) > BUSY_BYTES
     }
 
     /// Whether more waits to be written than publishers may add to.

@@ -13,6 +13,7 @@
 mod copy;
 mod damage;
 mod incoming;
+mod pace;
 mod parts;
 mod records;
 #[cfg(test)]
@@ -20,7 +21,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicIsize, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::{
@@ -37,6 +38,7 @@ use crate::effects::Scope;
 use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::QueueCell;
+use pace::Pace;
 
 pub(crate) use copy::CopyPlace;
 pub use parts::CopiesError;
@@ -59,10 +61,8 @@ pub(crate) struct Replicas {
     again: Mutex<IdMap<QueueId, (Arc<QueueCell>, u64)>>,
     /// Queues of which parts are wanted.
     parts: Mutex<BTreeMap<QueueId, Arc<QueueCell>>>,
-    /// Bytes of parts that may be read while publishers write.
-    credit: AtomicIsize,
-    /// Until when publishers are taken to be ahead of the disk.
-    busy_until: AtomicU64,
+    /// When they may be sent.
+    pace: Mutex<Pace>,
     /// Bytes of parts that are on their way to mirrors.
     under_way: Arc<AtomicUsize>,
     /// Why this node must not go on.

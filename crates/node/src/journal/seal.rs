@@ -112,7 +112,6 @@ impl Node {
         sealed.is_divisible = n_slots == 0 && self.membership().is_none();
         sealed.batch.dropped_slots.extend(dropped);
         sealed.record_bytes = sealed.batch.record.len() as u64;
-        journal.writing_bytes.fetch_add(sealed.record_bytes, Ordering::Relaxed);
         if journal.window.lock().leaves_none {
             sealed.batch.record_parts.clear();
         }
@@ -209,8 +208,7 @@ impl Node {
                 Some(ticket) => self.copy_written(&cell, ticket, &mut scope),
             }
         }
-        self.allow_parts(sealed.record_bytes, now);
-        self.journal.writing_bytes.fetch_sub(sealed.record_bytes, Ordering::Relaxed);
+        self.allow_parts(sealed.record_bytes);
         let window = self.journal.window.lock().bytes_max();
         for done in sealed.checkpoints {
             done.cell.retire_log(window);

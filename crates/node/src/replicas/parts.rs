@@ -2,7 +2,7 @@
 //! mirrors part by part.
 //!
 //! A copy that is sent is a checkpoint of the leader's queue with all that it holds in chunks, written here first. The
-//! chunks that the mirror lacks are read between two groups, as many as the disk has time for. One that is gone by then
+//! chunks that the mirror lacks are read between two groups, at a [pace](super::pace) that spares publishers. One that is gone by then
 //! holds nothing that is not done, and the mirror is told of that by the entries that follow the copy.
 
 use std::sync::Arc;
@@ -27,13 +27,6 @@ use crate::queues::{QueueCell, kept};
 
 /// Bytes of parts that are read between two groups at most, about: publishers wait meanwhile.
 const PARTS_BYTES: isize = 1 << 20;
-
-/// While publishers write as fast as the disk can, one byte in so many may be read for copies: they keep most of their speed.
-const PARTS_SHARE: u64 = 16;
-
-/// For how long after they were ahead of the disk they are taken to be, in milliseconds: between a confirm and the messages
-/// that follow it the disk only seems to have time.
-const BUSY_FOR_MS: u64 = 3;
 
 /// As what a smaller part counts of these.
 const PART_BYTES_MIN: usize = 4 << 10;
@@ -309,10 +302,7 @@ impl Node {
     }
 
     fn serve_parts(&self, store: &dyn MessageStore, now: Timestamp) -> Result<(), CopiesError> {
-        let busy =
-            self.journal.is_busy() || now.0 < self.replicas.busy_until.load(Ordering::Relaxed);
-        if busy && self.replicas.credit.load(Ordering::Relaxed) < PARTS_BYTES {
-            // Parts that go together cost the mirror's disk one sync.
+        if !self.replicas.pace.lock().allows(now) {
             return Ok(());
         }
         let (mut room, mut waiting) = (PARTS_BYTES, Vec::new());
@@ -354,28 +344,22 @@ impl Node {
             }
         }
         self.replicas.parts.lock().extend(waiting);
-        if busy {
-            self.replicas.credit.fetch_sub(PARTS_BYTES - room, Ordering::Relaxed);
+        if room < PARTS_BYTES {
+            self.replicas.pace.lock().sent(now);
         }
         // Otherwise it goes on when a group has been synced, or a part is asked for again.
-        if room <= 0 && !busy {
+        if room <= 0 {
             self.journal.want();
         }
         Ok(())
     }
 
-    /// So many bytes of ops are on disk: as many in proportion may be read for copies.
-    pub(crate) fn allow_parts(&self, written: u64, now: Timestamp) {
-        if self.replicas.parts.lock().is_empty() {
-            return;
+    /// So many bytes of ops are on disk: parts that gave way to them may go on.
+    pub(crate) fn allow_parts(&self, written: u64) {
+        self.replicas.pace.lock().written(written);
+        if !self.replicas.parts.lock().is_empty() {
+            self.journal.want();
         }
-        if self.journal.is_busy() {
-            self.replicas.busy_until.store(now.plus(BUSY_FOR_MS).0, Ordering::Relaxed);
-        }
-        let (credit, more) = (&self.replicas.credit, (written / PARTS_SHARE) as isize);
-        let add = |has: isize| Some((has + more).min(PARTS_BYTES));
-        _ = credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        self.journal.want();
     }
 
     /// Serves a part; false if it has to wait.
