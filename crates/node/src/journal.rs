@@ -79,7 +79,7 @@ const PATIENCE: Duration = Duration::from_millis(1);
 const GIVES_WAY_FOR: Duration = Duration::from_millis(10);
 
 /// What of a group is spoken of by no byte count: ranges and lists.
-pub(crate) const OP_BYTES: usize = 48;
+const OP_BYTES: usize = 48;
 
 /// The ops that wait to be written, and what is known of those that were.
 #[derive(Default)]
@@ -220,7 +220,7 @@ impl Place {
 impl Journal {
     /// Takes the ops of a queue, whose lock the caller holds; not those that the disk need not hear of.
     pub(crate) fn append(&self, cell: &Arc<QueueCell>, ops: &mut Vec<LoggedOp>) {
-        let bytes: usize = ops.iter().map(size).sum();
+        let bytes: usize = ops.iter().filter(|it| it.trace != Trace::None).map(size).sum();
         if bytes == 0 {
             return ops.clear();
         }
@@ -376,10 +376,9 @@ fn wake(waker: Option<Waker>) {
     }
 }
 
-/// About how much memory an op takes while it waits; 0 if the disk need not hear of it.
-fn size(logged: &LoggedOp) -> usize {
+/// About how much memory an op takes while it waits, and how many bytes it has.
+pub(crate) fn size(logged: &LoggedOp) -> usize {
     match &logged.op {
-        _ if logged.trace == Trace::None => 0,
         Op::Publish { block, .. } => block.memory() + OP_BYTES,
         _ => OP_BYTES,
     }

@@ -113,7 +113,7 @@ pub enum Happened {
     Visible(OpIndex),
     /// The ops up to here are final.
     Committed(OpIndex),
-    /// These publishes are safe: on all copies in sync, and on their disks unless they are transient.
+    /// These publishes are safe: on the disks of all copies in sync.
     Confirmed {
         /// Whose.
         session: SessionId,

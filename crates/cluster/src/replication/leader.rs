@@ -511,16 +511,7 @@ impl Replica {
         if visible <= leader.visible {
             return;
         }
-        let from = leader.visible;
         leader.visible = visible;
-        for index in from.0 + 1..=visible.0 {
-            if let Some(Payload::Op(op)) = self.log.get(OpIndex(index)).map(|entry| &entry.payload)
-                && op.transient
-                && let Some(origin) = op.origin
-            {
-                fx.confirm(origin);
-            }
-        }
         fx.happened.push(Happened::Visible(visible));
     }
 
@@ -550,7 +541,6 @@ impl Replica {
             let Some(entry) = self.log.get(OpIndex(index)) else { continue };
             self.sessions.commit(entry);
             if let Payload::Op(op) = &entry.payload
-                && !op.transient
                 && let Some(origin) = op.origin
             {
                 fx.confirm(origin);

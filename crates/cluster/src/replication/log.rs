@@ -37,12 +37,30 @@ pub enum Payload {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OpBytes {
     /// Whose publishes they are, if they are publishes.
+    #[serde(with = "with_spare_byte")]
     pub origin: Option<Origin>,
-    /// Whether it need not survive a restart: whoever published it is answered when all copies have received it.
-    pub transient: bool,
     /// The op.
     #[serde(with = "shared_bytes")]
     pub bytes: Arc<[u8]>,
+}
+
+/// Data directories of format 3 have a byte behind the origin, which means nothing.
+mod with_spare_byte {
+    use super::Origin;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(
+        origin: &impl Serialize,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        (origin, 0_u8).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Origin>, D::Error> {
+        <(_, u8)>::deserialize(from).map(|(origin, _)| origin)
+    }
 }
 
 /// Which publishes of a session an op has.
@@ -312,7 +330,7 @@ mod tests {
 
     fn entry(epoch: u64, name: u8) -> Entry {
         let bytes = [name].into();
-        let op = OpBytes { origin: None, transient: false, bytes };
+        let op = OpBytes { origin: None, bytes };
         Entry { epoch: Epoch(epoch), payload: Payload::Op(op) }
     }
 

@@ -413,7 +413,7 @@ mod tests {
     fn large_entries_wait_until_others_have_arrived() {
         let (now, queue, epoch) = (Timestamp(1_000), QueueId(1), Epoch(1));
         let bytes: Arc<[u8]> = vec![0; WINDOW_BYTES_MAX / 4].into();
-        let op = OpBytes { origin: None, transient: false, bytes };
+        let op = OpBytes { origin: None, bytes };
         let entry = Entry { epoch, payload: Payload::Op(op) };
         let log = OpLog::recovered(Position::default(), vec![entry; 20]);
         let (node, rid, none) = (NodeId(2), ReplicaId(2), OpIndex(0));

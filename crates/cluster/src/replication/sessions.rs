@@ -196,7 +196,7 @@ mod tests {
     }
 
     fn entry(origin: Origin) -> Entry {
-        let op = OpBytes { origin: Some(origin), transient: false, bytes: [].into() };
+        let op = OpBytes { origin: Some(origin), bytes: [].into() };
         Entry { epoch: Epoch(1), payload: Payload::Op(op) }
     }
 

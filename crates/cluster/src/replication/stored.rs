@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn where_large_ops_are_is_told() {
         let entry = |epoch, bytes: Vec<u8>| {
-            let op = OpBytes { origin: None, transient: false, bytes: bytes.into() };
+            let op = OpBytes { origin: None, bytes: bytes.into() };
             Entry { epoch: Epoch(epoch), payload: Payload::Op(op) }
         };
         let (small, large) = (entry(2, vec![1; 100]), entry(3, vec![2; LARGE_OP]));

@@ -349,10 +349,17 @@ impl Level {
     pub(super) fn taken_parts(&self, all: Range<u64>) -> Vec<Range<u64>> {
         let (mut parts, mut taken) = (Vec::new(), RangeSet::new());
         self.out_parts(all.clone(), &mut parts);
+        if !self.holds_any(&all) {
+            return parts;
+        }
         parts.into_iter().for_each(|part| taken.insert(part));
         let held = self.marks.iter().flat_map(|marks| marks.held_parts(&all)).flatten();
         held.for_each(|part| _ = taken.remove(part));
         taken.iter().collect()
+    }
+
+    fn holds_any(&self, range: &Range<u64>) -> bool {
+        self.marks.as_ref().is_some_and(|marks| marks.holds_any(range))
     }
 
     pub(super) fn live_parts(&self, range: Range<u64>, parts: &mut Vec<Range<u64>>) {
@@ -365,11 +372,12 @@ impl Level {
         }
     }
 
-    /// Whether all of `range` is out, seen in constant time; `false` may also mean that it takes
-    /// [`Self::out_parts`] to know.
-    pub(super) fn is_plainly_out(&self, range: &Range<u64>) -> bool {
+    /// Whether all of `range` is out and not held, seen at a glance; `false` may also mean that it takes
+    /// [`Self::taken_parts`] to know.
+    pub(super) fn is_plainly_taken(&self, range: &Range<u64>) -> bool {
         range.end <= self.read
             && self.returned.is_empty()
+            && !self.holds_any(range)
             && self.slot_index(range.start).and_then(|at| self.slots.get(at)).is_some_and(|slot| {
                 slot.is_plain() && range.start >= slot.first_live() && range.end <= slot.end()
             })

@@ -82,6 +82,12 @@ impl Marks {
         self.delayed.range(range.clone()).map(|(at, until)| (*at, *until))
     }
 
+    /// Whether anything of a stretch is dead or waits.
+    pub(super) fn holds_any(&self, range: &Range<u64>) -> bool {
+        let is_in = |dead: &RangeSet| dead.stretch(range.clone()) != (range.end, false);
+        self.delayed_in(range).next().is_some() || self.dead.iter().any(|(_, dead)| is_in(dead))
+    }
+
     /// The parts of a stretch that are dead, and those that wait.
     pub(super) fn held_parts(&self, range: &Range<u64>) -> [Vec<Range<u64>>; 2] {
         let mut dead = Vec::new();

@@ -124,9 +124,7 @@ impl Queue {
 
     /// Whether the next message goes to a consumer at once.
     fn is_waited_for(&self) -> bool {
-        let consumers = self.consumers.as_ref();
-        self.ready.n == 0
-            && consumers.is_some_and(|consumers| consumers.eligible().next().is_some())
+        self.ready.n == 0 && self.delivers_at_once()
     }
 
     /// Whether a few messages of several priorities came while consumers wait: they take them in the order in which they

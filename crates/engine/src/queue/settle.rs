@@ -198,19 +198,11 @@ impl Queue {
     ) {
         let Some(at) = self.level_index(settle.range.first.level()) else { return };
         let range = positions(settle.range);
-        if self.held.as_ref().is_some_and(|held| held.dead.n + held.delayed.n > 0) {
-            // Somebody who had it as well, of an earlier leader, may have rejected it.
-            for part in self.levels[at].taken_parts(range) {
-                self.settle_part(at, part, settle.how, acked, now, fx);
-            }
-            return;
-        }
-        if self.levels[at].is_plainly_out(&range) {
+        if self.levels[at].is_plainly_taken(&range) {
             return self.settle_part(at, range, settle.how, acked, now, fx);
         }
-        let mut parts = Vec::new();
-        self.levels[at].out_parts(range, &mut parts);
-        for part in parts {
+        // Not what is held: somebody who had it as well, of an earlier leader, may have rejected it.
+        for part in self.levels[at].taken_parts(range) {
             self.settle_part(at, part, settle.how, acked, now, fx);
         }
     }

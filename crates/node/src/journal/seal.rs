@@ -38,6 +38,12 @@ pub struct Sealed {
 /// Bytes of chunks from which a group is divided: what less takes is little beside a sync.
 const APART_BYTES: usize = 1024 * 1024;
 
+/// The slots that go with a group, and those of them that are read out first.
+struct Leaving {
+    dropped: Vec<Slot>,
+    set_aside: IdMap<Slot, Arc<QueueCell>>,
+}
+
 /// A queue in a group.
 pub(super) struct InGroup {
     pub(super) cell: Arc<QueueCell>,
@@ -90,7 +96,7 @@ impl Node {
         // Checkpoints first: the ops that they include are in this group at the latest.
         let checkpoints =
             if journal.is_filing() { Vec::new() } else { self.checkpoints(&mut batch, slot)? };
-        let (Closed { number, entries, bytes }, dropped) = journal.close();
+        let (Closed { number, entries, bytes }, Leaving { dropped, set_aside }) = journal.close();
         // At once: growing step by step copies it several times. What is over already leaves some of it untouched.
         batch.record.reserve(bytes);
         let mut sealed = Sealed {
@@ -98,8 +104,7 @@ impl Node {
             queues: Vec::with_capacity(entries.len()),
             number,
             checkpoints,
-            // After the group is closed: none of them goes with an earlier one.
-            set_aside: std::mem::take(&mut journal.open.lock().set_aside),
+            set_aside,
             record_bytes: 0,
             gcn: Gcn(0),
             is_divisible: false,
@@ -321,7 +326,7 @@ impl Journal {
 
     /// Takes the oldest group, and the slots that are to be dropped with it. The open one is taken once nothing is on its way from
     /// queue to queue: that is a matter of the microseconds in which another thread puts dead letters into their queues.
-    fn close(&self) -> (Closed, Vec<Slot>) {
+    fn close(&self) -> (Closed, Leaving) {
         let mut open = self.open.lock();
         let is_held = |open: &mut Open| open.full.is_empty() && open.holds > 0;
         if self.released.wait_while_for(&mut open, is_held, PATIENCE).timed_out() {
@@ -339,7 +344,7 @@ impl Journal {
         }
         // After the checkpoints that may be on their way.
         let dropped = if self.is_filing() { Vec::new() } else { std::mem::take(&mut open.dropped) };
-        (closed, dropped)
+        (closed, Leaving { dropped, set_aside: std::mem::take(&mut open.set_aside) })
     }
 
     /// Whether a queue has ops in a later group than the one that is sealed next.

@@ -169,7 +169,7 @@ impl Requests {
         of_queues
     }
 
-    /// The open questions of a queue.
+    /// The open questions of a queue. Those whose answer nobody wants any more are forgotten.
     pub(super) fn of_queue(&self, queue: QueueId) -> Vec<u64> {
         let mut inner = self.inner.lock();
         inner

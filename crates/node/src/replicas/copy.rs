@@ -12,7 +12,7 @@ use leveret_cluster::replication::{
 };
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::ops::encode::{WholeBlock, encode_op};
-use leveret_engine::queue::ops::{LoggedOp, Op, OpIndex};
+use leveret_engine::queue::ops::{LoggedOp, OpIndex};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{Effects, SeqRange, SettleOutcome, Settled, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::incoming::{Incoming, goes_on};
 use super::ops_of;
 use super::parts::Sending;
-use crate::journal::{CopyWrite, OP_BYTES};
+use crate::journal::{self, CopyWrite};
 use crate::queues::QueueCell;
 use crate::remote::{key_of, row, session_of};
 
@@ -51,9 +51,9 @@ pub(crate) struct Copy {
     deliver_from: Timestamp,
     /// What is known of that, until this one delivers.
     last_leader: Option<Box<LastLeader>>,
-    /// The last reign of this copy, and what clients had when it ended, until the next leader is told.
+    /// The last reign of this copy, and what clients had when it ended.
     reign: Epoch,
-    stood_down: Option<Box<[SeqRange]>>,
+    deposed: Option<Box<Deposed>>,
     /// Whether the queue delivers, and until when it may.
     delivers: bool,
     /// Whether that has changed, so that calls of `basic.get` that wait are to be tried again.
@@ -73,12 +73,22 @@ pub(crate) struct Copy {
     pub(super) sending: Option<Box<Sending>>,
     /// The oldest op that has a message in the queue, as it was after another.
     oldest: Option<Box<(OpIndex, OpIndex)>>,
-    /// What clients of this node had when it was deposed.
-    left: Option<Box<RangeSet>>,
     /// Blocks of entries that the queue has not done yet, which group commits have written whole.
     logged: VecDeque<(Position, WholeBlock, u64)>,
     /// Whose publishes are in ops that the queue has just emitted.
     origins: VecDeque<(OpIndex, Origin)>,
+}
+
+// The allocator's next size is 640.
+const _: () = assert!(size_of::<Copy>() <= 512);
+
+/// What clients had when a copy was deposed.
+#[derive(Debug, Default)]
+struct Deposed {
+    /// All of them, until the next leader is told.
+    had: Option<Vec<SeqRange>>,
+    /// Those of this node, until they settle it.
+    left: RangeSet,
 }
 
 /// A new leader waits for as long as the last one may have a lease. If that says that it delivers no more, what its clients
@@ -101,10 +111,11 @@ impl LastLeader {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "all are live soon after a start")]
 enum Log {
     /// As it was found on disk, before anything is known of the others.
     Found(Option<Box<FoundCopy>>),
-    Live(Box<Replica>),
+    Live(Replica),
 }
 
 impl CopyPlace {
@@ -169,7 +180,7 @@ impl Copy {
     /// A copy that begins with what the queue holds after `applied`.
     pub(super) fn beginning(replica: Replica, applied: OpIndex) -> Self {
         let life = life_of(&replica);
-        Self::with(Log::Live(Box::new(replica)), life, applied)
+        Self::with(Log::Live(replica), life, applied)
     }
 
     fn with(log: Log, life: Life, applied: OpIndex) -> Self {
@@ -180,7 +191,7 @@ impl Copy {
             deliver_from: Timestamp(0),
             last_leader: None,
             reign: Epoch::default(),
-            stood_down: None,
+            deposed: None,
             delivers: false,
             turned: false,
             lease_until: Timestamp(0),
@@ -191,7 +202,6 @@ impl Copy {
             incoming: None,
             sending: None,
             oldest: None,
-            left: None,
             logged: VecDeque::new(),
             origins: VecDeque::new(),
         }
@@ -201,7 +211,7 @@ impl Copy {
     pub(super) fn open(&mut self, open: impl FnOnce(replication::Recovered) -> Replica) {
         if let Log::Found(found) = &mut self.log {
             let found = found.take().unwrap_or_default();
-            self.log = Log::Live(Box::new(open(found.recovered())));
+            self.log = Log::Live(open(found.recovered()));
         }
     }
 
@@ -351,12 +361,12 @@ impl Copy {
     /// This copy is about to be deposed: what all clients have. Whoever may not deliver yet knows nothing of others.
     pub(super) fn note_stood_down(&mut self, had: Vec<SeqRange>, now: Timestamp) {
         let alone = self.delivers || now >= self.deliver_from;
-        self.stood_down = (alone && had.len() <= HAD_MAX).then(|| had.into());
+        self.deposed.get_or_insert_default().had = (alone && had.len() <= HAD_MAX).then_some(had);
     }
 
     /// What clients had of this copy when `reign` took the place of its own.
     pub(super) fn take_stood_down(&mut self, reign: Epoch) -> Option<Vec<SeqRange>> {
-        self.stood_down.take().filter(|_| self.reign.next() == reign).map(Vec::from)
+        self.deposed.as_mut()?.had.take().filter(|_| self.reign.next() == reign)
     }
 
     /// The leader before `reign` delivers no more, and its clients have this.
@@ -375,19 +385,19 @@ impl Copy {
 
     /// This copy is about to be deposed: what clients of this node have.
     pub(super) fn note_left(&mut self, left: RangeSet) {
-        left.iter().for_each(|range| self.left.get_or_insert_default().insert(range));
+        left.iter().for_each(|range| self.deposed.get_or_insert_default().left.insert(range));
     }
 
     /// A client has settled some of what it had then.
     pub(crate) fn forget_left(&mut self, settled: Range<u64>) {
-        if let Some(left) = &mut self.left {
-            left.remove(settled);
+        if let Some(deposed) = &mut self.deposed {
+            deposed.left.remove(settled);
         }
     }
 
     /// What clients of this node had when it was deposed, and have not settled.
     pub(crate) fn take_left(&mut self) -> RangeSet {
-        self.left.take().map(|left| *left).unwrap_or_default()
+        self.deposed.as_mut().map(|deposed| std::mem::take(&mut deposed.left)).unwrap_or_default()
     }
 
     /// In which reign this copy leads, and what its log has of a session.
@@ -422,15 +432,11 @@ impl Copy {
             _ = replica.end_session(SessionId::default(), now, wanted);
         }
         // At once: growing step by step copies it several times.
-        let mut bytes = Vec::with_capacity(match &logged.op {
-            Op::Publish { block, .. } => block.memory() + OP_BYTES,
-            _ => OP_BYTES,
-        });
+        let mut bytes = Vec::with_capacity(journal::size(logged));
         encode_op(logged, &mut bytes);
-        let transient = matches!(&logged.op, Op::Publish { block, .. } if !block.any_persistent());
         let origin = self.origins.pop_front_if(|(op, _)| *op == logged.index);
         let origin = origin.map(|(_, origin)| origin);
-        let op = OpBytes { origin, transient, bytes: bytes.into() };
+        let op = OpBytes { origin, bytes: bytes.into() };
         let index = replica.append(op, now, wanted);
         debug_assert_eq!(index, Ok(logged.index), "the log and its queue count alike");
         self.applied = Some(logged.index);

@@ -155,16 +155,10 @@ impl Cluster {
         if n > 0 {
             let first = first + u64::from(admitted.skip);
             let origin = Some(Origin { session: SESSION, first, n });
-            let op = OpBytes { origin, transient: false, bytes: [1].into() };
+            let op = OpBytes { origin, bytes: [1].into() };
             self.run(node, |copy, now, fx| copy.append(op, now, fx))?;
         }
         Ok(admitted.confirmed)
-    }
-
-    fn publish_transient(&mut self, node: u64, first: u64) {
-        let origin = Some(Origin { session: SESSION, first, n: 1 });
-        let op = OpBytes { origin, transient: true, bytes: [2].into() };
-        self.run(node, |copy, now, fx| copy.append(op, now, fx)).unwrap();
     }
 
     /// The last publish that a leader has confirmed.
@@ -217,16 +211,6 @@ fn a_persistent_publish_is_confirmed_when_it_is_on_all_disks_in_sync() {
     cluster.stuck.clear();
     cluster.settle();
     assert_eq!(cluster.confirmed(1), 2);
-}
-
-#[test]
-fn a_transient_publish_is_confirmed_when_all_in_sync_have_received_it() {
-    let mut cluster = Cluster::mirrored(2);
-    cluster.stuck = vec![1, 2];
-    cluster.publish_transient(1, 1);
-    assert_eq!(cluster.confirmed(1), 0);
-    cluster.settle();
-    assert_eq!(cluster.confirmed(1), 1);
 }
 
 #[test]
@@ -293,8 +277,7 @@ fn a_mirror_that_missed_what_is_committed_is_told_again() {
 fn a_large_message_is_sent_again_only_if_it_was_lost() {
     for lost in [false, true] {
         let mut cluster = Cluster::mirrored(2);
-        let op =
-            OpBytes { origin: None, transient: false, bytes: vec![1; APPEND_BYTES_MAX].into() };
+        let op = OpBytes { origin: None, bytes: vec![1; APPEND_BYTES_MAX].into() };
         cluster.run(1, |copy, now, fx| copy.append(op, now, fx)).unwrap();
         for _ in 0..3 {
             cluster.now = cluster.now.plus(RESEND_AFTER_MS);

@@ -33,7 +33,7 @@ pub(super) fn messages() -> Vec<Message> {
     let session = SessionId { incarnation, channel: 9 };
     let at = Position { epoch, index: OpIndex(7) };
     let origin = Some(Origin { session, first: 1, n: 3 });
-    let op = |bytes: &[u8]| Payload::Op(OpBytes { origin, transient: true, bytes: bytes.into() });
+    let op = |bytes: &[u8]| Payload::Op(OpBytes { origin, bytes: bytes.into() });
     let entries = [Payload::EpochStart, op(b""), op(&[0, 255, 10]), Payload::SessionEnd(session)];
     let entries = entries.into_iter().map(|payload| Entry { epoch, payload }).collect();
     let (received, durable, lacks_upto) = (OpIndex(9), OpIndex(8), OpIndex(0));

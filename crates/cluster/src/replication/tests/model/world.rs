@@ -315,7 +315,7 @@ impl World {
             Action::Write(node) => {
                 self.used.values += 1;
                 let bytes = [self.used.values].into();
-                let op = OpBytes { origin: None, transient: false, bytes };
+                let op = OpBytes { origin: None, bytes };
                 self.run(node, bounds, |replica, fx| {
                     replica.append(op, NOW, fx).unwrap();
                 })

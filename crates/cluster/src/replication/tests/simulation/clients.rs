@@ -107,7 +107,7 @@ impl World {
             return;
         }
         let origin = Origin { session, first: first + u64::from(skip), n: n - skip };
-        let op = Op::publish(new, origin, false);
+        let op = Op::publish(new, origin);
         let process = self.machines[node].process.as_mut();
         if let Some(leading) = process.and_then(|process| process.leading.as_mut())
             && again

@@ -27,12 +27,12 @@ pub(super) enum Op {
 }
 
 impl Op {
-    pub(super) fn publish(ids: &[Id], origin: Origin, transient: bool) -> OpBytes {
-        OpBytes { origin: Some(origin), transient, bytes: encode(PUBLISH, ids.iter().copied()) }
+    pub(super) fn publish(ids: &[Id], origin: Origin) -> OpBytes {
+        OpBytes { origin: Some(origin), bytes: encode(PUBLISH, ids.iter().copied()) }
     }
 
     pub(super) fn ack(ids: &[Id]) -> OpBytes {
-        OpBytes { origin: None, transient: false, bytes: encode(ACK, ids.iter().copied()) }
+        OpBytes { origin: None, bytes: encode(ACK, ids.iter().copied()) }
     }
 
     pub(super) fn of(entry: &Entry) -> Option<Self> {
