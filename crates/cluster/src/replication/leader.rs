@@ -297,10 +297,8 @@ impl Replica {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(peer) = leader.peer(ack.node)
-            && peer.part_acked(ack, now)
-        {
-            peer.want_part(now, fx);
+        if let Some(peer) = leader.peer(ack.node) {
+            peer.part_acked(ack, now, fx);
         }
     }
 

@@ -6,6 +6,7 @@ use super::effects::{
 use super::ids::{Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId};
 use super::log::OpLog;
 use leveret_engine::{OpIndex, QueueId, Timestamp};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Bytes of entries in one message, at most, but for its last entry: a frame that is not too large for the peer, and
@@ -53,7 +54,7 @@ pub(super) struct Peer {
 }
 
 /// What belongs to a state that is copied.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Copied {
     /// The publishes of each session in it, as [`Numbers::written`](super::Numbers::written) has them.
     sessions: Vec<(SessionId, u64)>,
@@ -63,8 +64,11 @@ struct Copied {
     asked: u32,
     /// The parts before this one were sent.
     sent: u32,
-    /// Bytes that were sent since nothing was on its way.
+    /// The parts that are on their way with their bytes, and the sum of these.
+    parts: VecDeque<(u32, usize)>,
     under_way: usize,
+    /// Whether the next one is to be asked for as soon as there is room.
+    goes_on: bool,
 }
 
 /// How a mirror is supplied.
@@ -269,8 +273,7 @@ impl Peer {
         now: Timestamp,
     ) {
         self.flow = Flow::Copy { at, part: 0 };
-        let (has, asked, sent, under_way) = Default::default();
-        self.copied = Some(Box::new(Copied { sessions, has, asked, sent, under_way }));
+        self.copied = Some(Box::new(Copied { sessions, ..Copied::default() }));
         (self.sent_at, self.progress_at) = (now, now);
     }
 
@@ -278,7 +281,8 @@ impl Peer {
     pub(super) fn want_part(&mut self, now: Timestamp, fx: &mut Effects) {
         if let (Flow::Copy { at, part }, Some(copied)) = (self.flow, &mut self.copied) {
             self.sent_at = now;
-            (copied.asked, copied.under_way) = (part, 0);
+            (copied.asked, copied.under_way, copied.goes_on) = (part, 0, false);
+            copied.parts.clear();
             if part == 0 {
                 // What has arrived is to be said anew, since the others depend on what the mirror has.
                 copied.sent = 0;
@@ -296,38 +300,52 @@ impl Peer {
         }
         self.sent_at = now;
         copied.sent = copied.sent.max(part + 1);
+        copied.parts.push_back((part, state.len()));
         copied.under_way += state.len();
         // What has to be in the others is known when the first has arrived.
-        if part > 0 && follows == Follows::AtOnce && copied.under_way < WINDOW_BYTES_MAX {
-            copied.asked += 1;
-            let (part, has) = (copied.asked, copied.has.clone());
-            fx.supplies.push(Supply { node: self.node, at, part, has });
-        }
+        copied.goes_on = part > 0 && follows == Follows::AtOnce;
         let Voice { queue, epoch, leader, .. } = voice;
         let (rid, last) = (self.rid, follows == Follows::Nothing);
         // Of later publishes the entries tell, which follow.
         let sessions = if last { copied.sessions.clone() } else { Vec::new() };
         let part = Part { queue, rid, epoch, leader, at, part, last, natural, sessions, state };
         fx.sends.push((self.node, Message::Part(part)));
+        self.want_next(fx);
     }
 
-    /// Parts have arrived. True: the next one is to be asked for, since all that were sent have, or the mirror begins again.
-    pub(super) fn part_acked(&mut self, ack: &PartAck, now: Timestamp) -> bool {
+    /// Asks for the part behind those that are on their way, unless they are enough.
+    fn want_next(&mut self, fx: &mut Effects) {
+        if let (Flow::Copy { at, .. }, Some(copied)) = (self.flow, &mut self.copied)
+            && copied.under_way < WINDOW_BYTES_MAX
+            && std::mem::take(&mut copied.goes_on)
+        {
+            copied.asked += 1;
+            let (part, has) = (copied.asked, copied.has.clone());
+            fx.supplies.push(Supply { node: self.node, at, part, has });
+        }
+    }
+
+    /// Parts have arrived. Asks for the next if that makes room, or for an earlier one if the mirror begins again.
+    pub(super) fn part_acked(&mut self, ack: &PartAck, now: Timestamp, fx: &mut Effects) {
         let (Flow::Copy { at, part }, Some(copied)) = (&mut self.flow, &mut self.copied) else {
-            return false;
+            return;
         };
         if ack.rid != self.rid || ack.at != *at || ack.next > copied.sent {
-            return false;
+            return;
         }
         let before = std::mem::replace(part, ack.next);
-        if ack.next == copied.sent {
-            copied.under_way = 0;
+        while let Some((_, bytes)) = copied.parts.pop_front_if(|(part, _)| *part < ack.next) {
+            copied.under_way -= bytes;
         }
         if ack.next == 1 {
             copied.has.clone_from(&ack.has);
         }
         (self.sent_at, self.progress_at) = (now, now);
-        ack.next < before || ack.next > copied.asked
+        if ack.next < before || ack.next > copied.asked {
+            self.want_part(now, fx);
+        } else {
+            self.want_next(fx);
+        }
     }
 
     /// The state that is being copied: the log behind it must stay.
@@ -365,8 +383,7 @@ mod tests {
         assert_eq!(peer.resend_at(), now.plus(RESEND_AFTER_MS + 1024));
         let (node, rid) = (NodeId(2), ReplicaId(2));
         let ack = PartAck { queue, node, rid, epoch, at, next: 1, has: Vec::new() };
-        assert!(peer.part_acked(&ack, now));
-        peer.want_part(now, &mut Effects::default());
+        peer.part_acked(&ack, now, &mut Effects::default());
         assert_eq!(peer.resend_at(), now.plus(RESEND_AFTER_MS));
     }
 
@@ -394,17 +411,15 @@ mod tests {
         let ack = |next| PartAck { queue, node, rid, epoch, at, next, has: has.clone() };
         let arrives = |peer: &mut Peer, next| {
             let mut fx = Effects::default();
-            if peer.part_acked(&ack(next), now) {
-                peer.want_part(now, &mut fx);
-            }
+            peer.part_acked(&ack(next), now, &mut fx);
             send(peer, &mut fx)
         };
         assert_eq!(send(&mut peer, &mut fx), [0]);
         assert_eq!(arrives(&mut peer, 1), [1, 2, 3, 4]);
-        assert!(arrives(&mut peer, 3).is_empty());
         // What was never sent cannot have arrived.
         assert!(arrives(&mut peer, 6).is_empty());
-        assert_eq!(arrives(&mut peer, 5), [5, 6]);
+        assert_eq!(arrives(&mut peer, 2), [5]);
+        assert_eq!(arrives(&mut peer, 5), [6]);
         // It has lost what it had.
         assert_eq!(arrives(&mut peer, 0), [0]);
     }

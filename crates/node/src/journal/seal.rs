@@ -213,7 +213,7 @@ impl Node {
                 Some(ticket) => self.copy_written(&cell, ticket, &mut scope),
             }
         }
-        self.allow_parts(sealed.record_bytes);
+        self.allow_parts(sealed.record_bytes, now);
         let window = self.journal.window.lock().bytes_max();
         for done in sealed.checkpoints {
             done.cell.retire_log(window);

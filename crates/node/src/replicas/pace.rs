@@ -31,6 +31,8 @@ pub(super) struct Pace {
     run: Written,
     /// Since then or since the last parts.
     pause: Written,
+    /// Whether no parts were sent since then.
+    rested: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,20 +57,21 @@ impl Written {
 
 impl Pace {
     /// So many bytes of ops are on disk.
-    pub(super) fn written(&mut self, bytes: u64) {
+    pub(super) fn written(&mut self, bytes: u64, now: Timestamp) {
         self.run.bytes += bytes;
         self.pause.bytes += bytes;
+        self.measure(now);
     }
 
     /// Parts were sent.
     pub(super) fn sent(&mut self, now: Timestamp) {
-        self.pause = Written::from(now);
+        (self.pause, self.rested) = (Written::from(now), false);
     }
 
     /// Whether parts may be sent now.
     pub(super) fn allows(&mut self, now: Timestamp) -> bool {
-        if self.pause.age(now) >= PAUSE_MS {
-            self.measure(now);
+        self.measure(now);
+        if self.rested {
             return true;
         }
         let rate = self.run.rate(now);
@@ -82,12 +85,18 @@ impl Pace {
         self.run.age(now) < BELIEVED_MS && rate * 100 >= self.wanted * KEPT_PERCENT
     }
 
+    /// Learns from a pause, if it is long enough.
     fn measure(&mut self, now: Timestamp) {
-        // What was written over a long time says little of the present.
-        let rate = if self.pause.age(now) < BELIEVED_MS { self.pause.rate(now) } else { 0 };
-        // One slow sync is no reason to think that publishers want less.
-        self.wanted = if rate < RATE_MIN { 0 } else { rate.max(rate.midpoint(self.wanted)) };
-        (self.run, self.pause) = (Written::from(now), Written::from(now));
+        if self.pause.age(now) < PAUSE_MS {
+            return;
+        }
+        let wanted = match (self.wanted, self.pause.rate(now)) {
+            (_, ..RATE_MIN) => 0,
+            (0, rate) => rate,
+            // One slow sync says little of what publishers want, and so does what they make up for after it.
+            (before, rate) => (3 * before + rate) / 4,
+        };
+        *self = Self { wanted, run: Written::from(now), pause: Written::from(now), rested: true };
     }
 }
 
@@ -109,7 +118,7 @@ mod tests {
                 (parts, room) = (parts + 1, DISK / 2);
             }
             let bytes = wanted_at(ms).min(room);
-            pace.written(bytes);
+            pace.written(bytes, now);
             (wanted, got) = (wanted + wanted_at(ms), got + bytes);
         }
         (got * 100 / wanted, parts / 200)
@@ -124,7 +133,8 @@ mod tests {
 
     #[test]
     fn publishers_that_want_the_whole_disk_keep_most_of_it_whenever_they_come_and_go() {
-        assert_eq!(shares(|_| DISK), (90, 19));
+        let (kept, parts) = shares(|_| DISK);
+        assert!(kept >= 90 && parts >= 15, "{kept} and {parts} percent");
         for begins in [true, false] {
             let (kept, parts) = shares(|ms| if (ms >= 10_000) == begins { DISK } else { 0 });
             assert!(kept >= 89 && parts >= 55, "{kept} and {parts} percent");

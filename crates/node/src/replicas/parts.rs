@@ -355,8 +355,8 @@ impl Node {
     }
 
     /// So many bytes of ops are on disk: parts that gave way to them may go on.
-    pub(crate) fn allow_parts(&self, written: u64) {
-        self.replicas.pace.lock().written(written);
+    pub(crate) fn allow_parts(&self, written: u64, now: Timestamp) {
+        self.replicas.pace.lock().written(written, now);
         if !self.replicas.parts.lock().is_empty() {
             self.journal.want();
         }
