@@ -4,20 +4,24 @@
 //! what is written meanwhile is what publishers want. They pause, too, whenever publishers have fallen behind that.
 //!
 //! ```text
-//!  at a rate of their own:  │ pause │ parts parts parts parts parts parts │ pause │ parts ...
-//!  as fast as they can:     │ pause │ parts      parts      parts         │ pause │ parts ...
+//!  at a rate of their own:  │ pause │ parts parts parts parts parts parts parts │ pause │ parts ...
+//!  as fast as they can:     │ pause │ parts │ pause │ parts │ pause │ parts │ pause │ parts ...
 //! ```
 
 use leveret_engine::Timestamp;
 
-/// What publishers keep of their rate, in percent.
-const KEPT_PERCENT: u64 = 90;
-
-/// How long a pause has to be to tell a rate, in milliseconds. None is longer, so that a copy always gets further.
+/// How long a pause lasts, in milliseconds: enough to tell a rate.
 const PAUSE_MS: u64 = 100;
 
 /// How long that rate is believed, in milliseconds.
 const BELIEVED_MS: u64 = 1_000;
+
+/// What publishers have to keep of it, in percent.
+const KEPT_PERCENT: u64 = 90;
+
+/// By how many milliseconds they may be late with that: a sync or two. Those that would take the whole disk lose as much for
+/// each pause.
+const LATE_MS: u64 = 5;
 
 /// Bytes in a millisecond below which nobody is waiting for the disk, and parts need no pause.
 const RATE_MIN: u64 = 128;
@@ -25,78 +29,69 @@ const RATE_MIN: u64 = 128;
 /// What a node writes, and has written when no parts were sent.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Bytes in a millisecond without parts.
-    wanted: u64,
-    /// Since that was measured.
-    run: Written,
-    /// Since then or since the last parts.
-    pause: Written,
-    /// Whether no parts were sent since then.
-    rested: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Written {
+    phase: Phase,
+    /// When that began, and the bytes of ops since then.
     since: Timestamp,
     bytes: u64,
+    /// Bytes in a millisecond without parts.
+    wanted: u64,
 }
 
-impl Written {
-    fn from(since: Timestamp) -> Self {
-        Self { since, bytes: 0 }
-    }
-
-    fn age(self, now: Timestamp) -> u64 {
-        now.0.saturating_sub(self.since.0)
-    }
-
-    fn rate(self, now: Timestamp) -> u64 {
-        self.bytes / self.age(now).max(1)
-    }
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// Parts may be sent, and none were for long.
+    #[default]
+    Rested,
+    Sending,
+    Pausing,
 }
 
 impl Pace {
     /// So many bytes of ops are on disk.
     pub(super) fn written(&mut self, bytes: u64, now: Timestamp) {
-        self.run.bytes += bytes;
-        self.pause.bytes += bytes;
-        self.measure(now);
+        self.bytes += bytes;
+        self.advance(now);
     }
 
     /// Parts were sent.
     pub(super) fn sent(&mut self, now: Timestamp) {
-        (self.pause, self.rested) = (Written::from(now), false);
+        if self.phase == Phase::Rested {
+            self.begin(Phase::Sending, now);
+        }
     }
 
     /// Whether parts may be sent now.
     pub(super) fn allows(&mut self, now: Timestamp) -> bool {
-        self.measure(now);
-        if self.rested {
-            return true;
-        }
-        let rate = self.run.rate(now);
-        if self.wanted == 0 {
-            // Publishers may have come since.
-            if rate < RATE_MIN && self.run.age(now) >= PAUSE_MS {
-                self.run = Written::from(now);
-            }
-            return self.run.age(now) < PAUSE_MS;
-        }
-        self.run.age(now) < BELIEVED_MS && rate * 100 >= self.wanted * KEPT_PERCENT
+        self.advance(now);
+        self.phase != Phase::Pausing
     }
 
-    /// Learns from a pause, if it is long enough.
-    fn measure(&mut self, now: Timestamp) {
-        if self.pause.age(now) < PAUSE_MS {
-            return;
+    fn advance(&mut self, now: Timestamp) {
+        let age = now.0.saturating_sub(self.since.0);
+        let rate = self.bytes.checked_div(age).filter(|_| age >= PAUSE_MS);
+        match (self.phase, rate) {
+            (_, Some(..RATE_MIN)) => {
+                self.wanted = 0;
+                self.begin(Phase::Rested, now);
+            }
+            (Phase::Sending, _) => {
+                let due = self.wanted * age.saturating_sub(LATE_MS) * KEPT_PERCENT / 100;
+                let have_come = rate.is_some_and(|rate| rate > 2 * self.wanted);
+                if self.bytes < due || have_come || age >= BELIEVED_MS {
+                    self.begin(Phase::Pausing, now);
+                }
+            }
+            (_, Some(rate)) => {
+                // One slow sync is no reason to think that publishers want much less.
+                self.wanted = rate.max(rate.midpoint(self.wanted));
+                self.begin(Phase::Rested, now);
+            }
+            (_, None) => {}
         }
-        let wanted = match (self.wanted, self.pause.rate(now)) {
-            (_, ..RATE_MIN) => 0,
-            (0, rate) => rate,
-            // One slow sync says little of what publishers want, and so does what they make up for after it.
-            (before, rate) => (3 * before + rate) / 4,
-        };
-        *self = Self { wanted, run: Written::from(now), pause: Written::from(now), rested: true };
+    }
+
+    fn begin(&mut self, phase: Phase, now: Timestamp) {
+        (self.phase, self.since, self.bytes) = (phase, now, 0);
     }
 }
 
@@ -134,10 +129,10 @@ mod tests {
     #[test]
     fn publishers_that_want_the_whole_disk_keep_most_of_it_whenever_they_come_and_go() {
         let (kept, parts) = shares(|_| DISK);
-        assert!(kept >= 90 && parts >= 15, "{kept} and {parts} percent");
+        assert!(kept >= 90 && parts >= 5, "{kept} and {parts} percent");
         for begins in [true, false] {
             let (kept, parts) = shares(|ms| if (ms >= 10_000) == begins { DISK } else { 0 });
-            assert!(kept >= 89 && parts >= 55, "{kept} and {parts} percent");
+            assert!(kept >= 89 && parts >= 50, "{kept} and {parts} percent");
         }
     }
 }
