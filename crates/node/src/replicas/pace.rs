@@ -21,7 +21,7 @@ const KEPT_PERCENT: u64 = 90;
 
 /// By how many milliseconds they may be late with that: a sync or two. Those that would take the whole disk lose as much for
 /// each pause.
-const LATE_MS: u64 = 5;
+const LATE_MS: u64 = 3;
 
 /// Bytes in a millisecond below which nobody is waiting for the disk, and parts need no pause.
 const RATE_MIN: u64 = 128;
@@ -51,6 +51,11 @@ impl Pace {
     pub(super) fn written(&mut self, bytes: u64, now: Timestamp) {
         self.bytes += bytes;
         self.advance(now);
+        // Only now: publishers that rest between two batches are not behind.
+        let due = self.wanted * self.age(now).saturating_sub(LATE_MS) * KEPT_PERCENT / 100;
+        if self.phase == Phase::Sending && bytes > 0 && self.bytes < due {
+            self.begin(Phase::Pausing, now);
+        }
     }
 
     /// Parts were sent.
@@ -67,7 +72,7 @@ impl Pace {
     }
 
     fn advance(&mut self, now: Timestamp) {
-        let age = now.0.saturating_sub(self.since.0);
+        let age = self.age(now);
         let rate = self.bytes.checked_div(age).filter(|_| age >= PAUSE_MS);
         match (self.phase, rate) {
             (_, Some(..RATE_MIN)) => {
@@ -75,9 +80,8 @@ impl Pace {
                 self.begin(Phase::Rested, now);
             }
             (Phase::Sending, _) => {
-                let due = self.wanted * age.saturating_sub(LATE_MS) * KEPT_PERCENT / 100;
                 let have_come = rate.is_some_and(|rate| rate > 2 * self.wanted);
-                if self.bytes < due || have_come || age >= BELIEVED_MS {
+                if have_come || age >= BELIEVED_MS {
                     self.begin(Phase::Pausing, now);
                 }
             }
@@ -88,6 +92,10 @@ impl Pace {
             }
             (_, None) => {}
         }
+    }
+
+    fn age(&self, now: Timestamp) -> u64 {
+        now.0.saturating_sub(self.since.0)
     }
 
     fn begin(&mut self, phase: Phase, now: Timestamp) {
@@ -123,7 +131,10 @@ mod tests {
     fn parts_take_what_publishers_leave() {
         assert_eq!(shares(|_| 0), (100, 100));
         assert_eq!(shares(|_| RATE_MIN / 2), (100, 100));
-        assert_eq!(shares(|_| DISK / 3), (100, 90));
+        for every_ms in [1, 50] {
+            let (kept, parts) = shares(|ms| if ms % every_ms == 0 { DISK / 3 } else { 0 });
+            assert!(kept == 100 && parts >= 85, "{kept} and {parts} percent");
+        }
     }
 
     #[test]
