@@ -1,8 +1,9 @@
-"""What pika finds in a mirrored queue after its copies have restarted, rotted or been given up, and beside a busy worker."""
+"""What pika finds in a mirrored queue after its copies have restarted, rotted or been given up, and beside workers."""
 import contextlib
 import os
 
 import pika
+import pytest
 
 from nodes import curl, until
 
@@ -106,3 +107,22 @@ def test_a_busy_worker_on_another_node_keeps_no_jobs_from_the_others(nodes):
         busy.basic_qos(prefetch_count=1, global_qos=True)
         assert next(busy.consume(QUEUE))[2] == b"long"
         assert list(take(nodes[2], 2)) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("overflow", ["drop-head", "reject-publish"])
+def test_what_a_consumer_waits_for_does_not_count_for_the_length_limit(nodes, overflow):
+    mirror(nodes[0], max_length=2, overflow=overflow)
+    publish(nodes[0], [b"first"])
+    in_sync(nodes[0])
+    with channel_to(nodes[1]) as consumer, channel_to(nodes[0]) as publisher:
+        consumer.basic_qos(prefetch_count=11)
+        coming = consumer.consume(QUEUE, inactivity_timeout=30)
+        assert next(coming)[2] == b"first"
+        # So that they come at once: ten for the consumer, two for the queue.
+        publisher.tx_select()
+        for n in range(12):
+            publisher.basic_publish("", QUEUE, bytes([n]))
+        publisher.tx_commit()
+        for n in range(10):
+            assert next(coming)[2] == bytes([n])
+        assert publisher.queue_declare(QUEUE, passive=True).method.message_count == 2

@@ -1,6 +1,8 @@
-//! How long a queue may get. Only what is ready counts.
+//! How long a queue may get. Only what is ready counts, and not what consumers would have but for the mirrors.
 
+use super::consumers::Consumer;
 use super::level::Level;
+use super::ops::OpIndex;
 use super::{DropReason, Effects, Queue};
 use crate::block::Block;
 use crate::queue::stats::Amount;
@@ -24,6 +26,12 @@ impl Queue {
         }
         let max_n = self.settings.max_length.unwrap_or(u64::MAX);
         let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
+        if self.ready.n <= max_n && self.ready.bytes <= max_bytes {
+            return;
+        }
+        let awaited = self.awaited();
+        let (max_n, max_bytes) =
+            (max_n.saturating_add(awaited.n), max_bytes.saturating_add(awaited.bytes));
         while self.ready.n > max_n || self.ready.bytes > max_bytes {
             let excess_n = self.ready.n.saturating_sub(max_n);
             let excess_bytes = self.ready.bytes.saturating_sub(max_bytes);
@@ -59,13 +67,13 @@ impl Queue {
             self.refuses = self.still_refuses();
             return self.refuses.then_some(0);
         }
-        let n_offered = block.len() - first;
+        let (n_offered, ready) = (block.len() - first, self.ready - self.awaited());
         let mut n = self.settings.max_length.map_or(n_offered, |max| {
-            let room = max.saturating_sub(self.ready.n);
+            let room = max.saturating_sub(ready.n);
             room.min(n_offered.into()) as u32
         });
         if let Some(max) = self.settings.max_length_bytes {
-            let fits = |at: &u32| self.ready.bytes + block.body_bytes(first..at + 1) <= max;
+            let fits = |at: &u32| ready.bytes + block.body_bytes(first..at + 1) <= max;
             let offered = first..first + n;
             if !offered.clone().next_back().is_some_and(|last| fits(&last)) {
                 n = offered.take_while(fits).count() as u32;
@@ -74,12 +82,32 @@ impl Queue {
         (n < n_offered).then_some(n)
     }
 
+    /// What consumers have room for and are handed as soon as the other copies have it; the bytes by their average. Room under
+    /// the limit of a whole channel does not count: another queue may take it.
+    fn awaited(&self) -> Amount {
+        if !self.is_hiding(OpIndex(u64::MAX)) || !self.may_deliver || self.ready.n == 0 {
+            return Amount::default();
+        }
+        let each = self.ready.bytes.div_ceil(self.ready.n).max(1);
+        let is_sure = |it: &&Consumer| {
+            it.spec.channel_credit.as_ref().is_none_or(|credit| credit.limit() == 0)
+        };
+        let mut n = 0;
+        for consumer in self.consumers.iter().flat_map(|all| all.eligible()).filter(is_sure) {
+            n += consumer.byte_room().div_ceil(each).min(consumer.room().into());
+            if n >= self.ready.n {
+                return self.ready;
+            }
+        }
+        Amount { n, bytes: self.ready.bytes.min(n * each) }
+    }
+
     /// Whether a quorum queue refuses what comes: from when it is longer than its limit until it is down to four fifths of
     /// it. What comes together was sent before its publisher could know, and is taken or refused together.
     // rabbitmq: seen with 4.3 and 3.10
     fn still_refuses(&self) -> bool {
         let held = self.held.as_ref().map_or_else(Amount::default, |held| held.dead + held.delayed);
-        let Amount { n, bytes } = self.ready + held;
+        let Amount { n, bytes } = self.ready - self.awaited() + held;
         let max_n = self.settings.max_length.unwrap_or(u64::MAX);
         let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
         let four_fifths = |max: u64| max / 5 * 4 + max % 5 * 4 / 5;

@@ -170,6 +170,8 @@ impl Queue {
             first_expiry = first_expiry.into_iter().chain(shown.first_expiry).min();
         }
         self.assign(expired_by(first_expiry, now), fx);
+        // What was awaited, and was not taken after all.
+        self.drop_excess(fx);
     }
 
     /// The ops up to `upto` survive: publishers of persistent messages are answered, and readers of

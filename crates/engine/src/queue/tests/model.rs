@@ -179,8 +179,10 @@ impl Model {
         let n_before = self.messages.len();
         let mut batch = batch.into_iter().peekable();
         while batch.peek().is_some() {
-            let before = taken.len();
-            while let Some(message) = batch.next_if(|message| !rejecting || self.fits(message)) {
+            let (before, awaited) = (taken.len(), self.awaited());
+            while let Some(message) =
+                batch.next_if(|message| !rejecting || self.fits(message, awaited))
+            {
                 self.messages.push(message);
                 taken.push(true);
                 if one_by_one {
@@ -216,8 +218,40 @@ impl Model {
             && self.visible_op == u64::MAX
     }
 
-    fn fits(&self, message: &Message) -> bool {
+    /// How many messages and bytes consumers will be handed when they are visible.
+    fn awaited(&self) -> (u64, u64) {
         let (n, bytes) = self.sum(|state| state == State::Ready);
+        if n == 0 || !self.may_deliver || self.messages.iter().all(|m| m.op <= self.visible_op) {
+            return (0, 0);
+        }
+        let each = bytes.div_ceil(n).max(1);
+        let room = |consumer: &ModelConsumer| {
+            let (n, bytes) = self.sum(|state| state == State::Assigned(consumer.id));
+            let window = (ASSIGN_WINDOW_BYTES - bytes)
+                .div_ceil(each)
+                .min(u64::from(ASSIGN_WINDOW_RECORDS) - n);
+            let unlimited = consumer.no_ack || consumer.prefetch == 0;
+            if unlimited {
+                window
+            } else {
+                window.min(u64::from(consumer.prefetch) - self.out_of(consumer.id))
+            }
+        };
+        let waiting =
+            self.ring.iter().filter_map(|id| self.consumer(*id)).filter(|it| self.has_room(it));
+        let room: u64 =
+            waiting.filter(|it| !it.shares_credit || self.credit_limit == 0).map(room).sum();
+        (n.min(room), bytes.min(room * each))
+    }
+
+    /// What counts for the limits.
+    fn length(&self, awaited: (u64, u64)) -> (u64, u64) {
+        let (n, bytes) = self.sum(|state| state == State::Ready);
+        (n.saturating_sub(awaited.0), bytes.saturating_sub(awaited.1))
+    }
+
+    fn fits(&self, message: &Message, awaited: (u64, u64)) -> bool {
+        let (n, bytes) = self.length(awaited);
         self.settings.max_length.is_none_or(|max| n < max)
             && self.settings.max_length_bytes.is_none_or(|max| bytes + message.bytes <= max)
     }
@@ -226,8 +260,9 @@ impl Model {
         if self.settings.overflow != Overflow::DropHead {
             return;
         }
+        let awaited = self.awaited();
         loop {
-            let (n, bytes) = self.sum(|state| state == State::Ready);
+            let (n, bytes) = self.length(awaited);
             let over = self.settings.max_length.is_some_and(|max| n > max)
                 || self.settings.max_length_bytes.is_some_and(|max| bytes > max);
             let head = (0..=u8::MAX).rev().find_map(|level| self.head_of(level));

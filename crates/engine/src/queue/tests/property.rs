@@ -510,6 +510,7 @@ impl Harness {
                 expired_by = expired_by.min(own.max(self.now.saturating_sub(1000)));
             }
             self.model.assign(expired_by);
+            self.model.drop_excess();
         }
     }
 
