@@ -32,7 +32,7 @@ fn what_is_declared_on_one_node_is_on_all_whichever_is_killed() {
         nodes.iter().any(|node| node["state"] == "down").then_some(())
     });
     let refused = others[0].refuses(&["forget", &others[1].name()]);
-    assert!(refused.contains("is up"), "{refused}");
+    assert!(refused.contains("' is up; stop it"), "{refused}");
     nodes[killed].start().unwrap();
     nodes[killed].sees("after");
     nodes[killed].declare("back");

@@ -2,6 +2,7 @@
 
 use super::folder::{self, Remembered};
 use super::start::Settings;
+use super::view::in_names;
 use crate::clock::Clock;
 use axum::Router;
 use axum::extract::{Json, State};
@@ -10,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use leveret_cluster::replication::{ClusterCommand, NodeId, NodeRole, Reply};
 use leveret_cluster::transport::Transport;
-use leveret_cluster::{MetaConsensus as _, RaftConsensus};
+use leveret_cluster::{MetaConsensus as _, NotDecided, RaftConsensus};
 use leveret_engine::view::Registry as _;
 use leveret_node::Node;
 use serde::{Deserialize, Serialize};
@@ -248,6 +249,7 @@ impl Control {
         });
         self.consensus.decide(command, self.clock.now(), done);
         match told.await {
+            Ok(Err(NotDecided::Refused(refusal))) => no(in_names(&self.node, &refusal)),
             Ok(decided) => decided.map_err(|error| No(error.to_string())),
             Err(_) => no("the broker ends"),
         }

@@ -41,11 +41,42 @@ pub(crate) struct View {
     pub(crate) clock: Arc<Clock>,
 }
 
-impl View {
-    fn name(&self, id: NodeId) -> Option<Arc<str>> {
-        self.node.with_metadata(|all| all.node(id).map(|node| Arc::clone(&node.name)))
-    }
+fn name_of(node: &Node, id: NodeId) -> Option<Arc<str>> {
+    node.with_metadata(|all| all.node(id).map(|node| Arc::clone(&node.name)))
+}
 
+/// A refusal for people, who know nodes by their names.
+pub(super) fn in_names(node: &Node, refusal: &Refusal) -> String {
+    let name = |id: &NodeId| name_of(node, *id).unwrap_or_else(|| id.to_string().into());
+    match refusal {
+        Refusal::NoSuchQueue(_) => "the queue is not durable: it has one copy".to_owned(),
+        Refusal::Outdated(_) => "the queue has changed meanwhile: look, and ask again".to_owned(),
+        Refusal::NoCopy { node, .. } => format!("node '{}' has no copy of it", name(node)),
+        Refusal::HasCopy { node, .. } => format!("node '{}' has a copy of it", name(node)),
+        Refusal::LeadsQueue { node, .. } => format!(
+            "node '{}' leads it: `leveret ctl transfer_queue_leader` moves the leader first",
+            name(node)
+        ),
+        Refusal::CannotLead { node, .. } => {
+            format!("node '{}' has no copy of it that is in sync and up", name(node))
+        }
+        Refusal::HasLeader(_) => "the queue has a copy in sync that leads, or will".to_owned(),
+        Refusal::IsWitness(node) => {
+            format!("node '{}' is a witness: it holds no messages", name(node))
+        }
+        Refusal::NodeIsUp(node) => {
+            format!("node '{}' is up; stop it, or let it leave, before it is forgotten", name(node))
+        }
+        Refusal::OnlyCopies { node, n_queues } => format!(
+            "node '{}' has the only copy of {n_queues} queues, which would be lost: let it run until other nodes have copies \
+             in sync, or delete the queues first",
+            name(node)
+        ),
+        other => other.to_string(),
+    }
+}
+
+impl View {
     /// The command for a change that a person asks for.
     fn command(&self, change: CopiesChange) -> Result<ClusterCommand, NotChanged> {
         let find = |name: Arc<str>| {
@@ -75,31 +106,6 @@ impl View {
         })
     }
 
-    /// A refusal for people, who know nodes by their names.
-    fn in_names(&self, refusal: &Refusal) -> String {
-        let name = |id: &NodeId| self.name(*id).unwrap_or_else(|| id.to_string().into());
-        match refusal {
-            Refusal::NoSuchQueue(_) => "the queue is not durable: it has one copy".to_owned(),
-            Refusal::Outdated(_) => {
-                "the queue has changed meanwhile: look, and ask again".to_owned()
-            }
-            Refusal::NoCopy { node, .. } => format!("node '{}' has no copy of it", name(node)),
-            Refusal::HasCopy { node, .. } => format!("node '{}' has a copy of it", name(node)),
-            Refusal::LeadsQueue { node, .. } => format!(
-                "node '{}' leads it: `leveret ctl transfer_queue_leader` moves the leader first",
-                name(node)
-            ),
-            Refusal::CannotLead { node, .. } => {
-                format!("node '{}' has no copy of it that is in sync and up", name(node))
-            }
-            Refusal::HasLeader(_) => "the queue has a copy in sync that leads, or will".to_owned(),
-            Refusal::IsWitness(node) => {
-                format!("node '{}' is a witness: it holds no messages", name(node))
-            }
-            other => other.to_string(),
-        }
-    }
-
     async fn decide(&self, command: ClusterCommand) -> Result<(), NotChanged> {
         let (tell, told) = oneshot::channel();
         let done = Box::new(move |decided| {
@@ -110,7 +116,7 @@ impl View {
         match told.await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(NotDecided::Refused(refusal))) => {
-                Err(NotChanged::Refused(self.in_names(&refusal)))
+                Err(NotChanged::Refused(in_names(&self.node, &refusal)))
             }
             Ok(Err(NotDecided::NotAgreed(error))) => Err(error.into()),
             Err(_) => Err(BrokerError::ShuttingDown.into()),
@@ -167,7 +173,9 @@ impl Cluster for View {
     fn leader(&self, queue: QueueId) -> LeaderView {
         match self.node.leader_of(queue) {
             Leads::Here => LeaderView::Here,
-            Leads::There(id) => self.name(id).map_or(LeaderView::Nobody, LeaderView::There),
+            Leads::There(id) => {
+                name_of(&self.node, id).map_or(LeaderView::Nobody, LeaderView::There)
+            }
             Leads::Nobody => LeaderView::Nobody,
         }
     }

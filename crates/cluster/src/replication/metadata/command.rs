@@ -158,12 +158,10 @@ pub enum Refusal {
     #[error("node {0} has started again since")]
     OldIncarnation(NodeId),
     /// A node that is heard of cannot be forgotten.
-    #[error("node {0} is up; stop it, or let it leave, before it is forgotten")]
+    #[error("node {0} is up")]
     NodeIsUp(NodeId),
     /// The node has the only copy in sync of a queue.
-    #[error(
-        "node {node} has the only copy of {n_queues} queues, which would be lost: let it run until other nodes have copies in sync, or delete the queues first"
-    )]
+    #[error("node {node} has the only copy of {n_queues} queues")]
     OnlyCopies {
         /// The node.
         node: NodeId,
