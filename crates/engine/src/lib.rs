@@ -83,7 +83,7 @@ pub use queue::ops::{
 };
 pub use queue::paging::PagedOut;
 pub use queue::recovery::Recovery;
-pub use queue::stats::{QueueCounts, QueueResidence, QueueStats};
+pub use queue::stats::{Discarded, QueueCounts, QueueResidence, QueueStats};
 pub use queue::stream::{StreamFilter, StreamOffset, StreamRead};
 pub use queue::{ConsumerView, Queue, Settle, Settlement};
 pub use record::{BODY_BY_REFERENCE, Body, NewRecord, Record};

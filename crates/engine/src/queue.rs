@@ -62,7 +62,7 @@ use log::LogState;
 use ops::{DropReason, Op, Returns};
 use paging::QueueDisk;
 use seen::SeenKeys;
-use stats::{Amount, QueueCounts, QueueResidence, QueueStats};
+use stats::{Amount, Discarded, QueueCounts, QueueResidence, QueueStats};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -88,10 +88,16 @@ pub struct Queue {
     /// How many messages of a quorum queue `basic.get` has and has not settled.
     got: u32,
     /// What came back to a quorum queue, in that order.
-    came_back: VecDeque<SeqRange>,
+    #[expect(
+        clippy::box_collection,
+        reason = "most queues have none, and a node may have very many"
+    )]
+    came_back: Option<Box<VecDeque<SeqRange>>>,
     /// Whether a quorum queue that was too long still refuses what comes.
     refuses: bool,
     stats: QueueStats,
+    /// `None` until there is something.
+    discarded: Option<Box<Discarded>>,
     followed: Followed,
     /// How much was finished when [`Queue::is_pressed`] last saw it change, and when that was.
     progress: (u64, Timestamp),
@@ -156,9 +162,10 @@ impl Queue {
             unacked: Amount::default(),
             in_flight: Amount::default(),
             got: 0,
-            came_back: VecDeque::new(),
+            came_back: None,
             refuses: false,
             stats: QueueStats::default(),
+            discarded: None,
             followed: Followed::default(),
             progress: (0, now),
             consumers: None,
@@ -464,6 +471,12 @@ impl Queue {
     #[must_use]
     pub fn stats(&self) -> &QueueStats {
         &self.stats
+    }
+
+    /// What no consumer was done with.
+    #[must_use]
+    pub fn discarded(&self) -> Discarded {
+        self.discarded.as_deref().copied().unwrap_or_default()
     }
 
     /// The consumers in the order they came.

@@ -28,6 +28,9 @@ pub(crate) struct QueueCell {
     pub(crate) copy: CopyPlace,
 }
 
+// With the counts of its `Arc`. The allocator's next size is 640.
+const _: () = assert!(size_of::<QueueCell>() + 16 <= 512);
+
 impl QueueCell {
     fn new(meta: &QueueMeta, keeps: bool, clustered: bool, now: Timestamp) -> Self {
         let mut queue = Queue::new(

@@ -100,6 +100,9 @@ Mirrored queues, which no scenario shows, have safer defaults than with RabbitMQ
 - `ha-promote-on-failure`: a policy that does not have it means `when-synced`, not `always`: a mirror that lacks \
 messages does not lead. [An operator policy](cluster.md#copies-of-queues) restores RabbitMQ's default.
 - `ha-sync-mode`: a policy that does not have it means `automatic`, not `manual`. A queue goes on while it is copied.
+- Transient messages [last like persistent ones](decisions/019-mirrored-queues-keep-transient-messages.md) while a queue has mirrors.
+
+Unlike there, a queue that is not durable gets no mirrors: it goes with its node.
 ";
 
 fn entries(library: &Library) -> Vec<Entry<'_>> {

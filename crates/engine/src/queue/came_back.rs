@@ -14,9 +14,10 @@ impl Queue {
         if !self.settings.quorum_consumers {
             return;
         }
-        match self.came_back.back_mut() {
+        let came_back = self.came_back.get_or_insert_default();
+        match came_back.back_mut() {
             Some(last) if last.end() == range.first => last.n += range.n,
-            _ => self.came_back.push_back(range),
+            _ => came_back.push_back(range),
         }
     }
 
@@ -33,20 +34,21 @@ impl Queue {
 
     /// The index of their level and the positions of those that came back first and are still ready.
     fn came_back_first(&mut self) -> Option<(usize, Range<u64>)> {
-        while let Some(first) = self.came_back.front().copied() {
+        while let Some(first) = self.came_back.as_ref()?.front().copied() {
             let at = self.level_index(first.first.level());
             let ready = at.and_then(|at| self.levels[at].first_ready(positions(first)));
             if let Some((at, ready)) = at.zip(ready) {
                 return Some((at, ready));
             }
-            self.came_back.pop_front();
+            self.came_back.as_mut()?.pop_front();
         }
         None
     }
 
     /// Notes that `n` messages from `first` on are no longer ready: they may come back once more, behind the others.
     pub(super) fn note_gone_again(&mut self, first: Seq, n: u32) {
-        let Some(front) = self.came_back.front_mut() else { return };
+        let Some(came_back) = &mut self.came_back else { return };
+        let Some(front) = came_back.front_mut() else { return };
         let end = first.plus(n.into());
         if !(front.first..front.end()).contains(&first) {
             return;
@@ -54,7 +56,7 @@ impl Queue {
         front.n = (front.end().index() - end.index()) as u32;
         front.first = end;
         if front.n == 0 {
-            self.came_back.pop_front();
+            came_back.pop_front();
         }
     }
 }

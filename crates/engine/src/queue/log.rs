@@ -307,7 +307,8 @@ impl Queue {
             }
             Op::Purge(ranges) => {
                 for range in ranges {
-                    self.stats.purged += self.finish(range, &mut trace);
+                    let n = self.finish(range, &mut trace);
+                    self.discarded.get_or_insert_default().purged += n;
                 }
             }
         }
@@ -315,14 +316,15 @@ impl Queue {
     }
 
     fn dropped_counter(&mut self, reason: DropReason) -> &mut u64 {
+        let discarded = self.discarded.get_or_insert_default();
         match reason {
-            DropReason::DeliveryLimit => &mut self.stats.over_delivery_limit,
-            DropReason::Expired => &mut self.stats.expired,
-            DropReason::Lost => &mut self.stats.lost,
-            DropReason::MaxLength => &mut self.stats.dropped,
-            DropReason::Passed => &mut self.stats.passed,
-            DropReason::Rejected => &mut self.stats.rejected,
-            DropReason::Truncated => &mut self.stats.truncated,
+            DropReason::DeliveryLimit => &mut discarded.over_delivery_limit,
+            DropReason::Expired => &mut discarded.expired,
+            DropReason::Lost => &mut discarded.lost,
+            DropReason::MaxLength => &mut discarded.dropped,
+            DropReason::Passed => &mut discarded.passed,
+            DropReason::Rejected => &mut discarded.rejected,
+            DropReason::Truncated => &mut discarded.truncated,
         }
     }
 

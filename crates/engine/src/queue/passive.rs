@@ -59,7 +59,7 @@ impl Queue {
         self.ready = ready.fold(Amount::default(), |sum, part| sum + part);
         (self.unacked, self.in_flight) = (Amount::default(), Amount::default());
         self.got = 0;
-        self.came_back.clear();
+        self.came_back = None;
         self.find_held();
     }
 

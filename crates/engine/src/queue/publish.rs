@@ -71,7 +71,7 @@ impl Queue {
         }
         if self.is_full_of_delayed(block.len()) {
             fx.settled.extend(answers(&confirms, 0..block.len(), Outcome::Rejected));
-            self.stats.refused += u64::from(block.len());
+            self.discarded.get_or_insert_default().refused += u64::from(block.len());
             return;
         }
         let before = self.drops_untaken().then(|| self.ends());
@@ -168,7 +168,7 @@ impl Queue {
     }
 
     fn refuse(&mut self, block: &Block, at: u32, confirms: &[ConfirmRun], fx: &mut Effects) {
-        self.stats.refused += 1;
+        self.discarded.get_or_insert_default().refused += 1;
         fx.settled.extend(answers(confirms, at..at + 1, Outcome::Rejected));
         if self.settings.overflow != Overflow::RejectPublishDlx {
             return;

@@ -121,7 +121,7 @@ impl Queue {
         while at < block.len() {
             let n = self.unseen(block, at, now);
             if n == 0 {
-                self.stats.duplicates += 1;
+                self.discarded.get_or_insert_default().duplicates += 1;
                 self.confirm_duplicate(confirms, at, fx);
                 at += 1;
                 continue;

@@ -87,14 +87,34 @@ pub struct QueueResidence {
 /// What happened in a queue since it was made. Never goes down.
 ///
 /// `published` is what the queue accepted. What left it again is `finished` (acknowledged, or
-/// delivered without need of it), `expired`, `dropped`, `rejected`, `over_delivery_limit`, `lost`,
-/// `purged`, `passed` and `truncated`; these ten follow from the ops alone. The others are this node's own.
+/// delivered without need of it) or [`Discarded`]; these follow from the ops alone. The others are this node's own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueStats {
     /// Messages accepted.
     pub published: u64,
     /// Messages that consumers are done with.
     pub finished: u64,
+    /// Messages delivered to consumers that acknowledge.
+    pub delivered: u64,
+    /// Messages delivered to consumers that do not.
+    pub delivered_no_ack: u64,
+    /// Messages fetched by `basic.get`, to be acknowledged.
+    pub got: u64,
+    /// Messages fetched by `basic.get` without acknowledgement.
+    pub got_no_ack: u64,
+    /// `basic.get` that found nothing.
+    pub got_empty: u64,
+    /// Deliveries and fetches of messages that had been delivered before.
+    pub redelivered: u64,
+    /// Messages acknowledged.
+    pub acked: u64,
+    /// Messages given back.
+    pub requeued: u64,
+}
+
+/// Messages that have left a queue in another way than by being done, or did not get in. Never goes down.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Discarded {
     /// Messages whose time was up.
     pub expired: u64,
     /// Messages dropped because the queue was too long.
@@ -115,22 +135,6 @@ pub struct QueueStats {
     pub duplicates: u64,
     /// Messages refused because the queue was full.
     pub refused: u64,
-    /// Messages delivered to consumers that acknowledge.
-    pub delivered: u64,
-    /// Messages delivered to consumers that do not.
-    pub delivered_no_ack: u64,
-    /// Messages fetched by `basic.get`, to be acknowledged.
-    pub got: u64,
-    /// Messages fetched by `basic.get` without acknowledgement.
-    pub got_no_ack: u64,
-    /// `basic.get` that found nothing.
-    pub got_empty: u64,
-    /// Deliveries and fetches of messages that had been delivered before.
-    pub redelivered: u64,
-    /// Messages acknowledged.
-    pub acked: u64,
-    /// Messages given back.
-    pub requeued: u64,
 }
 
 impl QueueStats {

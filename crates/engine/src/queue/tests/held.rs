@@ -107,12 +107,12 @@ fn dead_letter_stays_until_its_targets_have_it() {
     assert_eq!((counts.ready, counts.unacked, counts.dead, counts.dead_bytes), (0, 0, 3, 24));
     queue.answer(letters[1].0, true);
     assert_eq!(queue.dead(), 2);
-    assert_eq!(queue.bench.queue.stats().rejected, 1);
+    assert_eq!(queue.bench.queue.discarded().rejected, 1);
     queue.answer(letters[1].0, true);
     assert_eq!(queue.dead(), 2, "an answer counts once");
     queue.answer(letters[0].0, true);
     queue.answer(letters[2].0, true);
-    assert_eq!((queue.dead(), queue.bench.queue.stats().rejected), (0, 3));
+    assert_eq!((queue.dead(), queue.bench.queue.discarded().rejected), (0, 3));
     let counted = queue.bench.fx.deaths.iter().map(|deaths| (deaths.reason, deaths.n));
     let (died, arrived) = ((Some(DeathReason::Rejected), 3), (None, 1));
     assert_eq!(counted.collect::<Vec<_>>(), [died, arrived, arrived, arrived]);
@@ -222,7 +222,7 @@ fn dead_letters_are_read_from_disk_and_not_all_at_once() {
     }
     assert_eq!(seen, (0..n).collect::<Vec<_>>());
     assert_eq!((queue.dead(), queue.bench.ready()), (0, 0));
-    assert_eq!(queue.bench.queue.stats().expired, n);
+    assert_eq!(queue.bench.queue.discarded().expired, n);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn dead_letters_go_with_their_exchange() {
     let letters = queue.letters();
     let settings = QueueSettings { dead_letter: None, ..queue.bench.queue.settings().clone() };
     queue.bench.queue.set_settings(settings, queue.bench.now, &mut queue.bench.fx);
-    assert_eq!((queue.dead(), queue.bench.queue.stats().rejected), (0, 3));
+    assert_eq!((queue.dead(), queue.bench.queue.discarded().rejected), (0, 3));
     queue.answer(letters[0].0, true);
     queue.answer(letters[1].0, false);
     queue.bench.tick(10_000);

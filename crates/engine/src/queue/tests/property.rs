@@ -11,6 +11,7 @@ use crate::queue::credit::ChannelCredit;
 use crate::queue::effects::{Budget, Delivery, Effects, Outcome};
 use crate::queue::ops::{Keep, Log, OpIndex, Returns, Shown};
 use crate::queue::settle::{Settle, Settlement};
+use crate::queue::stats::Discarded;
 use crate::queue::{Queue, positions};
 use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;
@@ -548,22 +549,23 @@ impl Harness {
 
     fn check_stats(&self) {
         let (stats, counts) = (self.queue.stats(), self.queue.counts());
+        let discarded = self.queue.discarded();
         let n = |state| self.model.sum(|s| s == state).0;
         let published = stats.published + self.n_recovered;
         assert_eq!(published, self.model.messages.len() as u64);
         assert_eq!(stats.finished, n(State::Acked));
-        assert_eq!(stats.expired, n(State::Expired));
-        assert_eq!(stats.dropped, n(State::Dropped));
-        assert_eq!(stats.rejected, n(State::Rejected));
-        assert_eq!(stats.over_delivery_limit, n(State::OverLimit));
-        assert_eq!(stats.purged, n(State::Purged));
-        assert_eq!(stats.refused, self.n_refused);
+        assert_eq!(discarded.expired, n(State::Expired));
+        assert_eq!(discarded.dropped, n(State::Dropped));
+        assert_eq!(discarded.rejected, n(State::Rejected));
+        assert_eq!(discarded.over_delivery_limit, n(State::OverLimit));
+        assert_eq!(discarded.purged, n(State::Purged));
+        assert_eq!(discarded.refused, self.n_refused);
         let gone = stats.finished
-            + stats.expired
-            + stats.dropped
-            + stats.rejected
-            + stats.over_delivery_limit
-            + stats.purged;
+            + discarded.expired
+            + discarded.dropped
+            + discarded.rejected
+            + discarded.over_delivery_limit
+            + discarded.purged;
         assert_eq!(published, gone + counts.ready + counts.unacked + counts.in_flight);
         assert_eq!(stats.finished, stats.acked + stats.delivered_no_ack + stats.got_no_ack,);
     }
@@ -640,11 +642,8 @@ impl Harness {
         let counts: Vec<_> = self.queue.delivery_counts().collect();
         assert_eq!(self.mirror.delivery_counts().collect::<Vec<_>>(), counts);
         let (a, b) = (self.queue.stats(), self.mirror.stats());
-        assert_eq!(
-            (a.published, a.finished, a.expired, a.dropped, a.rejected, a.purged),
-            (b.published, b.finished, b.expired, b.dropped, b.rejected, b.purged),
-        );
-        assert_eq!((a.over_delivery_limit, a.lost), (b.over_delivery_limit, b.lost));
+        assert_eq!((a.published, a.finished), (b.published, b.finished));
+        assert_eq!(Discarded { refused: 0, ..self.queue.discarded() }, self.mirror.discarded());
     }
 
     /// Drains the queue with a consumer that acts on nothing but wake-ups.

@@ -500,7 +500,7 @@ fn reject_publish_refuses_and_keeps_what_is_there() {
         [(1, Accepted), (2, Rejected), (3, Accepted), (4, Rejected), (5, Rejected)]
     );
     assert!(bench.deaths().is_empty());
-    assert_eq!(bench.queue.stats().refused, 3);
+    assert_eq!(bench.queue.discarded().refused, 3);
     assert_eq!(drain(&mut bench), [1, 3]);
 }
 

@@ -100,7 +100,7 @@ fn header_counts_while_its_message_is_there() {
     assert_eq!(queue.publish(&["a", "c"]), (all(2), 5));
     queue.finish(1);
     assert_eq!(queue.publish(&["a", "b"]), (all(2), 5), "a is gone, b is not");
-    assert_eq!(queue.bench.queue.stats().duplicates, 4);
+    assert_eq!(queue.bench.queue.discarded().duplicates, 4);
     assert_eq!(queue.bench.queue.purge(&mut queue.bench.fx), 5);
     assert_eq!(queue.publish(&["a", "b", "c"]), (all(3), 3));
 }

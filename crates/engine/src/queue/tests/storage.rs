@@ -422,7 +422,7 @@ fn damaged_chunk_costs_its_own_messages_only() {
         }
         got.extend(durable.bench.take_numbers(1));
     }
-    assert_eq!((got.len() as u64 + n, durable.bench.queue.stats().lost), (1200, n));
+    assert_eq!((got.len() as u64 + n, durable.bench.queue.discarded().lost), (1200, n));
     assert!(got.is_sorted());
     for id in got {
         durable.bench.settle(1, id as u64 - 1, 1, Settlement::Ack);
@@ -462,7 +462,7 @@ fn length_limit_drops_what_is_away() {
         durable.bench.queue.set_settings(settings, durable.bench.now, &mut durable.bench.fx);
         assert_eq!(durable.bench.fx.loads.is_empty(), !dead_letters);
         durable.answer();
-        assert_eq!((durable.bench.ready(), durable.bench.queue.stats().dropped), (30, 970));
+        assert_eq!((durable.bench.ready(), durable.bench.queue.discarded().dropped), (30, 970));
         assert_eq!(durable.bench.deaths().len(), if dead_letters { 970 } else { 0 });
         assert_eq!(durable.bench.queue.counts().ready_bytes, 30 * 700);
     }
@@ -495,8 +495,8 @@ fn late_answers_for_what_is_gone_are_ignored() {
         let (now, fx) = (durable.bench.now, &mut durable.bench.fx);
         assert!(durable.bench.queue.loaded(id, None, now, fx));
     }
-    let stats = durable.bench.queue.stats();
-    assert_eq!((stats.purged, stats.lost), (400, 0));
+    let discarded = durable.bench.queue.discarded();
+    assert_eq!((discarded.purged, discarded.lost), (400, 0));
 }
 
 #[test]

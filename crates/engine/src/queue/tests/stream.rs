@@ -222,7 +222,7 @@ fn whole_segments_go_when_there_is_too_much() {
         first = from;
     }
     assert_eq!(bench.queue.counts().ready, 100 - first);
-    assert_eq!(bench.queue.stats().truncated, first);
+    assert_eq!(bench.queue.discarded().truncated, first);
     bench.checkpoint();
     bench.restart();
     assert_eq!(bench.queue.offsets().1, 100);
@@ -297,7 +297,7 @@ fn damaged_chunk_is_passed_over() {
     let got = bench.take(1);
     assert_eq!(got.last(), Some(&(399, 399)));
     assert!(got[0].0 > 0 && got.len() as u64 == 400 - got[0].0);
-    assert_eq!(bench.queue.stats().lost, got[0].0);
+    assert_eq!(bench.queue.discarded().lost, got[0].0);
 }
 
 fn filtered(values: &[Option<&str>]) -> Incoming {
