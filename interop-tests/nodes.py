@@ -1,6 +1,8 @@
 """Brokers of a test's own that form a cluster by themselves, and waiting with a limit."""
+import contextlib
 import json
 import os
+import random
 import signal
 import socket
 import subprocess
@@ -9,11 +11,16 @@ import time
 BINARY = os.environ.get("LEVERET_BIN")
 SECRET = "what all nodes know"
 
+# Below those that the system gives to connections, which might take one before its broker does, or while that is down.
+PORTS = iter(random.sample(range(16_000, 25_000), 9_000))
+
 
 def free_port():
-    with socket.socket() as opened:
-        opened.bind(("127.0.0.1", 0))
-        return opened.getsockname()[1]
+    for port in PORTS:
+        with socket.socket() as opened, contextlib.suppress(OSError):
+            opened.bind(("127.0.0.1", port))
+            return port
+    raise OSError("no port is free")
 
 
 def until(condition, seconds=60):
