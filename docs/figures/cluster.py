@@ -28,18 +28,18 @@ def each(figure):
 
 
 def idle(nodes):
-    before = [node.resident() for node in nodes]
+    empty = [node.resident() for node in nodes]
     queues = [{"name": f"q-{n}", "vhost": "/", "durable": True, "auto_delete": False, "arguments": {}} for n in range(QUEUES)]
     start = time.monotonic()
     for at in range(0, QUEUES, 1000):
         nodes[0].ask("POST", "definitions", {"queues": queues[at : at + 1000]})
     print(f"{QUEUES:,} mirrored queues declared in {time.monotonic() - start:.1f} s", flush=True)
     time.sleep(10)
-    print("bytes a queue on each node:", each((node.resident() - was) / QUEUES for node, was in zip(nodes, before)))
     before = [node.processor() for node in nodes]
     time.sleep(IDLE_SECONDS)
     used = [(node.processor() - was) / IDLE_SECONDS * 100 for node, was in zip(nodes, before)]
-    print("idle, percent of a core on each node:", each(used), flush=True)
+    print("idle, percent of a core on each node:", each(used))
+    print("bytes a queue on each node:", each((node.resident() - was) / QUEUES for node, was in zip(nodes, empty)), flush=True)
 
 
 def commit(connection, queues):

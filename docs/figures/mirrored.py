@@ -4,6 +4,7 @@
     mirrored.py LEVERET [FOLDER]    LEVERET is the program; the brokers' data lies in FOLDER, /tmp by default
 """
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -25,6 +26,12 @@ def raw(folder, load):
     return sum(one["messages_per_second"] for one in figures) / 3, sum(one["sync_us"]["p99"] for one in figures) / 3
 
 
+def stolen():
+    """For how many milliseconds the host of a virtual machine has kept its processors waiting."""
+    with open("/proc/stat") as stat:
+        return int(stat.readline().split()[8]) * 1000 // os.sysconf("SC_CLK_TCK")
+
+
 def main():
     with tempfile.TemporaryDirectory(dir=FOLDER) as folder, cluster(folder) as nodes:
         nodes[0].ask("PUT", "policies/%2F/all", {"pattern": "^perf", "definition": {"ha-mode": "all"}})
@@ -33,11 +40,13 @@ def main():
             # The files that were removed keep the disk busy for a while.
             time.sleep(REST)
             to = ["--uri", nodes[0].uri, "--queue", f"perf-{number}"]
+            before = stolen()
             run = subprocess.run([*PERF, "--persistent", "--durable", *load.split(), *to], stdout=subprocess.PIPE, check=True)
             figures = json.loads(run.stdout)
             confirmed, own = figures["confirmed_per_second"], figures["confirm_latency_us"]
             print(f"{load}: {confirmed:,.0f}/s beside {rate:,.0f}/s ({confirmed / rate:.2f}), "
-                  f"confirms p50 {own['p50']:,.0f} µs, p99 {own['p99']:,.0f} µs beside {p99:,.0f} µs", flush=True)
+                  f"confirms p50 {own['p50']:,.0f} µs, p99 {own['p99']:,.0f} µs beside {p99:,.0f} µs, "
+                  f"{stolen() - before} ms stolen", flush=True)
 
 
 main()

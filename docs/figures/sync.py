@@ -20,13 +20,13 @@ MIRROR = {"pattern": "^big", "definition": {"ha-mode": "exactly", "ha-params": 2
 ROUNDS = 7
 
 
-def load(node, *words):
-    shape = "--consumers 0 --size 1k --persistent --durable --confirms 1000 --queue big --keep --json --quiet".split()
+def load(node, *words, confirms=1000):
+    shape = f"--consumers 0 --size 1k --persistent --durable --confirms {confirms} --queue big --keep --json --quiet".split()
     return subprocess.Popen([PROGRAM, "perf", "--uri", node.uri, *shape, *words], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
 
 
-def rate(node):
-    return json.loads(load(node, "--duration", "2s", *RATE).communicate()[0])["confirmed_per_second"]
+def rate(node, confirms):
+    return json.loads(load(node, "--duration", "2s", *RATE, confirms=confirms).communicate()[0])["confirmed_per_second"]
 
 
 def catch_up(leader):
@@ -39,19 +39,20 @@ def catch_up(leader):
     leader.ask("DELETE", "policies/%2F/big")
 
 
-def compare(leader):
-    alone, kept = [rate(leader)], []
+def compare(leader, confirms):
+    alone, kept = [rate(leader, confirms)], []
     for _ in range(ROUNDS):
         leader.ask("PUT", "policies/%2F/big", MIRROR)
-        during = rate(leader)
+        during = rate(leader, confirms)
         leader.ask("DELETE", "policies/%2F/big")
-        alone.append(rate(leader))
+        alone.append(rate(leader, confirms))
         kept.append(during / statistics.mean(alone[-2:]))
-    print(f"of {statistics.median(alone):,.0f}/s it keeps {statistics.median(kept):.2f} ({min(kept):.2f} to {max(kept):.2f})")
+    print(f"{confirms} in flight: of {statistics.median(alone):,.0f}/s it keeps {statistics.median(kept):.2f} ({min(kept):.2f} to {max(kept):.2f})")
 
 
 with tempfile.TemporaryDirectory() as folder, cluster(folder) as (first, *_):
     load(first, "--messages", str(1 << 20)).communicate()
     if RATE:
         catch_up(first)
-    compare(first)
+    for in_flight in (1000, 100):
+        compare(first, in_flight)
