@@ -2,7 +2,6 @@
 
 use super::consumers::Consumer;
 use super::level::Level;
-use super::ops::OpIndex;
 use super::{DropReason, Effects, Queue};
 use crate::block::Block;
 use crate::queue::stats::Amount;
@@ -85,7 +84,9 @@ impl Queue {
     /// What consumers have room for and are handed as soon as the other copies have it; the bytes by their average. Room under
     /// the limit of a whole channel does not count: another queue may take it.
     fn awaited(&self) -> Amount {
-        if !self.is_hiding(OpIndex(u64::MAX)) || !self.may_deliver || self.ready.n == 0 {
+        let waits = self.may_deliver && self.delivers_at_once();
+        let hidden = if waits { self.n_hidden().min(self.ready.n) } else { 0 };
+        if hidden == 0 {
             return Amount::default();
         }
         let each = self.ready.bytes.div_ceil(self.ready.n).max(1);
@@ -95,8 +96,9 @@ impl Queue {
         let mut n = 0;
         for consumer in self.consumers.iter().flat_map(|all| all.eligible()).filter(is_sure) {
             n += consumer.byte_room().div_ceil(each).min(consumer.room().into());
-            if n >= self.ready.n {
-                return self.ready;
+            if n >= hidden {
+                n = hidden;
+                break;
             }
         }
         Amount { n, bytes: self.ready.bytes.min(n * each) }

@@ -36,6 +36,8 @@ struct Hidden {
     /// Up to which position of which priority.
     priority: u8,
     end: u64,
+    /// How many they are.
+    n: u32,
     /// When the first of them expires.
     first_expiry: Option<Timestamp>,
 }
@@ -101,7 +103,13 @@ impl LogState {
         {
             let (priority, end) = (first.level(), first.index() + u64::from(block.len()));
             let first_expiry = first_expiry(block);
-            self.hidden.push_back(Hidden { op: index, priority, end, first_expiry });
+            self.hidden.push_back(Hidden {
+                op: index,
+                priority,
+                end,
+                n: block.len(),
+                first_expiry,
+            });
         }
     }
 
@@ -147,6 +155,11 @@ impl Queue {
     /// Whether messages that come may not be handed out before [`Self::visible`] says so.
     pub(super) fn hides_new(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.shown == Shown::WhenVisible)
+    }
+
+    /// How many messages have come that may not be handed out yet.
+    pub(super) fn n_hidden(&self) -> u64 {
+        self.log.iter().flat_map(|log| &log.hidden).map(|hidden| u64::from(hidden.n)).sum()
     }
 
     /// Whether there are messages of ops up to `upto` that may not be handed out yet, because other copies might not have them.

@@ -82,11 +82,18 @@ impl Queue {
     /// in its order.
     fn settle_together(&mut self, settles: &[Settle], now: Timestamp, fx: &mut Effects) {
         let mut consumers = self.consumers.take();
-        self.settle_all(settles, consumers.as_deref_mut(), now, fx);
+        let given_back = self.settle_all(settles, consumers.as_deref_mut(), now, fx);
         if let Some(consumers) = consumers {
             self.keep_consumers(consumers);
-            self.assign(now, fx);
         }
+        if given_back {
+            // rabbitmq: a classic queue meets its limit before what came back is handed out again, a quorum queue after.
+            if !self.settings.quorum_consumers {
+                self.drop_excess(fx);
+            }
+            self.expire(now, fx);
+        }
+        self.assign(now, fx);
     }
 
     fn are_assigned(&self, settles: &[Settle]) -> bool {
@@ -144,13 +151,14 @@ impl Queue {
         settles.iter().for_each(|settle| self.settle_earlier(settle, fx));
     }
 
+    /// Says whether anything was given back.
     fn settle_all(
         &mut self,
         settles: &[Settle],
         mut consumers: Option<&mut Consumers>,
         now: Timestamp,
         fx: &mut Effects,
-    ) {
+    ) -> bool {
         let mut given_back = false;
         let mut rest = settles;
         let mut acked = AckRanges::new();
@@ -173,13 +181,7 @@ impl Queue {
             }
         }
         self.emit_acks(&mut acked, fx);
-        if given_back {
-            // rabbitmq: a classic queue meets its limit before what came back is handed out again, a quorum queue after.
-            if !self.settings.quorum_consumers {
-                self.drop_excess(fx);
-            }
-            self.expire(now, fx);
-        }
+        given_back
     }
 
     fn emit_acks(&mut self, acked: &mut AckRanges, fx: &mut Effects) {

@@ -221,7 +221,8 @@ impl Model {
     /// How many messages and bytes consumers will be handed when they are visible.
     fn awaited(&self) -> (u64, u64) {
         let (n, bytes) = self.sum(|state| state == State::Ready);
-        if n == 0 || !self.may_deliver || self.messages.iter().all(|m| m.op <= self.visible_op) {
+        let hidden = self.messages.iter().filter(|m| m.op > self.visible_op).count() as u64;
+        if n == 0 || !self.may_deliver {
             return (0, 0);
         }
         let each = bytes.div_ceil(n).max(1);
@@ -241,7 +242,8 @@ impl Model {
             self.ring.iter().filter_map(|id| self.consumer(*id)).filter(|it| self.has_room(it));
         let room: u64 =
             waiting.filter(|it| !it.shares_credit || self.credit_limit == 0).map(room).sum();
-        (n.min(room), bytes.min(room * each))
+        let n = n.min(room).min(hidden);
+        (n, bytes.min(n * each))
     }
 
     /// What counts for the limits.
