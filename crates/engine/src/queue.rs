@@ -255,6 +255,9 @@ impl Queue {
             Box::new(Consumers::new(single_active, self.settings.quorum_consumers))
         });
         consumers.add(spec, reader);
+        if n == 0 {
+            self.wait_for_hidden();
+        }
         self.assign(now, fx);
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! What a connection asks of its node: the [`Broker`] of the protocol layer, for the length of one turn. Hot path.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use leveret_cluster::Proposed;
 use leveret_engine::auth::LogIn;
@@ -234,12 +235,14 @@ impl<'n, 's> Ports<'n, 's> {
         }
         node.with_queue(cell, self.scope, |queue, fx| {
             let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
-            let found = if no_ack { queue.get_no_ack(now, fx) } else { queue.get(now, fx) };
-            if found.is_none() && cell.is_get_early(queue, upto) {
+            let get = |queue: &mut Queue| {
+                if no_ack { queue.get_no_ack(now, fx) } else { queue.get(now, fx) }
+            };
+            let Poll::Ready(found) = cell.get(queue, upto, get) else {
                 // Under the queue's lock: it cannot be there before this is noted.
                 node.journal.loads.wait(cell, handle, (channel, no_ack), upto);
                 return None;
-            }
+            };
             Some(Answer::Got(Ok(found)))
         })
     }

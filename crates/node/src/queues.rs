@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
 
 use leveret_engine::queue::ops::{Keep, Log, OpIndex, Shown};
 use leveret_engine::view::{MessageStats, Totals};
@@ -56,11 +57,18 @@ impl QueueCell {
         }
     }
 
-    /// Whether a `basic.get` that has found nothing in the queue, whose lock the caller holds, is to be tried again. Not when it
+    /// What a `basic.get` finds in the queue, whose lock the caller holds, unless it is to be tried again. Not when the queue
     /// was deleted: nothing comes any more. It waits for what was published before it: up to which op that was.
     // rabbitmq: a message can be got as soon as it was published
-    pub(crate) fn is_get_early(&self, queue: &Queue, upto: OpIndex) -> bool {
-        !self.place.is_gone() && (queue.is_get_early() || queue.is_hiding(upto))
+    pub(crate) fn get<T>(
+        &self,
+        queue: &mut Queue,
+        upto: OpIndex,
+        get: impl FnOnce(&mut Queue) -> Option<T>,
+    ) -> Poll<Option<T>> {
+        let found = if queue.may_hide_urgent(upto) { None } else { get(queue) };
+        let is_early = found.is_none() && (queue.is_get_early() || queue.is_hiding(upto));
+        if is_early && !self.place.is_gone() { Poll::Pending } else { Poll::Ready(found) }
     }
 }
 

@@ -16,7 +16,7 @@ impl Queue {
     /// Hands what is ready to whoever is eligible. Nothing that expired by `expired_by` is handed
     /// out; it leaves the queue when it comes to the head.
     pub(super) fn assign(&mut self, expired_by: Timestamp, fx: &mut Effects) {
-        if self.ready.n == 0 || !self.may_deliver {
+        if self.ready.n == 0 || !self.may_deliver || self.waits_for_hidden() {
             return;
         }
         if self.is_stream() {

@@ -40,6 +40,8 @@ struct Hidden {
     n: u32,
     /// When the first of them expires.
     first_expiry: Option<Timestamp>,
+    /// Whether nothing is handed out before they may be.
+    go_first: bool,
 }
 
 impl LogState {
@@ -108,6 +110,7 @@ impl LogState {
                 priority,
                 end,
                 n: block.len(),
+                go_first: false,
                 first_expiry,
             });
         }
@@ -167,6 +170,24 @@ impl Queue {
     pub fn is_hiding(&self, upto: OpIndex) -> bool {
         let first = self.log.as_ref().and_then(|log| log.hidden.front());
         first.is_some_and(|hidden| hidden.op <= upto)
+    }
+
+    /// Whether some of those may be more urgent than what can be handed out.
+    #[must_use]
+    pub fn may_hide_urgent(&self, upto: OpIndex) -> bool {
+        self.levels.len() > 1 && self.is_hiding(upto)
+    }
+
+    /// The first consumer has come. It is to have all that was published before it by priority, so it waits until all is visible.
+    pub(super) fn wait_for_hidden(&mut self) {
+        if let (Some(log), Some(_)) = (&mut self.log, self.settings.max_priority) {
+            log.hidden.iter_mut().for_each(|hidden| hidden.go_first = true);
+        }
+    }
+
+    /// Whether it still does.
+    pub(super) fn waits_for_hidden(&self) -> bool {
+        self.log.as_ref().and_then(|log| log.hidden.front()).is_some_and(|hidden| hidden.go_first)
     }
 
     /// The ops up to `upto` may be acted upon: their messages may be delivered, and publishers of

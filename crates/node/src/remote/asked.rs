@@ -1,6 +1,7 @@
 //! What this node is asked as the leader of a queue.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use leveret_cluster::replication::wire::proxy::{Ask, Done, Messages, Subscriber, Tell, Told};
 use leveret_cluster::replication::{NodeId, SessionId};
@@ -327,12 +328,11 @@ impl Node {
         let now = scope.now;
         let found = self.with_queue(cell, scope, |queue, fx| {
             let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
-            let found = queue.get(now, fx);
-            if found.is_none() && cell.is_get_early(queue, upto) {
+            let Poll::Ready(found) = cell.get(queue, upto, |queue| queue.get(now, fx)) else {
                 // Under the queue's lock: it cannot be there before this is noted.
                 self.journal.loads.wait_for_node(cell, (from, request), upto);
                 return None;
-            }
+            };
             Some(found)
         });
         let Some(found) = found else { return };

@@ -60,13 +60,22 @@ pub(super) struct Model {
     pub(super) credit_limit: u32,
     pub(super) may_deliver: bool,
     pub(super) visible_op: u64,
+    /// The first consumer waits until all is visible.
+    pub(super) waits: bool,
     /// What was dead-lettered or dropped without dead-lettering, in order, with its mark.
     pub(super) deaths: Vec<(u64, DeathReason, bool)>,
 }
 
 impl Model {
     pub(super) fn new(settings: QueueSettings, credit_limit: u32) -> Self {
-        Self { settings, credit_limit, may_deliver: true, visible_op: u64::MAX, ..Self::default() }
+        Self {
+            settings,
+            credit_limit,
+            may_deliver: true,
+            visible_op: u64::MAX,
+            waits: false,
+            ..Self::default()
+        }
     }
 
     pub(super) fn message(&mut self, id: u64) -> &mut Message {
@@ -139,7 +148,7 @@ impl Model {
     }
 
     pub(super) fn assign(&mut self, expired_by: u64) {
-        if !self.may_deliver || self.head_exists().is_none() {
+        if !self.may_deliver || self.waits || self.head_exists().is_none() {
             return;
         }
         while !self.ring.is_empty() {
@@ -288,6 +297,9 @@ impl Model {
 
     pub(super) fn consume(&mut self, consumer: ModelConsumer, now: u64) {
         let id = consumer.id;
+        self.waits |= self.settings.max_priority.is_some()
+            && self.consumers.iter().all(|it| it.gone)
+            && self.messages.iter().any(|m| m.op > self.visible_op);
         self.consumers.push(consumer);
         if self.active.is_none() {
             self.active = Some(id);

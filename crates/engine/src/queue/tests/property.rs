@@ -502,7 +502,7 @@ impl Harness {
         let last = self.queue.last_op().unwrap_or_default();
         self.queue.visible(last, self.at(), &mut self.fx);
         if self.mode == Mode::Replicated {
-            self.model.visible_op = last.0;
+            (self.model.visible_op, self.model.waits) = (last.0, false);
             let mut expired_by = self.now;
             for message in self.model.messages.iter_mut().filter(|m| m.op == u64::MAX) {
                 message.op = last.0;

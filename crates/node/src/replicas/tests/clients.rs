@@ -1,10 +1,10 @@
 //! What a client sees while the lead of its queue goes to another node.
 
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{ConsumerSpec, Delivery, QueueId, Settlement};
+use leveret_engine::{ConsumerSpec, Delivery, QueueId, Settlement, Table};
 use leveret_protocol::{Answer, Call};
 
-use super::{led_again, mirrored, text};
+use super::{led_again, mirrored, text, whole};
 use crate::testing::{Client, World, bodies};
 
 /// What comes next to a client.
@@ -156,4 +156,30 @@ fn a_worker_with_a_limit_for_its_channel_goes_on_when_its_own_node_leads() {
     world.run_for(200);
     client.settle(queue, &first[0], Settlement::Ack);
     assert_eq!(bodies(&next(&mut world, &mut client)), ["b"]);
+}
+
+#[test]
+fn what_is_urgent_comes_first_although_the_mirrors_have_only_the_other_message_yet() {
+    for (on, consumes) in [(0, false), (0, true), (1, false), (1, true)] {
+        let mut world = World::new(3, 58);
+        world.set_policy("main", &[("ha-mode", text("all"))]);
+        let queue = world.declare_as(0, "main", Table(vec![("x-max-priority".into(), 3.into())]));
+        whole(&mut world, queue);
+        let mut client = Client::new(world.node(on).unwrap(), world.time());
+        client.publish(queue, &["usual"]);
+        world.pump();
+        world.run_for(100);
+        world.stall(0, 2, 200);
+        client.priority = 3;
+        client.publish(queue, &["urgent"]);
+        let first = if consumes {
+            let spec = client.spec(1);
+            client.consume(queue, spec);
+            world.pump();
+            next(&mut world, &mut client)
+        } else {
+            vec![got(&mut world, &mut client, queue)]
+        };
+        assert_eq!(bodies(&first), ["urgent"], "machine {on}");
+    }
 }
