@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_engine::notice::clients::ClientFacts;
 use leveret_engine::notice::{EVENT_EXCHANGE, EVENT_VHOST, Event, Notice};
-use leveret_engine::{ConsumerSpec, QueueSettings, Topology};
+use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, QueueSettings, Topology};
 use leveret_protocol::ConnectionEnd;
 
 use crate::connections::{Handle, Shape};
@@ -78,6 +78,37 @@ impl Node {
         for event in events(&self.facts(&shape, handle)) {
             self.tell(event, scope);
         }
+    }
+
+    /// A client has begun to consume. Its own node tells that, whichever leads the queue.
+    pub(crate) fn tell_of_consumer(
+        &self,
+        handle: &Handle,
+        (queue, spec): (QueueId, &ConsumerSpec),
+        scope: &mut Scope<'_>,
+    ) {
+        if let Some(queue) = self.queue_if_listened(queue) {
+            self.tell_of(handle, scope, |client| client.consumes(&queue.name, spec));
+        }
+    }
+
+    /// It has ended that.
+    pub(crate) fn tell_of_cancel(
+        &self,
+        handle: &Handle,
+        (queue, spec): (QueueId, &ConsumerSpec),
+        hand_over: HandOver,
+        scope: &mut Scope<'_>,
+    ) {
+        if let Some(queue) = self.queue_if_listened(queue) {
+            self.tell_of(handle, scope, |client| {
+                client.cancelled(&queue.name, spec, &queue.settings, hand_over)
+            });
+        }
+    }
+
+    fn queue_if_listened(&self, queue: QueueId) -> Option<Arc<QueueMeta>> {
+        if self.watched.is_listened() { self.queue_meta(queue) } else { None }
     }
 
     /// The consumers of a queue go with it.

@@ -146,14 +146,9 @@ impl<'n, 's> Ports<'n, 's> {
     fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
         let now = self.scope.now;
         let told = self.node.watched.is_listened().then(|| spec.clone());
-        let mut name = None;
-        let taken = self.with(queue, |queue, fx| {
-            name = told.as_ref().map(|_| Arc::clone(queue.name()));
-            queue.consume(spec, now, fx)
-        });
-        if let (Some(spec), Some(queue), Some(Ok(()))) = (told, name, &taken) {
-            let (node, handle) = (self.node, self.handle);
-            node.tell_of(handle, self.scope, |client| client.consumes(&queue, &spec));
+        let taken = self.with(queue, |queue, fx| queue.consume(spec, now, fx));
+        if let (Some(spec), Some(Ok(()))) = (told, &taken) {
+            self.node.tell_of_consumer(self.handle, (queue, &spec), self.scope);
         }
         taken.unwrap_or(Ok(()))
     }
@@ -172,27 +167,22 @@ impl<'n, 's> Ports<'n, 's> {
                 self.question(queue, Wanted::Finished { consumer });
                 return None;
             }
-            return Some(self.node.end_far(&consumer, hand_over));
+            return Some(self.node.end_far(&consumer, hand_over, self.scope));
         }
         let mut last = Vec::new();
         let now = self.scope.now;
         let listened = self.node.watched.is_listened();
         let gone = self.with(queue, |queue, fx| {
             let gone = if listened { queue.consumer(consumer) } else { None };
-            let gone = gone.map(|view| {
-                (Arc::clone(queue.name()), view.spec.clone(), queue.settings().clone())
-            });
+            let gone = gone.map(|view| view.spec.clone());
             if channel_stays {
                 queue.take_last(consumer, now, &mut last, fx);
             }
             queue.cancel(consumer, hand_over, now, fx);
             gone
         });
-        if let Some((queue, spec, settings)) = gone.flatten() {
-            let (node, handle) = (self.node, self.handle);
-            node.tell_of(handle, self.scope, |client| {
-                client.cancelled(&queue, &spec, &settings, hand_over)
-            });
+        if let Some(spec) = gone.flatten() {
+            self.node.tell_of_cancel(self.handle, (queue, &spec), hand_over, self.scope);
         }
         Some(last)
     }
@@ -207,7 +197,7 @@ impl<'n, 's> Ports<'n, 's> {
                 let (queue, id) = (consumer.queue, consumer.spec.id);
                 let last = match self.node.far_consumer(queue, id) {
                     _ if consumer.is_gone() => Vec::new(),
-                    Some(_) => self.node.end_far(&consumer, HandOver::AtOnce),
+                    Some(_) => self.node.end_far(&consumer, HandOver::AtOnce, self.scope),
                     // Its queue is led here now.
                     None => self.cancel(queue, id, HandOver::AtOnce)?,
                 };

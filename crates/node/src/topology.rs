@@ -229,14 +229,19 @@ impl Node {
         let mut scope = Scope::new(now);
         match rest {
             Aftermath::Close(cell, by) => {
-                self.far_queue_gone(cell.id, now);
                 let listened = self.watched.is_listened();
+                let far = if listened { self.far_consumers(cell.id) } else { Vec::new() };
+                self.far_queue_gone(cell.id, now);
                 let mut delivered = Delivered::default();
                 let gone = self.with_queue(&cell, &mut scope, |queue, fx| {
                     let gone = listened.then(|| GoneQueue {
                         name: Arc::clone(queue.name()),
                         settings: queue.settings().clone(),
-                        consumers: queue.consumers().map(|view| view.spec.clone()).collect(),
+                        consumers: queue
+                            .consumers()
+                            .map(|view| view.spec.clone())
+                            .chain(far)
+                            .collect(),
                         by,
                     });
                     queue.close(now, fx);

@@ -9,6 +9,7 @@ use leveret_engine::{Budget, ConsumerId, ConsumerSpec, Delivery, HandOver, Queue
 use super::Consumer;
 use super::requests::{Question, Wanted};
 use crate::connections::Handle;
+use crate::effects::Scope;
 use crate::mailbox::{Ready, Source};
 use crate::node::Node;
 
@@ -17,6 +18,13 @@ impl Node {
     pub(crate) fn far_consumer(&self, queue: QueueId, id: ConsumerId) -> Option<Arc<Consumer>> {
         self.membership()?;
         self.remote.far(queue)?.state.lock().consumers.get(&id).cloned()
+    }
+
+    /// All of them that a queue has.
+    pub(crate) fn far_consumers(&self, queue: QueueId) -> Vec<ConsumerSpec> {
+        let Some(far) = self.remote.far(queue) else { return Vec::new() };
+        let state = far.state.lock();
+        state.consumers.values().filter(|it| !it.is_gone()).map(|it| it.spec.clone()).collect()
     }
 
     /// Asks the leader of a queue to take a consumer.
@@ -68,7 +76,20 @@ impl Node {
 
     /// Cancels a consumer and returns what its client is handed before it is told: what has come for it, unless its channel ends,
     /// too.
-    pub(crate) fn end_far(&self, consumer: &Consumer, hand_over: HandOver) -> Vec<Delivery> {
+    pub(crate) fn end_far(
+        &self,
+        consumer: &Consumer,
+        hand_over: HandOver,
+        scope: &mut Scope<'_>,
+    ) -> Vec<Delivery> {
+        if consumer.is_told() && !consumer.is_gone() {
+            self.tell_of_cancel(
+                &consumer.handle,
+                (consumer.queue, &consumer.spec),
+                hand_over,
+                scope,
+            );
+        }
         let mut last = Vec::new();
         if hand_over == HandOver::AtOnce {
             let all = Budget { records: u32::MAX, bytes: u32::MAX };

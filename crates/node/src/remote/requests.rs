@@ -272,9 +272,15 @@ impl Node {
                 }
                 let spec = consumer.local_spec();
                 // The answer has to be there before what the consumer is handed.
-                self.with_queue(&cell, scope, |queue, fx| {
-                    question.answer_consumer(consumer, queue.consume(spec, now, fx));
+                let is_new = self.with_queue(&cell, scope, |queue, fx| {
+                    let taken = queue.consume(spec, now, fx);
+                    let is_new = taken.is_ok() && !consumer.is_told();
+                    question.answer_consumer(consumer, taken);
+                    is_new
                 });
+                if is_new {
+                    self.tell_of_consumer(&consumer.handle, (cell.id, &consumer.spec), scope);
+                }
             }
             Wanted::Finished { consumer } => finish(consumer),
             Wanted::Got { channel, no_ack } => {
@@ -349,6 +355,9 @@ impl Node {
         };
         match (&question.wanted, told) {
             (Wanted::Consuming { consumer, .. }, Told::Consuming(taken)) => {
+                if taken.is_ok() && !consumer.is_told() {
+                    self.tell_of_consumer(&consumer.handle, (queue, &consumer.spec), scope);
+                }
                 self.consuming(&question, consumer, taken);
             }
             (Wanted::Finished { consumer }, Told::Finished) => finish(consumer),
