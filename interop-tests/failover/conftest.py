@@ -1,7 +1,6 @@
-"""A cluster and programs for each test that asks for them."""
+"""A cluster for each test that asks for one."""
 import pytest
 
-from load import Programs
 from nodes import BINARY, three
 
 
@@ -10,11 +9,3 @@ def nodes(tmp_path):
     if not BINARY:
         pytest.skip("LEVERET_BIN names no broker to start")
     yield from three(tmp_path)
-
-
-@pytest.fixture
-def programs():
-    started = []
-    yield lambda brokers: started.append(Programs(brokers)) or started[0]
-    for each in started:
-        each.kill()
