@@ -128,14 +128,13 @@ def test_what_a_consumer_waits_for_does_not_count_for_the_length_limit(nodes, ov
         assert publisher.queue_declare(QUEUE, passive=True).method.message_count == 2
 
 
-def test_consumers_on_another_node_than_their_queue_are_told_of_once(nodes):
+def test_events_tell_of_a_client_that_consumes_and_cancels_on_another_node_than_its_queue(nodes):
     publish(nodes[0], [])
     with channel_to(nodes[2]) as watcher, channel_to(nodes[1]) as worker:
         watcher.queue_declare("events", durable=True)
         watcher.queue_bind("events", "amq.rabbitmq.event", "consumer.*")
-        worker.basic_cancel(worker.basic_consume(QUEUE, print, consumer_tag="a"))
-        worker.basic_consume(QUEUE, print, consumer_tag="b")
-        worker.queue_delete(QUEUE)
+        for tag in "ab":
+            worker.basic_cancel(worker.basic_consume(QUEUE, print, consumer_tag=tag))
         until(lambda: watcher.queue_declare("events", passive=True).method.message_count >= 4)
         events = [watcher.basic_get("events") for _ in range(4)]
     told = [(method.routing_key, properties.headers["consumer_tag"]) for method, properties, _ in events]
