@@ -9,6 +9,7 @@ use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::time::Timestamp;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// What a queue remembers while somebody keeps its ops.
@@ -36,8 +37,8 @@ struct Hidden {
     /// Up to which position of which priority.
     priority: u8,
     end: u64,
-    /// How many they are.
-    n: u32,
+    /// Their numbers, which go on from those of the hidden ones before them.
+    numbers: Range<u64>,
     /// When the first of them expires.
     first_expiry: Option<Timestamp>,
     /// Whether nothing is handed out before they may be.
@@ -105,11 +106,12 @@ impl LogState {
         {
             let (priority, end) = (first.level(), first.index() + u64::from(block.len()));
             let first_expiry = first_expiry(block);
+            let before = self.hidden.back().map_or(0, |last| last.numbers.end);
             self.hidden.push_back(Hidden {
                 op: index,
                 priority,
                 end,
-                n: block.len(),
+                numbers: before..before + u64::from(block.len()),
                 go_first: false,
                 first_expiry,
             });
@@ -162,7 +164,8 @@ impl Queue {
 
     /// How many messages have come that may not be handed out yet.
     pub(super) fn n_hidden(&self) -> u64 {
-        self.log.iter().flat_map(|log| &log.hidden).map(|hidden| u64::from(hidden.n)).sum()
+        let ends = self.log.as_ref().and_then(|log| log.hidden.front().zip(log.hidden.back()));
+        ends.map_or(0, |(first, last)| last.numbers.end - first.numbers.start)
     }
 
     /// Whether there are messages of ops up to `upto` that may not be handed out yet, because other copies might not have them.
