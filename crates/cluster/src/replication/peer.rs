@@ -383,7 +383,9 @@ mod tests {
         assert_eq!(peer.resend_at(), now.plus(RESEND_AFTER_MS + 1024));
         let (node, rid) = (NodeId(2), ReplicaId(2));
         let ack = PartAck { queue, node, rid, epoch, at, next: 1, has: Vec::new() };
-        peer.part_acked(&ack, now, &mut Effects::default());
+        let mut fx = Effects::default();
+        peer.part_acked(&ack, now, &mut fx);
+        assert!(matches!(fx.supplies[..], [Supply { part: 1, .. }]));
         assert_eq!(peer.resend_at(), now.plus(RESEND_AFTER_MS));
     }
 
