@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, bail};
 
@@ -46,6 +47,16 @@ fn build(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyhow::Result
     Ok(())
 }
 
+/// What runs a folder of `interop-tests` from outside the containers.
+fn suite(checkout: &Checkout, daemon: &Daemon, name: &str) -> anyhow::Result<Command> {
+    let run = checkout.root().join("interop-tests").join(name).join("run");
+    said(process::command(&run).arg("prepare"))?;
+    let mut tests = daemon.outside(run);
+    tests.env("AMQP_HOST", "127.0.0.1").env("AMQP_PORT", "5672").env("AMQP_URL", URL);
+    tests.env("MGMT_PORT", "15672");
+    Ok(tests)
+}
+
 /// pika's tests from outside the container; then what is stored outlives it.
 fn serve_pika(checkout: &Checkout, daemon: &Daemon) -> anyhow::Result<()> {
     let ports = ["-p", "5672:5672", "-p", "15672:15672"];
@@ -57,11 +68,7 @@ fn serve_pika(checkout: &Checkout, daemon: &Daemon) -> anyhow::Result<()> {
         if status.trim() == "healthy" { Ok(()) } else { bail!("it is {status}") }
     };
     eventually("a healthy container", health)?;
-    let tests = checkout.root().join("interop-tests/pika/run");
-    said(process::command(&tests).arg("prepare"))?;
-    let mut tests = daemon.outside(tests);
-    tests.env("AMQP_HOST", "127.0.0.1").env("AMQP_PORT", "5672").env("AMQP_URL", URL);
-    said(tests.env("MGMT_PORT", "15672"))?;
+    said(&mut suite(checkout, daemon, "pika")?)?;
     said(daemon.outside("amqp-declare-queue").args(["-u", URL, "-d", "-q", "kept"]))?;
     said(daemon.outside("amqp-publish").args(["-u", URL, "-p", "-r", "kept", "-b", "kept"]))?;
     daemon.does(&["stop", "broker"])?;
@@ -79,7 +86,7 @@ fn serve_pika(checkout: &Checkout, daemon: &Daemon) -> anyhow::Result<()> {
     daemon.does(&["rm", "-f", "-v", "broker"]).map(drop)
 }
 
-/// Three containers find each other, a message goes through two of them, and one may die.
+/// Three containers find each other, a message goes through two of them, and nothing confirmed is lost when leaders are killed.
 fn form_a_cluster(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyhow::Result<()> {
     // The compose of Debian 12 does not know that a file may name its project.
     let text = fs::read_to_string(checkout.root().join("docker/compose.cluster.yaml"))?;
@@ -100,7 +107,7 @@ fn form_a_cluster(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyho
         if status.matches(" up").count() == 3 { Ok(()) } else { bail!("{status}") }
     })?;
     deliver(client, "by-two-nodes", [&port(5673), &port(5674)])?;
-    compose(&["kill", "n2"])?;
-    eventually("a cluster of two", || deliver(client, "without-n2", [&port(5672), &port(5674)]))?;
+    let mut tests = suite(checkout, daemon, "failover")?;
+    said(tests.env("DOCKER_HOST", daemon.host()).env("PYTEST_ADDOPTS", "containers.py"))?;
     compose(&["down", "-v"]).map(drop)
 }
