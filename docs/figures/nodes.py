@@ -2,7 +2,7 @@
 import contextlib
 import json
 import os
-import socket
+import random
 import subprocess
 import sys
 import time
@@ -10,23 +10,20 @@ import urllib.request
 
 PROGRAM = sys.argv[1]
 
-
-def free_port():
-    with socket.socket() as opened:
-        opened.bind(("127.0.0.1", 0))
-        return opened.getsockname()[1]
+# Below those that the system gives to connections, which might take one before its broker does.
+PORTS = iter(random.sample(range(16_000, 25_000), 9_000))
 
 
 class Node:
     def __init__(self, folder, number, ports):
-        self.name, self.amqp, self.http = f"rabbit@n{number}", free_port(), free_port()
+        self.name, self.amqp, self.http = f"rabbit@n{number}", next(PORTS), next(PORTS)
         self.uri = f"amqp://guest:guest@127.0.0.1:{self.amqp}/%2f"
         seeds = ",".join(f"127.0.0.1:{port}" for port in ports)
         settings = {"SECRET": "what all nodes know", "SEEDS": seeds, "LISTEN": f"127.0.0.1:{ports[number - 1]}"}
         self.process = subprocess.Popen(
             [PROGRAM, "serve", "--data-dir", f"{folder}/{number}", "--node-name", self.name,
              "--amqp-listen", f"127.0.0.1:{self.amqp}", "--management-listen", f"127.0.0.1:{self.http}",
-             "--prometheus-listen", f"127.0.0.1:{free_port()}"],
+             "--prometheus-listen", f"127.0.0.1:{next(PORTS)}"],
             env=dict(os.environ, **{f"LEVERET_CLUSTER_{key}": value for key, value in settings.items()}),
             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
@@ -65,7 +62,7 @@ def spares(node):
 @contextlib.contextmanager
 def cluster(folder):
     """Three nodes, of which any one may fail."""
-    ports = [free_port() for _ in range(3)]
+    ports = [next(PORTS) for _ in range(3)]
     nodes = [Node(folder, number, ports) for number in (1, 2, 3)]
     try:
         until(lambda: all(map(spares, nodes)))

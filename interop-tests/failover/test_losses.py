@@ -128,14 +128,43 @@ def test_what_a_consumer_waits_for_does_not_count_for_the_length_limit(nodes, ov
         assert publisher.queue_declare(QUEUE, passive=True).method.message_count == 2
 
 
-def test_events_tell_of_a_client_that_consumes_and_cancels_on_another_node_than_its_queue(nodes):
-    publish(nodes[0], [])
-    with channel_to(nodes[2]) as watcher, channel_to(nodes[1]) as worker:
-        watcher.queue_declare("events", durable=True)
-        watcher.queue_bind("events", "amq.rabbitmq.event", "consumer.*")
-        for tag in "ab":
-            worker.basic_cancel(worker.basic_consume(QUEUE, print, consumer_tag=tag))
-        until(lambda: watcher.queue_declare("events", passive=True).method.message_count >= 4)
-        events = [watcher.basic_get("events") for _ in range(4)]
-    told = [(method.routing_key, properties.headers["consumer_tag"]) for method, properties, _ in events]
-    assert told == [(f"consumer.{what}", tag) for tag in "ab" for what in ("created", "deleted")]
+@contextlib.contextmanager
+def watching(node, key):
+    """Gives what waits for so many events, and returns key and headers of each."""
+    def told(n):
+        until(lambda: channel.queue_declare("events", passive=True).method.message_count == n)
+        events = [channel.basic_get("events", auto_ack=True) for _ in range(n)]
+        return [(method.routing_key, properties.headers) for method, properties, _ in events]
+
+    with channel_to(node) as channel:
+        channel.queue_declare("events", durable=True)
+        channel.queue_bind("events", "amq.rabbitmq.event", key)
+        yield told
+
+
+def test_events_tell_of_consumers_on_another_node_than_their_queue(nodes):
+    with watching(nodes[2], "consumer.*") as told, channel_to(nodes[1]) as worker:
+        # The consumer's node hears of the deletion from the leader first, or from the agreement.
+        for deleter in nodes:
+            publish(nodes[0], [])
+            worker.basic_cancel(worker.basic_consume(QUEUE, print))
+            worker.basic_consume(QUEUE, print)
+            keys, (*_, created) = zip(*told(3))
+            assert keys == ("consumer.created", "consumer.deleted", "consumer.created")
+            curl(deleter.http, f"queues/%2F/{QUEUE}", "DELETE")
+            # As with RabbitMQ the queue tells of it, and the channel does.
+            keys, deleted = zip(*told(2))
+            assert keys == ("consumer.deleted",) * 2
+            assert {headers.get("user_who_performed_action") for headers in deleted} == {"guest", None}
+            assert all(headers[name] == created[name] for headers in deleted for name in ("consumer_tag", "channel", "queue"))
+        publish(nodes[0], [])
+        worker.basic_consume(QUEUE, print)
+        nodes[0].kill()
+        assert [key for key, _ in told(2)] == ["consumer.created", "consumer.deleted"]
+
+
+def test_the_event_of_a_new_queue_names_its_leader(nodes):
+    mirror(nodes[0], ha_mode="nodes", ha_params=[nodes[1].name])
+    with watching(nodes[2], "queue.created") as told:
+        publish(nodes[0], [])
+        assert [headers["leader"] for _, headers in told(1)] == [nodes[1].name]

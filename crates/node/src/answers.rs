@@ -35,7 +35,7 @@ impl Node {
         if let Some(queue) = self.far_transient(&command) {
             let (command, shape) = (Box::new(command), Arc::new(shape));
             let wanted = Wanted::Applied { channel, command, shape };
-            self.question(Question { queue, handle: Some(Arc::clone(handle)), wanted });
+            self.question(Question { queue, handle: Some(Arc::clone(handle)), wanted }, now);
             return None;
         }
         let shape_later = shape.clone();
@@ -102,7 +102,10 @@ impl Node {
             return Some(Answer::Declared(Err(error)));
         }
         let (id, handle) = (queue.id, Some(Arc::clone(handle)));
-        self.question(Question { queue: id, handle, wanted: Wanted::Declared { channel, queue } });
+        self.question(
+            Question { queue: id, handle, wanted: Wanted::Declared { channel, queue } },
+            now,
+        );
         None
     }
 

@@ -303,6 +303,12 @@ impl Node {
     pub(crate) fn queue_meta(&self, id: QueueId) -> Option<Arc<QueueMeta>> {
         self.topology.read().queue_by_id(id).cloned()
     }
+
+    /// Whether a queue that was known here is gone. It is so before those are answered who wait for it: whoever asks this after
+    /// he has begun to wait is either among them or hears it here.
+    pub(crate) fn is_deleted(&self, id: QueueId) -> bool {
+        self.queues.get(id).is_none()
+    }
 }
 
 /// Without heartbeats: nobody can be lost between two parts of one process.

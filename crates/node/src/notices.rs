@@ -4,14 +4,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_engine::notice::clients::ClientFacts;
+use leveret_cluster::replication::NodeId;
+use leveret_engine::command::Change;
+use leveret_engine::notice::clients::{ClientFacts, ConsumerFacts};
 use leveret_engine::notice::{EVENT_EXCHANGE, EVENT_VHOST, Event, Notice};
-use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, QueueSettings, Topology};
+use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, Topology};
 use leveret_protocol::ConnectionEnd;
 
 use crate::connections::{Handle, Shape};
 use crate::effects::{Scope, Unsent};
 use crate::node::Node;
+use crate::remote::home_of;
 
 /// Whether anybody wants to hear of events. Written with the topology locked, read by everybody.
 #[derive(Debug, Default)]
@@ -34,15 +37,6 @@ impl Watched {
     }
 }
 
-/// A queue that was deleted, as its consumers are told of.
-pub(crate) struct GoneQueue {
-    pub(crate) name: Arc<str>,
-    pub(crate) settings: QueueSettings,
-    pub(crate) consumers: Vec<ConsumerSpec>,
-    /// Who deleted it; `None` is the broker itself.
-    pub(crate) by: Option<Arc<str>>,
-}
-
 impl Node {
     pub(crate) fn notify(&self, vhost: &str, notice: Option<Notice>, scope: &mut Scope<'_>) {
         let Some(Notice { exchange, key, block }) = notice else { return };
@@ -62,37 +56,14 @@ impl Node {
         scope: &mut Scope<'_>,
         event: impl FnOnce(&ClientFacts<'_>) -> Event,
     ) {
-        self.tell_all_of(handle, scope, |client| [event(client)]);
-    }
-
-    fn tell_all_of<E: IntoIterator<Item = Event>>(
-        &self,
-        handle: &Handle,
-        scope: &mut Scope<'_>,
-        events: impl FnOnce(&ClientFacts<'_>) -> E,
-    ) {
-        if !self.watched.is_listened() {
-            return;
-        }
-        let Some(shape) = handle.shape() else { return };
-        for event in events(&self.facts(&shape, handle)) {
-            self.tell(event, scope);
+        if self.watched.is_listened()
+            && let Some(shape) = handle.shape()
+        {
+            self.tell(event(&self.facts(&shape, handle)), scope);
         }
     }
 
-    /// A client has begun to consume. Its own node tells that, whichever leads the queue.
-    pub(crate) fn tell_of_consumer(
-        &self,
-        handle: &Handle,
-        (queue, spec): (QueueId, &ConsumerSpec),
-        scope: &mut Scope<'_>,
-    ) {
-        if let Some(queue) = self.queue_if_listened(queue) {
-            self.tell_of(handle, scope, |client| client.consumes(&queue.name, spec));
-        }
-    }
-
-    /// It has ended that.
+    /// A client has ended a consumer. Its own node tells that, whichever leads the queue.
     pub(crate) fn tell_of_cancel(
         &self,
         handle: &Handle,
@@ -107,20 +78,41 @@ impl Node {
         }
     }
 
-    fn queue_if_listened(&self, queue: QueueId) -> Option<Arc<QueueMeta>> {
+    /// A queue, if anybody wants to hear of it.
+    pub(crate) fn queue_if_listened(&self, queue: QueueId) -> Option<Arc<QueueMeta>> {
         if self.watched.is_listened() { self.queue_meta(queue) } else { None }
     }
 
-    /// The consumers of a queue go with it.
-    pub(crate) fn tell_of_lost_queue(&self, gone: &GoneQueue, scope: &mut Scope<'_>) {
-        let GoneQueue { name, settings, consumers, by } = gone;
-        for spec in consumers {
-            if let Some(handle) = self.connections.get(spec.channel.connection) {
-                self.tell_all_of(&handle, scope, |client| {
-                    client.lost_queue(name, spec, settings, by.as_deref())
-                });
-            }
+    /// A consumer goes with its queue, which was led here. What its channel tells is told by the node of that.
+    pub(crate) fn tell_of_lost_queue(
+        &self,
+        (meta, spec): (&QueueMeta, &ConsumerSpec),
+        by: Option<&str>,
+        scope: &mut Scope<'_>,
+    ) {
+        let (connection, queue) = (spec.channel.connection, &meta.name);
+        let node = &self.name_or_own(Some(home_of(connection.0)));
+        let consumer = ConsumerFacts { node, vhost: &meta.vhost, queue, spec };
+        if let Some(event) = consumer.lost_queue(&meta.settings, by) {
+            self.tell(event, scope);
         }
+        if let Some(handle) = self.connections.get(connection) {
+            self.tell_of(&handle, scope, |client| client.lost_consumer(queue, spec));
+        }
+    }
+
+    /// The node that the events of changes name: the leader of a queue that is new, or this one.
+    pub(crate) fn node_of_events(&self, changes: &[Change]) -> Arc<str> {
+        self.name_or_own(changes.iter().find_map(|change| match change {
+            Change::QueueAdded(queue) => Some(self.peers.metadata().queue(queue.id)?.leader?.node),
+            _ => None,
+        }))
+    }
+
+    fn name_or_own(&self, node: Option<NodeId>) -> Arc<str> {
+        let metadata = self.peers.metadata();
+        let known = self.membership().and(node).and_then(|node| metadata.node(node));
+        Arc::clone(known.map_or(&self.name, |node| &node.name))
     }
 
     fn facts<'a>(&'a self, shape: &'a Shape, handle: &'a Handle) -> ClientFacts<'a> {

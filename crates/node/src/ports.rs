@@ -12,7 +12,7 @@ use leveret_engine::{
     Effects, Exchange, HandOver, NewRecord, Passage, Queue, QueueDeclare, QueueId, QueueMeta,
     Settle, Timestamp, Topology, TraceContext, TraceShare, User,
 };
-use leveret_protocol::{Answer, Broker, Call, Counts, Tap};
+use leveret_protocol::{Answer, Broker, Call, Counts, Event, Tap};
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
@@ -139,16 +139,20 @@ impl<'n, 's> Ports<'n, 's> {
     /// Asks the leader of a queue, which is another node.
     fn question(&self, queue: QueueId, wanted: Wanted) -> Option<Answer> {
         let handle = Some(Arc::clone(self.handle));
-        self.node.question(Question { queue, handle, wanted });
+        self.node.question(Question { queue, handle, wanted }, self.scope.now);
         None
     }
 
     fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
-        let now = self.scope.now;
-        let told = self.node.watched.is_listened().then(|| spec.clone());
+        let (now, channel, consumer) = (self.scope.now, spec.channel, spec.id);
+        let told = self.node.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
         let taken = self.with(queue, |queue, fx| queue.consume(spec, now, fx));
-        if let (Some(spec), Some(Ok(()))) = (told, &taken) {
-            self.node.tell_of_consumer(self.handle, (queue, &spec), self.scope);
+        if let (Some((meta, spec)), Some(Ok(()))) = (told, &taken) {
+            self.node.tell_of(self.handle, self.scope, |client| client.consumes(&meta.name, &spec));
+        }
+        if self.node.is_deleted(queue) {
+            // Since it was looked up: to the client that was a moment later.
+            self.handle.mailbox.post(Event::Cancelled { channel, consumer });
         }
         taken.unwrap_or(Ok(()))
     }
@@ -385,7 +389,7 @@ impl Broker for Ports<'_, '_> {
                 if let Some(error) = self.node.nobody_leads(queue) {
                     return Some(Answer::Consuming(Err(error)));
                 }
-                self.node.consume_far(queue, spec, self.handle);
+                self.node.consume_far(queue, spec, self.handle, self.scope.now);
                 return None;
             }
             Call::Cancel { queue, consumer, hand_over } => {

@@ -15,7 +15,6 @@ use crate::connections::Shape;
 use crate::effects::Scope;
 use crate::exchanges::Replay;
 use crate::node::Node;
-use crate::notices::GoneQueue;
 use crate::operators::forgotten;
 use crate::queues::{Delivered, QueueCell, add_delivered};
 
@@ -24,7 +23,7 @@ use self::difference::difference;
 /// What is left to do of a command's changes once the topology is unlocked.
 enum Aftermath {
     /// A queue is gone, deleted by somebody or by the broker.
-    Close(Arc<QueueCell>, Option<Arc<str>>),
+    Close(Arc<QueueCell>, Arc<QueueMeta>, Option<Arc<str>>),
     Reset(Arc<QueueMeta>),
     Disconnect {
         who: Who,
@@ -154,11 +153,13 @@ impl Node {
                 .collect();
             let was_listened = self.watched.is_listened();
             self.watched.follow(&topology);
-            if is_own && (was_listened || self.watched.is_listened()) {
-                let node = &self.name;
-                let deed = |applied| Deed { command, applied, topology: &topology, node };
-                let events = applied.as_ref().map(|applied| deed(applied).events());
-                aftermath.extend(events.unwrap_or_default().into_iter().map(Aftermath::Tell));
+            if is_own
+                && (was_listened || self.watched.is_listened())
+                && let Ok(applied) = &applied
+            {
+                let node = &self.node_of_events(&applied.changes);
+                let events = Deed { command, applied, topology: &topology, node }.events();
+                aftermath.extend(events.into_iter().map(Aftermath::Tell));
             }
             let bound = is_own
                 && matches!(&applied, Ok(applied)
@@ -200,7 +201,7 @@ impl Node {
             Change::QueueRemoved(queue) => {
                 let cell = self.queues.remove(queue.id)?;
                 self.journal.forget(&cell);
-                Some(Aftermath::Close(cell, by.cloned()))
+                Some(Aftermath::Close(cell, queue, by.cloned()))
             }
             Change::QueueChanged(queue) => Some(Aftermath::Reset(queue)),
             Change::ExchangeAdded(exchange) => {
@@ -228,30 +229,20 @@ impl Node {
     fn follow_up(&self, rest: Aftermath, now: Timestamp) {
         let mut scope = Scope::new(now);
         match rest {
-            Aftermath::Close(cell, by) => {
-                let listened = self.watched.is_listened();
-                let far = if listened { self.far_consumers(cell.id) } else { Vec::new() };
-                self.far_queue_gone(cell.id, now);
-                let mut delivered = Delivered::default();
-                let gone = self.with_queue(&cell, &mut scope, |queue, fx| {
-                    let gone = listened.then(|| GoneQueue {
-                        name: Arc::clone(queue.name()),
-                        settings: queue.settings().clone(),
-                        consumers: queue
-                            .consumers()
-                            .map(|view| view.spec.clone())
-                            .chain(far)
-                            .collect(),
-                        by,
-                    });
+            Aftermath::Close(cell, meta, by) => {
+                self.far_queue_gone(cell.id, &mut scope);
+                let (mut delivered, mut consumers) = (Delivered::default(), Vec::new());
+                self.with_queue(&cell, &mut scope, |queue, fx| {
+                    if self.watched.is_listened() {
+                        consumers.extend(queue.consumers().map(|view| view.spec.clone()));
+                    }
                     queue.close(now, fx);
                     add_delivered(&mut delivered, queue);
-                    gone
                 });
                 self.retry_gets(&cell, &mut scope);
                 self.queues.closed(&cell, &delivered);
-                if let Some(gone) = gone {
-                    self.tell_of_lost_queue(&gone, &mut scope);
+                for spec in &consumers {
+                    self.tell_of_lost_queue((&meta, spec), by.as_deref(), &mut scope);
                 }
             }
             Aftermath::Reset(meta) => {

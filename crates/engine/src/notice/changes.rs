@@ -24,7 +24,7 @@ pub struct Deed<'a> {
     pub applied: &'a Applied,
     /// How everything is now.
     pub topology: &'a Topology,
-    /// This node.
+    /// The node that leads the queue which the command has made; otherwise this one.
     pub node: &'a str,
 }
 

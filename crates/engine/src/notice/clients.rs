@@ -161,7 +161,7 @@ impl ClientFacts<'_> {
     #[must_use]
     pub fn consumes(&self, queue: &str, spec: &ConsumerSpec) -> Event {
         Event::new("consumer.created", |headers| {
-            self.put_consumer(headers, queue, spec);
+            self.consumer(queue, spec).put(headers);
             self.put_actor(headers);
             headers.bool("exclusive", spec.exclusive);
             headers.bool("ack_required", !spec.no_ack);
@@ -182,37 +182,56 @@ impl ClientFacts<'_> {
     ) -> Event {
         let by_client = hand_over == HandOver::AtOnce && !settings.quorum_consumers;
         let by = if by_client { self.user } else { INTERNAL_USER };
-        self.consumes_no_more(queue, spec, Some(by))
+        self.consumer(queue, spec).deleted(Some(by))
     }
 
-    /// It does not consume any more because the queue is deleted; `None` is the broker itself.
-    // rabbitmq: a classic queue tells of it, and every channel does
+    /// The broker has cancelled its consumer, as its channel tells of that.
     #[must_use]
-    pub fn lost_queue(
-        &self,
-        queue: &str,
-        spec: &ConsumerSpec,
-        settings: &QueueSettings,
-        by: Option<&str>,
-    ) -> Vec<Event> {
-        let by_queue = (!settings.quorum_consumers && settings.stream.is_none())
-            .then(|| self.consumes_no_more(queue, spec, Some(by.unwrap_or(INTERNAL_USER))));
-        by_queue.into_iter().chain([self.consumes_no_more(queue, spec, None)]).collect()
+    pub fn lost_consumer(&self, queue: &str, spec: &ConsumerSpec) -> Event {
+        self.consumer(queue, spec).deleted(None)
     }
 
-    fn consumes_no_more(&self, queue: &str, spec: &ConsumerSpec, by: Option<&str>) -> Event {
+    fn consumer<'c>(&'c self, queue: &'c str, spec: &'c ConsumerSpec) -> ConsumerFacts<'c> {
+        ConsumerFacts { node: self.node, vhost: self.vhost, queue, spec }
+    }
+}
+
+/// A consumer, as events show it.
+#[derive(Clone, Copy, Debug)]
+pub struct ConsumerFacts<'a> {
+    /// The node that its client is connected to.
+    pub node: &'a str,
+    /// The vhost of its queue.
+    pub vhost: &'a str,
+    /// The name of its queue.
+    pub queue: &'a str,
+    /// What its client has asked for.
+    pub spec: &'a ConsumerSpec,
+}
+
+impl ConsumerFacts<'_> {
+    /// What its queue tells when that is deleted by somebody; `None` is the broker itself.
+    // rabbitmq: only a classic queue tells of it, besides the channel
+    #[must_use]
+    pub fn lost_queue(&self, settings: &QueueSettings, by: Option<&str>) -> Option<Event> {
+        (!settings.quorum_consumers && settings.stream.is_none())
+            .then(|| self.deleted(Some(by.unwrap_or(INTERNAL_USER))))
+    }
+
+    fn deleted(&self, by: Option<&str>) -> Event {
         Event::new("consumer.deleted", |headers| {
-            self.put_consumer(headers, queue, spec);
+            self.put(headers);
             if let Some(by) = by {
                 headers.string("user_who_performed_action", by);
             }
         })
     }
 
-    fn put_consumer(&self, headers: &mut TableWriter<'_>, queue: &str, spec: &ConsumerSpec) {
-        headers.string("consumer_tag", spec.tag.as_bytes());
-        headers.string("channel", self.process(spec.channel.number));
-        headers.string("queue", queue);
+    fn put(&self, headers: &mut TableWriter<'_>) {
+        let channel = self.spec.channel;
+        headers.string("consumer_tag", self.spec.tag.as_bytes());
+        headers.string("channel", process(self.node, channel.connection, channel.number));
+        headers.string("queue", self.queue);
         headers.string("vhost", self.vhost);
     }
 }

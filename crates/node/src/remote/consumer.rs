@@ -19,6 +19,8 @@ use crate::connections::Handle;
 /// A consumer of a client of this node.
 pub(crate) struct Consumer {
     pub(crate) queue: QueueId,
+    /// The name of the queue, for events: the last one is told when the queue is gone.
+    pub(super) queue_name: Arc<str>,
     pub(crate) spec: ConsumerSpec,
     pub(crate) handle: Arc<Handle>,
     inbox: Mutex<Inbox>,
@@ -122,7 +124,11 @@ impl Inbox {
 }
 
 impl Consumer {
-    pub(crate) fn new(queue: QueueId, spec: ConsumerSpec, handle: Arc<Handle>) -> Self {
+    pub(crate) fn new(
+        (queue, queue_name): (QueueId, Arc<str>),
+        spec: ConsumerSpec,
+        handle: Arc<Handle>,
+    ) -> Self {
         let next = match spec.read.from {
             StreamOffset::At(offset) => Some(offset),
             _ => None,
@@ -130,11 +136,15 @@ impl Consumer {
         let share = spec.channel_credit.clone().filter(|_| !spec.no_ack);
         let share = share.map(|credit| Share::new(credit, spec.id, 0));
         let inbox = Inbox { share, next, ..Inbox::default() };
-        Self { queue, spec, handle, inbox: Mutex::new(inbox) }
+        Self { queue, queue_name, spec, handle, inbox: Mutex::new(inbox) }
     }
 
     /// One that consumed from this node's own queue until now.
-    pub(crate) fn moved(queue: QueueId, spec: ConsumerSpec, handle: Arc<Handle>) -> Self {
+    pub(crate) fn moved(
+        queue: (QueueId, Arc<str>),
+        spec: ConsumerSpec,
+        handle: Arc<Handle>,
+    ) -> Self {
         let consumer = Self::new(queue, spec, handle);
         consumer.inbox.lock().told = true;
         consumer

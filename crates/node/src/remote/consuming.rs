@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use leveret_cluster::replication::NodeId;
 use leveret_cluster::replication::wire::proxy::{Ask, Done, How};
-use leveret_engine::{Budget, ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange};
+use leveret_engine::{
+    Budget, ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Timestamp,
+};
+use leveret_protocol::Event;
 
 use super::Consumer;
 use super::requests::{Question, Wanted};
@@ -20,17 +23,17 @@ impl Node {
         self.remote.far(queue)?.state.lock().consumers.get(&id).cloned()
     }
 
-    /// All of them that a queue has.
-    pub(crate) fn far_consumers(&self, queue: QueueId) -> Vec<ConsumerSpec> {
-        let Some(far) = self.remote.far(queue) else { return Vec::new() };
-        let state = far.state.lock();
-        state.consumers.values().filter(|it| !it.is_gone()).map(|it| it.spec.clone()).collect()
-    }
-
     /// Asks the leader of a queue to take a consumer.
-    pub(crate) fn consume_far(&self, queue: QueueId, spec: ConsumerSpec, handle: &Arc<Handle>) {
+    pub(crate) fn consume_far(
+        &self,
+        queue: QueueId,
+        spec: ConsumerSpec,
+        handle: &Arc<Handle>,
+        now: Timestamp,
+    ) {
         let (channel, id) = (spec.channel, spec.id);
-        let consumer = Arc::new(Consumer::new(queue, spec, Arc::clone(handle)));
+        let name = self.queue_meta(queue).map(|meta| Arc::clone(&meta.name)).unwrap_or_default();
+        let consumer = Arc::new(Consumer::new((queue, name), spec, Arc::clone(handle)));
         let far = self.remote.far_or_new(queue);
         {
             let mut state = far.state.lock();
@@ -39,7 +42,23 @@ impl Node {
             state.consumers.insert(id, Arc::clone(&consumer));
         }
         let wanted = Wanted::Consuming { consumer, channel };
-        self.question(Question { queue, handle: Some(Arc::clone(handle)), wanted });
+        self.question(Question { queue, handle: Some(Arc::clone(handle)), wanted }, now);
+    }
+
+    /// The queue of a consumer is deleted. One that has not been answered yet is cancelled after that.
+    pub(super) fn cancel_with_queue(&self, consumer: &Consumer, scope: &mut Scope<'_>) {
+        consumer.give_up();
+        if consumer.is_told() && !consumer.is_gone() {
+            consumer.leave();
+            self.tell_cancelled(consumer, scope);
+        }
+    }
+
+    /// Tells a client, and whoever listens, that the broker has cancelled its consumer. No lock may be held.
+    pub(super) fn tell_cancelled(&self, consumer: &Consumer, scope: &mut Scope<'_>) {
+        let Consumer { queue_name, spec, handle, .. } = consumer;
+        handle.mailbox.post(Event::Cancelled { channel: spec.channel, consumer: spec.id });
+        self.tell_of(handle, scope, |client| client.lost_consumer(queue_name, spec));
     }
 
     /// Takes what has come for a consumer at one time; says whether there is more of it.

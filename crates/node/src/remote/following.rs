@@ -10,7 +10,7 @@ use leveret_engine::{HandOver, QueueId, Timestamp};
 
 use super::asked::given_back;
 use super::consumer::row;
-use super::requests::{Question, Wanted, cancelled};
+use super::requests::{Question, Wanted};
 use super::settling::{requeued, settle_earlier, settle_of};
 use super::{Consumer, Far, home_of};
 use crate::effects::Scope;
@@ -93,18 +93,18 @@ impl Node {
     /// Consumers of this node's clients whose queue is led elsewhere from now on.
     fn move_consumers(&self, queue: QueueId, scope: &mut Scope<'_>) {
         let Some(cell) = self.queues.get(queue) else { return };
-        let (specs, taken) = self.with_queue(&cell, scope, |queue, _| {
+        let (name, specs, taken) = self.with_queue(&cell, scope, |queue, _| {
             let mut taken = self.remote.without_out(queue.id(), queue.taken());
             let left = cell.copy.lock().as_mut().map(|copy| copy.take_left());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
-            (queue.dismiss(), taken)
+            (Arc::clone(queue.name()), queue.dismiss(), taken)
         });
         let own = specs.into_iter().filter(|spec| !self.is_foreign(spec.channel.connection.0));
         let moved: Vec<_> = own
             .filter_map(|spec| {
                 let handle = self.connections.get(spec.channel.connection)?;
                 handle.note_far(queue);
-                Some(Arc::new(Consumer::moved(queue, spec, handle)))
+                Some(Arc::new(Consumer::moved((queue, Arc::clone(&name)), spec, handle)))
             })
             .collect();
         if !moved.is_empty() || !taken.is_empty() {
@@ -121,6 +121,7 @@ impl Node {
     /// settled, consumers and questions go to it, in this order.
     pub(super) fn begin_again(&self, far: &Far, scope: &mut Scope<'_>) {
         let (leads, epoch) = self.reign_of(far.id);
+        let mut cancelled = Vec::new();
         let (consumers, late, ended) = {
             let mut state = far.state.lock();
             let state = &mut *state;
@@ -160,7 +161,7 @@ impl Node {
             for consumer in consumers.extract_if(.., |consumer| leaves(consumer)) {
                 state.drop_consumer(consumer.spec.id);
                 consumer.leave();
-                cancelled(&consumer);
+                cancelled.push(consumer);
             }
             if leads == Leads::Here {
                 state.consumers.clear();
@@ -175,6 +176,9 @@ impl Node {
         let open = self.remote.requests.of_queue(far.id);
         self.attach(far.id, leads, consumers, scope);
         self.ask_again(far.id, open, scope);
+        for consumer in cancelled {
+            self.tell_cancelled(&consumer, scope);
+        }
     }
 
     fn settle_late(&self, queue: QueueId, leads: Leads, late: Vec<Done>, scope: &mut Scope<'_>) {
@@ -222,15 +226,16 @@ impl Node {
                 Leads::There(_) => {
                     let (channel, handle) = (consumer.spec.channel, Arc::clone(&consumer.handle));
                     let wanted = Wanted::Consuming { consumer, channel };
-                    self.question(Question { queue, handle: Some(handle), wanted });
+                    self.question(Question { queue, handle: Some(handle), wanted }, scope.now);
                 }
                 Leads::Here => {
-                    let Some(cell) = self.queues.get(queue) else { continue };
                     let (spec, now) = (consumer.local_spec(), scope.now);
-                    let taken =
-                        self.with_queue(&cell, scope, |queue, fx| queue.consume(spec, now, fx));
-                    if taken.is_err() {
-                        cancelled(&consumer);
+                    let is_taken = self.queues.get(queue).is_some_and(|cell| {
+                        self.with_queue(&cell, scope, |queue, fx| queue.consume(spec, now, fx))
+                            .is_ok()
+                    });
+                    if !is_taken || self.is_deleted(queue) {
+                        self.tell_cancelled(&consumer, scope);
                     }
                 }
                 Leads::Nobody => {}
@@ -239,30 +244,32 @@ impl Node {
     }
 
     /// A queue was deleted.
-    pub(crate) fn far_queue_gone(&self, queue: QueueId, now: Timestamp) {
+    pub(crate) fn far_queue_gone(&self, queue: QueueId, scope: &mut Scope<'_>) {
         if self.membership().is_none() {
             return;
         }
-        let mut scope = Scope::new(now);
         self.remote.serving.forget_queue(queue);
-        self.answer_gone(queue, now);
-        let far = self.remote.far.write().remove(&queue);
-        if let Some(far) = far {
-            let (mut told, consumers) = (Vec::new(), {
-                let mut state = far.state.lock();
-                std::mem::take(&mut state.consumers)
-            });
-            for publisher in far.state.lock().publishers.values_mut() {
-                publisher.settle_all(queue, &mut told);
-            }
-            self.tell_publishers(told, &mut scope);
-            consumers.values().for_each(|consumer| _ = consumer.give_up());
-            for consumer in consumers.into_values().filter(|consumer| !consumer.is_gone()) {
-                consumer.leave();
-                cancelled(&consumer);
-            }
+        if let Some(far) = self.remote.far(queue) {
+            self.end_if_deleted(&far, scope);
         }
-        self.finish(&mut scope);
+    }
+
+    /// Answers, confirms and cancels whatever waits for a queue, if that is deleted. Also for whoever has added to what waits:
+    /// the queue may have gone since it was looked up.
+    pub(super) fn end_if_deleted(&self, far: &Far, scope: &mut Scope<'_>) {
+        if !self.is_deleted(far.id) {
+            return;
+        }
+        self.answer_gone(far.id, scope);
+        self.remote.far.write().remove(&far.id);
+        let mut told = Vec::new();
+        let consumers = {
+            let mut state = far.state.lock();
+            state.publishers.values_mut().for_each(|it| it.settle_all(far.id, &mut told));
+            std::mem::take(&mut state.consumers)
+        };
+        self.tell_publishers(told, scope);
+        consumers.values().for_each(|consumer| self.cancel_with_queue(consumer, scope));
     }
 
     /// A node is connected, as this start of it.

@@ -109,6 +109,7 @@ impl Node {
             self.tell_publishers(answers.collect(), scope);
         }
         self.hand_over(&far, scope);
+        self.end_if_deleted(&far, scope);
     }
 
     /// Hands over what waits for the leader of a queue, in its order.

@@ -182,16 +182,19 @@ impl Requests {
 
 impl Node {
     /// Asks the leader of a queue, now or when there is a connection to it.
-    pub(crate) fn question(&self, question: Question) {
+    pub(crate) fn question(&self, question: Question, now: Timestamp) {
         let queue = question.queue;
         // So that a change of leader is noticed.
-        self.remote.far_or_new(queue);
+        let far = self.remote.far_or_new(queue);
         let number = self.remote.requests.open(question);
         if let Some(leader) = self.linked_leader(queue)
             && let Some(ask) = self.remote.requests.asking(number, leader)
         {
             self.ask(leader, ask);
         }
+        let mut scope = Scope::new(now);
+        self.end_if_deleted(&far, &mut scope);
+        self.finish(&mut scope);
     }
 
     /// Nobody answers for a queue: what a client is told.
@@ -228,27 +231,27 @@ impl Node {
                 Leads::Nobody => {
                     let Some(error) = self.is_down(queue) else { continue };
                     let Some(question) = self.remote.requests.take(number) else { continue };
-                    self.refuse(&question, error);
+                    self.refuse(&question, error, scope);
                 }
             }
         }
     }
 
     /// The leader of a queue was not reached for too long.
-    pub(super) fn refuse_questions(&self, queue: QueueId, open: Vec<u64>) {
+    pub(super) fn refuse_questions(&self, queue: QueueId, open: Vec<u64>, scope: &mut Scope<'_>) {
         for number in open {
             let Some(error) = self.is_down(queue) else { return };
             if let Some(question) = self.remote.requests.take(number) {
-                self.refuse(&question, error);
+                self.refuse(&question, error, scope);
             }
         }
     }
 
-    fn refuse(&self, question: &Question, error: BrokerError) {
+    fn refuse(&self, question: &Question, error: BrokerError, scope: &mut Scope<'_>) {
         question.answer(match &question.wanted {
             Wanted::Finished { consumer } => return finish(consumer),
             Wanted::Consuming { consumer, .. } => {
-                return self.consuming(question, consumer, Err(error));
+                return self.consuming(question, consumer, Err(error), scope);
             }
             Wanted::Got { .. } => Answer::Got(Err(error)),
             Wanted::Purged { .. } => Answer::Purged(Err(error)),
@@ -262,7 +265,7 @@ impl Node {
     /// This node leads the queue of a question itself.
     fn answer_here(&self, question: Question, scope: &mut Scope<'_>) {
         let Some(cell) = self.queues.get(question.queue) else {
-            return self.queue_gone(&question, scope.now);
+            return self.queue_gone(&question, scope);
         };
         let now = scope.now;
         match &question.wanted {
@@ -272,15 +275,10 @@ impl Node {
                 }
                 let spec = consumer.local_spec();
                 // The answer has to be there before what the consumer is handed.
-                let is_new = self.with_queue(&cell, scope, |queue, fx| {
-                    let taken = queue.consume(spec, now, fx);
-                    let is_new = taken.is_ok() && !consumer.is_told();
-                    question.answer_consumer(consumer, taken);
-                    is_new
+                let turn = self.with_queue(&cell, scope, |queue, fx| {
+                    question.answer_consumer(consumer, queue.consume(spec, now, fx))
                 });
-                if is_new {
-                    self.tell_of_consumer(&consumer.handle, (cell.id, &consumer.spec), scope);
-                }
+                self.tell_of_turn(consumer, turn, scope);
             }
             Wanted::Finished { consumer } => finish(consumer),
             Wanted::Got { channel, no_ack } => {
@@ -294,7 +292,7 @@ impl Node {
                 question.answer(Answer::Purged(Ok(n)));
             }
             // What is not durable does not move to another node.
-            Wanted::Applied { .. } => self.queue_gone(&question, now),
+            Wanted::Applied { .. } => self.queue_gone(&question, scope),
             Wanted::Counts { .. } | Wanted::Declared { .. } | Wanted::Deleted { .. } => {
                 let counts = self.with_queue(&cell, scope, |queue, _| {
                     queue.touch(now);
@@ -306,10 +304,10 @@ impl Node {
     }
 
     /// The queue of a question was deleted.
-    pub(super) fn queue_gone(&self, question: &Question, now: Timestamp) {
+    fn queue_gone(&self, question: &Question, scope: &mut Scope<'_>) {
         if let Wanted::Applied { shape, .. } = &question.wanted {
             // rabbitmq: to delete or unbind what is not there is no error
-            if let Some(answer) = shape(self, Ok(Outcome::Deleted { existed: false }), now) {
+            if let Some(answer) = shape(self, Ok(Outcome::Deleted { existed: false }), scope.now) {
                 question.answer(answer);
             }
             return;
@@ -317,7 +315,7 @@ impl Node {
         question.answer(match &question.wanted {
             Wanted::Finished { consumer } => return finish(consumer),
             Wanted::Consuming { consumer, .. } => {
-                return question.answer_consumer(consumer, Ok(()));
+                return self.consuming(question, consumer, Ok(None), scope);
             }
             Wanted::Got { .. } => Answer::Got(Ok(None)),
             Wanted::Purged { .. } => Answer::Purged(Ok(0)),
@@ -330,10 +328,10 @@ impl Node {
     }
 
     /// Answers all questions of a queue that was deleted.
-    pub(super) fn answer_gone(&self, queue: QueueId, now: Timestamp) {
+    pub(super) fn answer_gone(&self, queue: QueueId, scope: &mut Scope<'_>) {
         for number in self.remote.requests.of_queue(queue) {
             if let Some(question) = self.remote.requests.take(number) {
-                self.queue_gone(&question, now);
+                self.queue_gone(&question, scope);
             }
         }
     }
@@ -355,10 +353,7 @@ impl Node {
         };
         match (&question.wanted, told) {
             (Wanted::Consuming { consumer, .. }, Told::Consuming(taken)) => {
-                if taken.is_ok() && !consumer.is_told() {
-                    self.tell_of_consumer(&consumer.handle, (queue, &consumer.spec), scope);
-                }
-                self.consuming(&question, consumer, taken);
+                self.consuming(&question, consumer, taken, scope);
             }
             (Wanted::Finished { consumer }, Told::Finished) => finish(consumer),
             (Wanted::Got { channel, no_ack }, Told::Got(found)) => {
@@ -383,13 +378,29 @@ impl Node {
         question: &Question,
         consumer: &Consumer,
         taken: Result<Option<u64>, BrokerError>,
+        scope: &mut Scope<'_>,
     ) {
         if taken.is_err()
             && let Some(far) = self.remote.far(question.queue)
         {
             far.state.lock().drop_consumer(consumer.spec.id);
         }
-        question.answer_consumer(consumer, taken.map(|offset| consumer.begins(offset)));
+        let turn = question.answer_consumer(consumer, taken.map(|offset| consumer.begins(offset)));
+        self.tell_of_turn(consumer, turn, scope);
+    }
+
+    fn tell_of_turn(&self, consumer: &Consumer, turn: Option<Turn>, scope: &mut Scope<'_>) {
+        let Consumer { queue_name, spec, handle, .. } = consumer;
+        match turn {
+            Some(Turn::Begun) => {
+                self.tell_of(handle, scope, |client| client.consumes(queue_name, spec));
+                if self.is_deleted(consumer.queue) {
+                    self.cancel_with_queue(consumer, scope);
+                }
+            }
+            Some(Turn::Lost) => self.tell_cancelled(consumer, scope),
+            None => {}
+        }
     }
 
     fn got(
@@ -459,20 +470,22 @@ fn finish(consumer: &Arc<Consumer>) {
     consumer.handle.mailbox.retry(Retry::Cancel(Arc::clone(consumer)));
 }
 
-/// Tells a client that its consumer is gone.
-pub(super) fn cancelled(consumer: &Consumer) {
-    let (channel, consumer_id) = (consumer.spec.channel, consumer.spec.id);
-    consumer.handle.mailbox.post(Event::Cancelled { channel, consumer: consumer_id });
+/// What the answer of a leader has made of a consumer.
+#[derive(Clone, Copy)]
+enum Turn {
+    Begun,
+    Lost,
 }
 
 impl Question {
     /// The client of a consumer that is moved to another leader waits for no answer, and hears only if that does not take it.
-    fn answer_consumer(&self, consumer: &Consumer, taken: Result<(), BrokerError>) {
-        if !consumer.tell() {
-            self.answer(Answer::Consuming(taken));
-        } else if taken.is_err() && !consumer.is_gone() {
-            cancelled(consumer);
+    fn answer_consumer(&self, consumer: &Consumer, taken: Result<(), BrokerError>) -> Option<Turn> {
+        let is_taken = taken.is_ok();
+        if consumer.tell() {
+            return (!is_taken && !consumer.is_gone()).then_some(Turn::Lost);
         }
+        self.answer(Answer::Consuming(taken));
+        is_taken.then_some(Turn::Begun)
     }
 
     fn answer(&self, answer: Answer) {

@@ -18,6 +18,7 @@ impl Node {
         let mut scope = Scope::new(now);
         let mut asked = self.remote.requests.of_clients();
         for far in self.remote.all_far() {
+            self.end_if_deleted(&far, &mut scope);
             let is_reached = match self.leader_of(far.id) {
                 Leads::Here => true,
                 Leads::There(node) => self.remote.is_linked(node),
@@ -32,7 +33,7 @@ impl Node {
                 state.refuse_publishes()
             };
             self.tell_publishers(told, &mut scope);
-            self.refuse_questions(far.id, questions);
+            self.refuse_questions(far.id, questions, &mut scope);
         }
         self.finish(&mut scope);
     }

@@ -384,6 +384,21 @@ fn a_get_that_waits_is_answered_when_its_queue_is_deleted() {
 }
 
 #[test]
+fn nobody_waits_for_a_queue_that_was_deleted_after_it_was_looked_up() {
+    let cluster = Cluster::new(2);
+    let queue = cluster.declare(1, "q");
+    let mut client = cluster.client(2);
+    cluster.propose(1, Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
+    let spec = client.spec(0);
+    let id = client.consume(queue, spec);
+    assert!(matches!(client.answer(), Answer::Consuming(Ok(()))));
+    assert_eq!(client.cancelled, [id]);
+    client.call(Call::Purge { queue });
+    assert!(matches!(client.answer(), Answer::Purged(Ok(0))));
+    assert!(cluster.node(2).remote.far(queue).is_none());
+}
+
+#[test]
 fn a_consumer_that_asked_for_it_is_cancelled_when_the_leader_changes() {
     let cluster = Cluster::new(3);
     cluster.mirror_all();

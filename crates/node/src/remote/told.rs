@@ -5,7 +5,6 @@ use leveret_cluster::replication::wire::proxy::Tell;
 use leveret_engine::{ConnectionId, ConsumerId, QueueId, SettleOutcome, Timestamp};
 
 use super::consumer::delivery;
-use super::requests::cancelled;
 use crate::effects::Scope;
 use crate::node::Node;
 
@@ -30,7 +29,9 @@ impl Node {
                 Some(delivery) => self.delivered(from, queue, consumer, delivery),
                 None => tracing::error!(node = %from, "a delivery with damaged messages"),
             },
-            Tell::Cancelled { queue, consumer } => self.cancelled_by_leader(from, queue, consumer),
+            Tell::Cancelled { queue, consumer } => {
+                self.cancelled_by_leader(from, queue, consumer, &mut scope)
+            }
             Tell::Recall { queue, consumer } => self.recalled(from, queue, consumer),
             Tell::Reply { token, block } => self.replied(from, &token, &block),
             Tell::Answer { request, queue, told } => {
@@ -56,7 +57,13 @@ impl Node {
         self.hand_over(&far, scope);
     }
 
-    fn cancelled_by_leader(&self, from: NodeId, queue: QueueId, id: ConsumerId) {
+    fn cancelled_by_leader(
+        &self,
+        from: NodeId,
+        queue: QueueId,
+        id: ConsumerId,
+        scope: &mut Scope<'_>,
+    ) {
         let Some(consumer) = self.far_consumer(queue, id) else { return };
         if consumer.attached_to() != Some(from) || consumer.is_gone() {
             return;
@@ -65,6 +72,6 @@ impl Node {
             far.state.lock().drop_consumer(id);
         }
         consumer.leave();
-        cancelled(&consumer);
+        self.tell_cancelled(&consumer, scope);
     }
 }
