@@ -1,82 +1,246 @@
-"""Clients on all nodes use a few queues while they declare and delete them: nobody is left waiting."""
+"""Clients on all nodes do anything to a few queues at once, while leaders move and policies change.
+
+Everything has to be answered, and in the end the nodes agree on what there is. This finds races between threads, which the
+simulators do not have.
+"""
 import collections
 import concurrent.futures
 import os
 import random
+import signal
+import subprocess
+import threading
 import time
+import uuid
 
 import pika
 import pytest
 
-from nodes import curl
+from nodes import BINARY, curl, until
 
 SECONDS = float(os.environ.get("LEVERET_CHURN_SECONDS", "3"))
 PATIENCE = 30
 QUEUES = ["churn-1", "churn-2"]
 KINDS = {
     "mirrored": {"durable": True},
-    "quorum": {"durable": True, "arguments": {"x-queue-type": "quorum"}},
+    "quorum": {"durable": True, "arguments": {"x-queue-type": "quorum", "x-delivery-limit": -1}},
     "auto-delete": {"durable": True, "auto_delete": True},
     "transient": {}}
+POLICIES = [{"ha-mode": "all"}, *({"ha-mode": "exactly", "ha-params": n} for n in (1, 2))]
+KEEPING = "declare count bind unbind publish fan_out commit get consume cancel recover reopen reconnect".split()
+PERSISTENT = pika.BasicProperties(delivery_mode=2)
+
+
+def for_a_while():
+    end = time.monotonic() + SECONDS
+    return iter(lambda: time.monotonic() < end, False)
 
 
 class Client:
     def __init__(self, node, kind):
-        self.connection = pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", node.amqp))
-        self.kind, self.doing, self.done = kind, None, collections.Counter()
+        self.node, self.kind, self.doing = node, kind, None
+        self.done, self.confirmed, self.acked, self.new = collections.Counter(), set(), set(), []
+        self.connect()
+
+    def connect(self):
+        self.connection = pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", self.node.amqp))
+        self.broker = self.node.process
         self.open()
 
     def open(self):
         self.channel = self.connection.channel()
         self.channel.confirm_delivery()
+        self.channel.basic_qos(prefetch_count=random.choice([0, 1, 10]))
 
-    def steps(self, queue):
+    def publish(self, channel, queue):
+        bodies = [uuid.uuid4().hex.encode() for _ in range(3)]
+        for body in bodies:
+            channel.basic_publish("", queue, body, PERSISTENT)
+        return bodies
+
+    def commit(self, queue):
+        with self.connection.channel() as channel:
+            channel.tx_select()
+            bodies = self.publish(channel, queue)
+            channel.tx_commit()
+        self.confirmed.update(bodies)
+
+    def settle(self, channel, method, _, body, chance=0.6):
+        if not method:
+            return
+        if body and not method.redelivered:
+            self.new.append(body)
+        if random.random() < chance:
+            channel.basic_ack(method.delivery_tag)
+            self.acked.add(body)
+        else:
+            channel.basic_nack(method.delivery_tag)
+
+    def step(self, name, queue):
         channel = self.channel
-        return {
+        {
             "declare": lambda: channel.queue_declare(queue, **self.kind),
             "count": lambda: channel.queue_declare(queue, passive=True),
             "bind": lambda: channel.queue_bind(queue, "amq.fanout"),
-            "publish": lambda: [channel.basic_publish("", queue, "x") for _ in range(5)],
-            "fan out": lambda: channel.basic_publish("amq.fanout", "", "x"),
-            "get": lambda: channel.basic_get(queue),
-            "consume": lambda: channel.basic_consume(queue, lambda *_: None),
+            "unbind": lambda: channel.queue_unbind(queue, "amq.fanout"),
+            "publish": lambda: self.confirmed.update(self.publish(channel, queue)),
+            "fan_out": lambda: channel.basic_publish("amq.fanout", "", ""),
+            "commit": lambda: self.commit(queue),
+            "get": lambda: self.settle(channel, *channel.basic_get(queue)),
+            "consume": lambda: channel.basic_consume(queue, self.settle),
             "cancel": lambda: [channel.basic_cancel(tag) for tag in channel.consumer_tags[:1]],
+            "recover": lambda: channel.consumer_tags or channel.basic_recover(requeue=True),
+            "reopen": lambda: (channel.close(), self.open()),
+            "reconnect": lambda: (self.connection.close(), self.connect()),
             "purge": lambda: channel.queue_purge(queue),
-            "delete": lambda: channel.queue_delete(queue)}
+            "delete": lambda: channel.queue_delete(queue),
+        }[name]()
 
-    def churn(self):
-        end = time.monotonic() + SECONDS
-        while time.monotonic() < end:
-            self.doing, step = random.choice(list(self.steps(random.choice(QUEUES)).items()))
+    def churn(self, steps):
+        # A new leader waits a while for what clients have, and pika settles nothing while it waits for a get.
+        steps = list(set(steps) - {random.choice(["get", "consume"])})
+        for _ in for_a_while():
+            self.attempt(random.choice(steps), steps)
+
+    def attempt(self, name, steps):
+        self.doing = name
+        try:
             try:
-                step()
-                self.done[self.doing] += 1
+                self.step(name, random.choice(QUEUES))
+                self.connection.process_data_events()
+                self.done[name] += 1
             except pika.exceptions.ChannelClosedByBroker as closed:
-                assert closed.reply_text.startswith("NOT_FOUND - no queue"), (self.doing, closed)
+                assert "delete" in steps and closed.reply_code == 404, (name, closed)
                 self.open()
-            except pika.exceptions.NackError:
-                self.done["refused"] += 1
+        except pika.exceptions.AMQPConnectionError as lost:
+            assert self.broker.wait(10) in (0, -signal.SIGKILL), (name, lost)
+            until(lambda: curl(self.node.http, "health/checks/is-in-service"))
+            self.connect()
         self.doing = None
 
-    def end(self):
+    def delete(self):
         self.doing = "wait to be cancelled"
         for queue in QUEUES:
             self.channel.queue_delete(queue)
         self.channel.start_consuming()
-        self.connection.close()
         self.doing = None
 
+    def empty(self):
+        """Takes what is ready, and says whether nothing is left, not with anybody else either."""
+        for queue in QUEUES:
+            while (got := self.channel.basic_get(queue))[0]:
+                self.settle(self.channel, *got, chance=1)
+        left = curl(self.node.http, "queues?columns=messages,consumers")
+        print(left)
+        return left == [{"messages": 0, "consumers": 0}] * len(QUEUES)
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_everything_is_answered_while_queues_come_and_go(nodes, kind):
-    curl(nodes[0].http, "policies/%2F/ha", "PUT", {"pattern": "^churn", "definition": {"ha-mode": "all"}})
+
+def move(nodes):
+    """Says how often a leader was moved; that is refused where there is no queue, or no mirror in sync."""
+    moves = 0
+    for _ in for_a_while():
+        curl(random.choice(nodes).http, "policies/%2F/ha", "PUT", {"pattern": "^churn", "definition": random.choice(POLICIES)})
+        for node in nodes:
+            words = [BINARY, "ctl", "--data-dir", node.data, "transfer_queue_leader", random.choice(QUEUES), node.name]
+            moves += subprocess.run(words, capture_output=True).returncode == 0
+            time.sleep(random.random() / 5)
+    return moves
+
+
+def restart(nodes):
+    """Kills one after the other, or tells it to stop; says how many."""
+    curl(nodes[0].http, "policies/%2F/ha", "PUT", {"pattern": "^churn", "definition": POLICIES[0]})
+    restarts = 0
+    for _ in for_a_while():
+        time.sleep(1)
+        node = random.choice(nodes)
+        until(lambda: node.can_be_missed() and curl(node.http, "health/checks/node-is-mirror-sync-critical"))
+        random.choice([node.process.kill, node.process.terminate])()
+        node.process.wait()
+        time.sleep(random.random() * 2)
+        node.start()
+        until(lambda: curl(node.http, "health/checks/is-in-service"))
+        restarts += 1
+    return restarts
+
+
+def together(clients, work, *beside):
+    # Not waited for: threads that are not answered end with the brokers.
+    threads = concurrent.futures.ThreadPoolExecutor(len(clients) + len(beside))
+    begun = [threads.submit(work, client) for client in clients] + [threads.submit(each) for each in beside]
+    done, waiting = concurrent.futures.wait(begun, SECONDS + PATIENCE)
+    for each in done:
+        each.result()
+    assert not waiting, str([client.doing for client in clients])
+
+
+def is_alike(nodes, what):
+    seen = {str(sorted(map(str, curl(node.http, what)))) for node in nodes}
+    print("seen:", *seen)
+    return len(seen) == 1
+
+
+def churn(nodes, kind, steps, operate):
     clients = [Client(node, KINDS[kind]) for node in nodes * 4]
-    threads = concurrent.futures.ThreadPoolExecutor(len(clients))
-    for work in Client.churn, Client.end:
-        done, waiting = concurrent.futures.wait([threads.submit(work, client) for client in clients], SECONDS + PATIENCE)
-        for each in done:
-            each.result()
-        assert not waiting, str([client.doing for client in clients])
-    done = sum((client.done for client in clients), collections.Counter())
-    print(dict(done))
-    assert done["delete"] and done["publish"]
+    for queue in QUEUES:
+        clients[0].step("declare", queue)
+    together(clients, lambda client: client.churn(steps), lambda: print({operate.__name__: operate(nodes)}))
+    together(clients, lambda client: client.attempt("declare", steps))
+    print({"steps": sum(sum(client.done.values()) for client in clients)})
+    for what in "queues?columns=name,node", "bindings":
+        until(lambda: is_alike(nodes, what), PATIENCE)
+    return clients
+
+
+@pytest.mark.parametrize("operate", [move, restart])
+@pytest.mark.parametrize("kind", KINDS)
+def test_everything_is_answered_while_queues_come_and_go(nodes, kind, operate):
+    together(churn(nodes, kind, [*KEEPING, "purge", "delete"], operate), Client.delete)
+
+
+@pytest.mark.parametrize("operate", [move, restart])
+@pytest.mark.parametrize("kind", ["mirrored", "quorum"])
+def test_nothing_is_lost_or_left_behind_in_queues_that_stay(nodes, kind, operate):
+    clients = churn(nodes, kind, KEEPING, operate)
+    consumers = sum(len(client.channel.consumer_tags) for client in clients)
+    until(lambda: sum(clients[0].channel.queue_declare(queue, passive=True).method.consumer_count for queue in QUEUES) == consumers, PATIENCE)
+    together(clients, lambda client: client.step("reopen", None))
+    until(clients[0].empty, PATIENCE)
+    confirmed, acked, new = ([body for client in clients for body in getattr(client, what)] for what in ("confirmed", "acked", "new"))
+    assert confirmed and not set(confirmed) - set(acked)
+    assert len(new) == len(set(new))
+
+
+def test_workers_that_declare_one_name_at_once_share_a_queue(nodes):
+    clients = [Client(node, {}) for node in nodes * 2]
+    start, names = threading.Barrier(len(clients), timeout=PATIENCE), [f"q{n}" for n in range(100)]
+
+    def begin(client):
+        for name in names:
+            start.wait()
+            client.step("declare", name)
+            client.step("consume", name)
+
+    together(clients, begin)
+    assert {clients[0].channel.queue_declare(name).method.consumer_count for name in names} == {len(clients)}
+
+
+def test_an_exclusive_queue_is_a_lock(nodes):
+    lock, owners = threading.Lock(), set()
+
+    def contend(client):
+        for _ in for_a_while():
+            try:
+                client.step("declare", "lock")
+            except pika.exceptions.ChannelClosedByBroker as closed:
+                assert closed.reply_code == 405
+                client.open()
+                continue
+            assert lock.acquire(blocking=False)
+            owners.add(client)
+            client.step("count", "lock")
+            lock.release()
+            client.step("delete", "lock")
+
+    together([Client(node, {"exclusive": True}) for node in nodes * 2], contend)
+    assert len(owners) > 1

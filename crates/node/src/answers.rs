@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leveret_cluster::Proposed;
 use leveret_engine::command::Outcome;
 use leveret_engine::{
-    BrokerError, ChannelKey, Command, QueueKind, QueueMeta, ResourceName, Timestamp,
+    BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, ResourceName, Timestamp,
 };
 use leveret_protocol::{Answer, Counts, Declared, Event};
 
@@ -35,7 +35,7 @@ impl Node {
         if let Some(queue) = self.far_transient(&command) {
             let (command, shape) = (Box::new(command), Arc::new(shape));
             let wanted = Wanted::Applied { channel, command, shape };
-            self.question(Question { queue, handle: Some(Arc::clone(handle)), wanted }, now);
+            self.question(Question { queue, handle: Arc::clone(handle), wanted }, now);
             return None;
         }
         let shape_later = shape.clone();
@@ -77,11 +77,11 @@ impl Node {
         })
     }
 
-    /// What a `queue.declare` is answered with; `None` if the queue's leader is asked for it.
+    /// What a `queue.declare` is answered with; `None` if other nodes have to be heard first.
     pub(crate) fn declared_for(
         &self,
-        handle: &Arc<Handle>,
-        channel: ChannelKey,
+        (handle, channel): (&Arc<Handle>, ChannelKey),
+        declare: &Arc<QueueDeclare>,
         outcome: Outcome,
         now: Timestamp,
     ) -> Option<Answer> {
@@ -90,22 +90,23 @@ impl Node {
             return Some(Answer::Declared(Err(error)));
         };
         self.queues.churn().declared();
-        let empty = |queue| Some(Answer::Declared(Ok(Declared { queue, ready: 0, consumers: 0 })));
+        let empty = |queue| Declared { queue, ready: 0, consumers: 0 };
         if self.leads(queue.id) {
-            let Some(cell) = self.queues.get(queue.id) else { return empty(queue) };
-            return Some(Answer::Declared(Ok(self.declared(queue, &cell, now))));
+            let declared = match self.queues.get(queue.id) {
+                Some(cell) => self.declared(queue, &cell, now),
+                None => empty(queue),
+            };
+            return self.once_named((handle, channel), declare, declared);
         }
         if created {
-            return empty(queue);
+            return Some(Answer::Declared(Ok(empty(queue))));
         }
         if let Some(error) = self.nobody_leads(queue.id) {
             return Some(Answer::Declared(Err(error)));
         }
-        let (id, handle) = (queue.id, Some(Arc::clone(handle)));
-        self.question(
-            Question { queue: id, handle, wanted: Wanted::Declared { channel, queue } },
-            now,
-        );
+        let (id, handle) = (queue.id, Arc::clone(handle));
+        let wanted = Wanted::Declared { channel, queue, declare: Arc::clone(declare) };
+        self.question(Question { queue: id, handle, wanted }, now);
         None
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_engine::queue::ops::OpIndex;
-use leveret_engine::{ChannelKey, ConsumerId};
+use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare};
 use leveret_protocol::Event;
 use parking_lot::Mutex;
 
@@ -41,12 +41,14 @@ pub(crate) enum Retry {
     },
     /// The end of a consumer for which nothing more comes from another node.
     Cancel(Arc<Consumer>),
+    /// A `queue.declare` whose queue went before it was answered: another node may have given the name away, too.
+    Declare { channel: ChannelKey, declare: Arc<QueueDeclare> },
 }
 
 impl Retry {
     pub(crate) fn channel(&self) -> ChannelKey {
         match self {
-            Self::Get { channel, .. } => *channel,
+            Self::Get { channel, .. } | Self::Declare { channel, .. } => *channel,
             Self::Cancel(consumer) => consumer.spec.channel,
         }
     }

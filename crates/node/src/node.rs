@@ -284,6 +284,8 @@ impl Node {
 
     /// Proposes a change of the topology. `Some` is the outcome; with `None` it is told to `done`, later.
     pub fn propose(&self, command: Command, now: Timestamp, done: Done) -> Option<Proposed> {
+        let names = matches!(command.deed(), Command::DeclareQueue(it) if !it.effective_durable());
+        let _held = names.then(|| self.hold_names());
         self.meta.propose(command, now, done)
     }
 

@@ -94,11 +94,11 @@ impl<'n, 's> Ports<'n, 's> {
 
     /// Declares a queue. What is in one that exists is asked of its leader.
     fn declare(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
-        let (command, handle) = (Command::DeclareQueue(declare), Arc::clone(self.handle));
-        let now = self.scope.now;
+        let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
+        let (declare, now) = (Arc::new(declare), self.scope.now);
         self.node.propose_for(self.handle, channel, command, now, move |node, proposed, now| {
             match proposed {
-                Ok(outcome) => node.declared_for(&handle, channel, outcome, now),
+                Ok(outcome) => node.declared_for((&handle, channel), &declare, outcome, now),
                 Err(error) => Some(Answer::Declared(Err(error))),
             }
         })
@@ -138,7 +138,7 @@ impl<'n, 's> Ports<'n, 's> {
 
     /// Asks the leader of a queue, which is another node.
     fn question(&self, queue: QueueId, wanted: Wanted) -> Option<Answer> {
-        let handle = Some(Arc::clone(self.handle));
+        let handle = Arc::clone(self.handle);
         self.node.question(Question { queue, handle, wanted }, self.scope.now);
         None
     }
@@ -165,6 +165,7 @@ impl<'n, 's> Ports<'n, 's> {
         consumer: ConsumerId,
         hand_over: HandOver,
     ) -> Option<Vec<Delivery>> {
+        let _held = self.node.hold_consumers();
         let channel_stays = hand_over == HandOver::AtOnce;
         if let Some(consumer) = self.node.far_consumer(queue, consumer) {
             if channel_stays && self.node.is_served(&consumer) {
@@ -197,7 +198,11 @@ impl<'n, 's> Ports<'n, 's> {
             Retry::Get { queue, channel, no_ack, asked_at } => {
                 self.get_or_wait(&queue, channel, no_ack, asked_at)
             }
+            Retry::Declare { channel, declare } => {
+                self.declare(channel, Arc::unwrap_or_clone(declare))
+            }
             Retry::Cancel(consumer) => {
+                let _held = self.node.hold_consumers();
                 let (queue, id) = (consumer.queue, consumer.spec.id);
                 let last = match self.node.far_consumer(queue, id) {
                     _ if consumer.is_gone() => Vec::new(),
@@ -383,6 +388,7 @@ impl Broker for Ports<'_, '_> {
                 return self.delete(channel, &queue, if_unused, if_empty);
             }
             Call::Consume { queue, spec } => {
+                let _held = self.node.hold_consumers();
                 if self.node.leads(queue) {
                     return Some(Answer::Consuming(self.consume(queue, spec)));
                 }

@@ -34,6 +34,7 @@ mod settling;
 mod stuck;
 mod told;
 mod transient;
+mod unfit;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ use leveret_cluster::replication::wire::proxy::{Ask, Tell};
 use leveret_cluster::replication::{Epoch, Incarnation, Known, NodeId, SessionId};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{ConnectionId, ConsumerId, QueueId, Seq, SeqRange, Timestamp};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
 use crate::connections::Handle;
 use crate::id_map::IdMap;
@@ -58,7 +59,7 @@ pub(crate) use publisher::{UNSETTLED_BYTES_MAX, key_of, session_of};
 use requests::Requests;
 pub(crate) use requests::{Question, Wanted};
 use serving::Serving;
-use transient::Unfit;
+use unfit::Unfit;
 
 /// Where the number of a node begins in the ids of its connections and consumers.
 const NODE_SHIFT: u32 = 48;
@@ -82,6 +83,8 @@ fn session_connection(me: Membership, publisher: Option<&Arc<Handle>>) -> Connec
 #[derive(Default)]
 pub(crate) struct Remote {
     far: RwLock<IdMap<QueueId, Arc<Far>>>,
+    /// See [`Node::hold_consumers`].
+    moving: ReentrantMutex<()>,
     requests: Requests,
     serving: Serving,
     unfit: Unfit,
@@ -258,14 +261,6 @@ impl Node {
 
     fn tell_node(&self, node: NodeId, tell: Tell) {
         self.send_frame(node, Frame::Tell(tell));
-    }
-
-    /// The leader of a queue, if it is another node that is connected.
-    fn linked_leader(&self, queue: QueueId) -> Option<NodeId> {
-        match self.leader_of(queue) {
-            Leads::There(node) if self.remote.is_linked(node) => Some(node),
-            _ => None,
-        }
     }
 }
 

@@ -108,6 +108,7 @@ impl Node {
         let before = self.replicas.lease_until.swap(until.0, Ordering::Relaxed);
         self.tell_operators(now);
         self.refuse_stuck(now);
+        self.retry_unfit(now);
         self.tell_held_up();
         self.journal.loads.try_again();
         if before > now.plus(LAPSES_MS).0 {
@@ -255,7 +256,7 @@ impl Node {
             if fx.ops.is_empty() && copy.is_alone_and_done() {
                 self.end_copy(cell, &mut place, queue, now, fx);
             }
-            turned
+            turned || place.is_none()
         });
         if turned {
             self.retry_gets(cell, scope);

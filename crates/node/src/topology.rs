@@ -129,7 +129,10 @@ impl Node {
             let mut topology = self.topology.write();
             let applied = change(&mut topology)?;
             let records = match (given, &applied) {
-                (Given::Agreed(from), Ok(applied)) => self.peers.follow(&applied.changes, from),
+                (Given::Agreed(from), Ok(applied)) => {
+                    self.share_losses(command, applied);
+                    self.peers.follow(&applied.changes, from)
+                }
                 (Given::Here, Ok(applied)) => {
                     self.share(command, applied);
                     Changes::default()

@@ -172,7 +172,10 @@ impl Node {
     /// Tries calls of `basic.get` again that have waited for a queue.
     pub(crate) fn retry_gets(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
         for ((node, request), asked_at) in self.journal.loads.retry_gets(cell) {
-            self.asked_get(node, request, (cell, Some(asked_at)), scope);
+            // Otherwise that node asks the next leader.
+            if self.leads(cell.id) {
+                self.asked_get(node, request, (cell, Some(asked_at)), scope);
+            }
         }
     }
 }

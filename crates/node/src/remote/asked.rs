@@ -150,6 +150,8 @@ impl Node {
                     .map_or(0, |cell| self.with_queue(&cell, scope, |queue, fx| queue.purge(fx)));
                 answer(request, queue, Told::Purged(n));
             }
+            // Its name may be another queue's by now. The node hears that it is gone, which is its answer.
+            Ask::Apply { queue, .. } if self.is_deleted(queue) => {}
             Ask::Apply { request, queue, command } => {
                 // It concerns this node alone, and so is done at once.
                 let (C::DeleteQueue { .. } | C::Bind(_) | C::Unbind(_)) = command.deed() else {
@@ -178,7 +180,12 @@ impl Node {
                     });
                     (counts.ready, counts.consumers)
                 });
-                answer(request, queue, Told::Counts(counts));
+                let tell = Tell::Answer { request, queue, told: Told::Counts(counts) };
+                if queue.is_transient() {
+                    // It may answer a declare, and until then the queue may lose its name.
+                    return self.tell_once_known(0, from, tell);
+                }
+                self.tell_node(from, tell);
             }
         }
     }

@@ -17,6 +17,12 @@ use crate::mailbox::{Ready, Source};
 use crate::node::Node;
 
 impl Node {
+    /// Keeps consumers where they are, with their queue here or on the way to its leader. Whoever moves them holds this, and so
+    /// does whoever begins or ends one: between the two places it would be missed. It is taken before any other lock.
+    pub(crate) fn hold_consumers(&self) -> Option<impl Sized + '_> {
+        self.membership().map(|_| self.remote.moving.lock())
+    }
+
     /// The consumer of a client of this node, if its queue is led elsewhere.
     pub(crate) fn far_consumer(&self, queue: QueueId, id: ConsumerId) -> Option<Arc<Consumer>> {
         self.membership()?;
@@ -42,7 +48,7 @@ impl Node {
             state.consumers.insert(id, Arc::clone(&consumer));
         }
         let wanted = Wanted::Consuming { consumer, channel };
-        self.question(Question { queue, handle: Some(Arc::clone(handle)), wanted }, now);
+        self.question(Question { queue, handle: Arc::clone(handle), wanted }, now);
     }
 
     /// The queue of a consumer is deleted. One that has not been answered yet is cancelled after that.

@@ -93,6 +93,7 @@ impl Node {
     /// Consumers of this node's clients whose queue is led elsewhere from now on.
     fn move_consumers(&self, queue: QueueId, scope: &mut Scope<'_>) {
         let Some(cell) = self.queues.get(queue) else { return };
+        let _held = self.hold_consumers();
         let (name, specs, taken) = self.with_queue(&cell, scope, |queue, _| {
             let mut taken = self.remote.without_out(queue.id(), queue.taken());
             let left = cell.copy.lock().as_mut().map(|copy| copy.take_left());
@@ -120,6 +121,7 @@ impl Node {
     /// A queue has another leader, the same one in another reign, or the connection to it is new: publishes that are not
     /// settled, consumers and questions go to it, in this order.
     pub(super) fn begin_again(&self, far: &Far, scope: &mut Scope<'_>) {
+        let _held = self.hold_consumers();
         let (leads, epoch) = self.reign_of(far.id);
         let mut cancelled = Vec::new();
         let (consumers, late, ended) = {
@@ -175,7 +177,7 @@ impl Node {
         // Not those that are asked only now.
         let open = self.remote.requests.of_queue(far.id);
         self.attach(far.id, leads, consumers, scope);
-        self.ask_again(far.id, open, scope);
+        self.ask_leader(far.id, open, scope);
         for consumer in cancelled {
             self.tell_cancelled(&consumer, scope);
         }
@@ -226,7 +228,7 @@ impl Node {
                 Leads::There(_) => {
                     let (channel, handle) = (consumer.spec.channel, Arc::clone(&consumer.handle));
                     let wanted = Wanted::Consuming { consumer, channel };
-                    self.question(Question { queue, handle: Some(handle), wanted }, scope.now);
+                    self.question(Question { queue, handle, wanted }, scope.now);
                 }
                 Leads::Here => {
                     let (spec, now) = (consumer.local_spec(), scope.now);
@@ -313,6 +315,7 @@ impl Node {
     pub(crate) fn link_silent(&self, node: NodeId, now: Timestamp) {
         self.remote.heard.write().remove(&node);
         self.forget_known(node);
+        self.remote.unfit.forget(node);
         let mut scope = Scope::new(now);
         self.take_leave(node, &mut scope);
         self.finish(&mut scope);

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use leveret_cluster::replication::NodeId;
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::Tell;
-use leveret_engine::ChannelKey;
-use leveret_protocol::{Answer, Event};
+use leveret_engine::{ChannelKey, QueueDeclare};
+use leveret_protocol::{Answer, Declared, Event};
 use parking_lot::Mutex;
 
 use super::Remote;
 use crate::connections::Handle;
+use crate::mailbox::Retry;
 use crate::node::Node;
 
 /// Who knows how much of what is not durable.
@@ -43,6 +44,13 @@ enum HeldAnswer {
         handle: Arc<Handle>,
         channel: ChannelKey,
         answer: Answer,
+    },
+    /// It holds only if the queue has kept its name.
+    Declared {
+        handle: Arc<Handle>,
+        channel: ChannelKey,
+        declare: Arc<QueueDeclare>,
+        declared: Declared,
     },
     /// For a client of another node, which has asked this one.
     Node {
@@ -93,6 +101,25 @@ impl Node {
         None
     }
 
+    /// The same for a declare of a queue that is led here. Another node may have given the name of one that is not durable away at
+    /// the same time; it tells of that before it says that it knows this one, so then it is clear [who has it](super::unfit).
+    pub(crate) fn once_named(
+        &self,
+        (handle, channel): (&Arc<Handle>, ChannelKey),
+        declare: &Arc<QueueDeclare>,
+        declared: Declared,
+    ) -> Option<Answer> {
+        if declared.queue.durable || self.membership().is_none() {
+            return Some(Answer::Declared(Ok(declared)));
+        }
+        let (handle, declare) = (Arc::clone(handle), Arc::clone(declare));
+        let answer = HeldAnswer::Declared { handle, channel, declare, declared };
+        let upto = self.remote.told_upto();
+        self.remote.spread.0.lock().held.push(Held { upto, answer });
+        self.answer_held();
+        None
+    }
+
     /// Tells a node something once all nodes know what they were told after `before`.
     pub(super) fn tell_once_known(&self, before: u64, node: NodeId, tell: Tell) {
         let mut known = self.remote.spread.0.lock();
@@ -121,6 +148,14 @@ impl Node {
             match held.answer {
                 HeldAnswer::Client { handle, channel, answer } => {
                     handle.mailbox.post(Event::Answer { channel, answer });
+                }
+                HeldAnswer::Declared { handle, channel, declare, declared } => {
+                    if self.has_lost_name(&declared.queue) {
+                        handle.mailbox.retry(Retry::Declare { channel, declare });
+                    } else {
+                        let answer = Answer::Declared(Ok(declared));
+                        handle.mailbox.post(Event::Answer { channel, answer });
+                    }
                 }
                 HeldAnswer::Node { node, tell } => self.tell_node(node, tell),
             }

@@ -7,8 +7,8 @@ use leveret_cluster::Proposed;
 use leveret_cluster::replication::NodeId;
 use leveret_cluster::replication::wire::proxy::{Ask, Done, How, Told};
 use leveret_engine::{
-    BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, HandOver, Outcome, QueueId,
-    QueueMeta, ResourceName, Seq, SeqRange, Timestamp,
+    BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, HandOver, Outcome, QueueDeclare,
+    QueueId, QueueMeta, ResourceName, Seq, SeqRange, Timestamp,
 };
 use leveret_protocol::{Answer, Counts, Declared, Event};
 use parking_lot::Mutex;
@@ -43,8 +43,8 @@ struct Open {
 /// A question, and who wants to know.
 pub(crate) struct Question {
     pub(crate) queue: QueueId,
-    /// The client; a consumer that is moved has nobody who waits.
-    pub(crate) handle: Option<Arc<Handle>>,
+    /// The client.
+    pub(crate) handle: Arc<Handle>,
     pub(crate) wanted: Wanted,
 }
 
@@ -66,7 +66,7 @@ pub(crate) enum Wanted {
     /// A change that the queue's node makes; and what the client is answered.
     Applied { channel: ChannelKey, command: Box<Command>, shape: Shape },
     /// The same for a declare.
-    Declared { channel: ChannelKey, queue: Arc<QueueMeta> },
+    Declared { channel: ChannelKey, queue: Arc<QueueMeta>, declare: Arc<QueueDeclare> },
     /// The same, to delete the queue then.
     Deleted { channel: ChannelKey, queue: Arc<QueueMeta>, if_unused: bool, if_empty: bool },
 }
@@ -143,7 +143,7 @@ impl Requests {
     /// Takes out what a connection asked.
     fn of_connection(&self, id: ConnectionId) -> Vec<Question> {
         let mut inner = self.inner.lock();
-        let its = |open: &Open| open.question.handle.as_ref().is_some_and(|handle| handle.id == id);
+        let its = |open: &Open| open.question.handle.id == id;
         let taken: Vec<_> = inner.open.extract_if(.., |_, open| its(open)).collect();
         taken.into_iter().map(|(_, open)| open.question).collect()
     }
@@ -163,7 +163,7 @@ impl Requests {
     pub(super) fn of_clients(&self) -> BTreeMap<QueueId, Vec<u64>> {
         let mut of_queues: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let inner = self.inner.lock();
-        for (number, open) in inner.open.iter().filter(|(_, open)| open.question.handle.is_some()) {
+        for (number, open) in &inner.open {
             of_queues.entry(open.question.queue).or_default().push(*number);
         }
         of_queues
@@ -187,12 +187,9 @@ impl Node {
         // So that a change of leader is noticed.
         let far = self.remote.far_or_new(queue);
         let number = self.remote.requests.open(question);
-        if let Some(leader) = self.linked_leader(queue)
-            && let Some(ask) = self.remote.requests.asking(number, leader)
-        {
-            self.ask(leader, ask);
-        }
         let mut scope = Scope::new(now);
+        // It may be this node by now.
+        self.ask_leader(queue, vec![number], &mut scope);
         self.end_if_deleted(&far, &mut scope);
         self.finish(&mut scope);
     }
@@ -212,8 +209,8 @@ impl Node {
         Some(BrokerError::HomeNodeDown { queue, node: self.home_node(meta.id) })
     }
 
-    /// Asks questions of a queue again, whose leader is another one now or is connected again.
-    pub(super) fn ask_again(&self, queue: QueueId, open: Vec<u64>, scope: &mut Scope<'_>) {
+    /// Puts open questions to whoever leads their queue now.
+    pub(super) fn ask_leader(&self, queue: QueueId, open: Vec<u64>, scope: &mut Scope<'_>) {
         let leads = self.leader_of(queue);
         for number in open {
             match leads {
@@ -282,10 +279,13 @@ impl Node {
             }
             Wanted::Finished { consumer } => finish(consumer),
             Wanted::Got { channel, no_ack } => {
-                if let Some(handle) = &question.handle {
-                    let (queue, channel, no_ack) = (cell, *channel, *no_ack);
-                    handle.mailbox.retry(Retry::Get { queue, channel, no_ack, asked_at: None });
-                }
+                let (queue, channel, no_ack) = (cell, *channel, *no_ack);
+                question.handle.mailbox.retry(Retry::Get {
+                    queue,
+                    channel,
+                    no_ack,
+                    asked_at: None,
+                });
             }
             Wanted::Purged { .. } => {
                 let n = self.with_queue(&cell, scope, |queue, fx| queue.purge(fx));
@@ -320,8 +320,9 @@ impl Node {
             Wanted::Got { .. } => Answer::Got(Ok(None)),
             Wanted::Purged { .. } => Answer::Purged(Ok(0)),
             Wanted::Counts { .. } | Wanted::Applied { .. } => Answer::Counts(Ok(None)),
-            Wanted::Declared { queue, .. } => {
-                Answer::Declared(Ok(Declared { queue: Arc::clone(queue), ready: 0, consumers: 0 }))
+            Wanted::Declared { channel, declare, .. } => {
+                let (channel, declare) = (*channel, Arc::clone(declare));
+                return question.handle.mailbox.retry(Retry::Declare { channel, declare });
             }
             Wanted::Deleted { .. } => Answer::Deleted(Ok(0)),
         });
@@ -437,6 +438,7 @@ impl Node {
 
     /// A connection is gone, and wants no answer any more.
     pub(crate) fn forget_questions_of(&self, handle: &Handle) {
+        let _held = self.hold_consumers();
         for question in self.remote.requests.of_connection(handle.id) {
             if let Wanted::Consuming { consumer, .. } = &question.wanted {
                 self.cancel_far(consumer, HandOver::WhenSettled);
@@ -454,7 +456,7 @@ impl Node {
             }
             Wanted::Deleted { channel, queue, if_unused, if_empty } => {
                 let flags = (*if_unused, *if_empty);
-                let Some(handle) = &question.handle else { return };
+                let handle = &question.handle;
                 let answer = self.delete_counted(handle, *channel, queue, flags, told, scope.now);
                 if let Some(answer) = answer {
                     question.answer(answer);
@@ -489,9 +491,6 @@ impl Question {
     }
 
     fn answer(&self, answer: Answer) {
-        if let Some(handle) = &self.handle {
-            let channel = self.wanted.channel();
-            handle.mailbox.post(Event::Answer { channel, answer });
-        }
+        self.handle.mailbox.post(Event::Answer { channel: self.wanted.channel(), answer });
     }
 }

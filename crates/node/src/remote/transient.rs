@@ -1,28 +1,17 @@
 //! What is not durable, on all nodes: each tells the others of its own queues, and of exchanges and bindings that were
 //! made on it. Queues go with their node; exchanges and bindings stay as long as any node does.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::Transient;
 use leveret_cluster::replication::{ClusterCommand, Incarnation, NodeId};
 use leveret_engine::{
-    Applied, BindingSpec, Command, Destination, Outcome, QueueDeclare, QueueId, QueueMeta,
-    Timestamp, Topology,
+    Applied, BindingSpec, Command, Destination, QueueId, QueueMeta, Timestamp, Topology,
 };
-use parking_lot::Mutex;
 
 use crate::node::Node;
 use crate::peers::Leads;
-
-/// Commands of one node that do not fit what is known here yet, at most: such as a binding from an exchange that a third
-/// node tells of later.
-const UNFIT_MAX: usize = 10_000;
-
-/// What other nodes have told and could not be applied yet.
-#[derive(Default)]
-pub(super) struct Unfit(Mutex<BTreeMap<NodeId, Vec<Command>>>);
 
 /// The bits of a start that the id of a transient queue has.
 fn short(incarnation: Incarnation) -> u32 {
@@ -32,6 +21,18 @@ fn short(incarnation: Incarnation) -> u32 {
 /// Whether a queue that is not durable was made in this start of a node.
 fn is_of(queue: QueueId, incarnation: Incarnation) -> bool {
     queue.is_transient() && queue.boot() == short(incarnation)
+}
+
+/// Vhost and name of the queue that a command deletes, binds or unbinds.
+pub(super) fn changed_queue(command: &Command) -> Option<(&str, &str)> {
+    match command.deed() {
+        Command::DeleteQueue { vhost, name, .. } => Some((vhost, name)),
+        Command::Bind(spec) | Command::Unbind(spec) => match &spec.destination {
+            Destination::Queue(name) => Some((&spec.vhost, name)),
+            Destination::Exchange(_) => None,
+        },
+        _ => None,
+    }
 }
 
 impl Node {
@@ -50,14 +51,7 @@ impl Node {
     /// change.
     pub(crate) fn far_transient(&self, command: &Command) -> Option<QueueId> {
         self.membership()?;
-        let (vhost, name) = match command.deed() {
-            Command::DeleteQueue { vhost, name, .. } => (vhost, name),
-            Command::Bind(spec) | Command::Unbind(spec) => match &spec.destination {
-                Destination::Queue(name) => (&spec.vhost, name),
-                Destination::Exchange(_) => return None,
-            },
-            _ => return None,
-        };
+        let (vhost, name) = changed_queue(command)?;
         let queue = self.topology.read().queue(vhost, name).filter(|queue| !queue.durable)?.id;
         (self.home_of_transient(queue) != Leads::Here).then_some(queue)
     }
@@ -66,13 +60,24 @@ impl Node {
     /// changes in their order.
     pub(crate) fn share(&self, command: &Command, applied: &Applied) {
         let Some(me) = self.membership() else { return };
-        let commands = applied.to_tell(command, |queue| is_of(queue.id, me.incarnation));
+        self.tell_others(&applied.to_tell(command, |queue| is_of(queue.id, me.incarnation)));
+    }
+
+    /// The same for queues that something took away which was agreed on: a node may have heard of that before it heard of them.
+    pub(crate) fn share_losses(&self, command: &Command, applied: &Applied) {
+        let Some(me) = self.membership() else { return };
+        let mut commands = applied.to_tell(command, |queue| is_of(queue.id, me.incarnation));
+        commands.retain(|command| matches!(command, Command::DeleteQueue { .. }));
+        self.tell_others(&commands);
+    }
+
+    fn tell_others(&self, commands: &[Command]) {
         if commands.is_empty() {
             return;
         }
         let number = self.remote.tell_next();
         for node in self.remote.linked.read().keys() {
-            let commands = commands.clone();
+            let commands = commands.to_vec();
             self.send_frame(*node, Frame::Transient(Transient { all: false, number, commands }));
         }
     }
@@ -99,76 +104,16 @@ impl Node {
     /// Takes what another node says of what it has.
     pub(crate) fn others_have(&self, from: NodeId, told: Transient, now: Timestamp) {
         let Transient { all, number, commands } = told;
-        let mut unfit = self.remote.unfit.0.lock().remove(&from).unwrap_or_default();
         if all {
-            unfit.clear();
+            self.remote.unfit.forget(from);
             for command in self.outdated(from, &commands) {
-                self.follow_other(&command, now);
+                self.follow_told(&command, now);
             }
         }
-        unfit.extend(commands);
-        // What one command needs may come later in the list, or from another node.
-        let mut rest = self.follow_all(unfit, now);
-        rest.truncate(UNFIT_MAX);
-        if !rest.is_empty() {
-            self.remote.unfit.0.lock().insert(from, rest);
-        }
-        self.retry_unfit(from, now);
+        self.follow_other(from, commands, now);
         self.note_known(from, number);
         if all {
             self.link_back(from, now);
-        }
-    }
-
-    fn retry_unfit(&self, but: NodeId, now: Timestamp) {
-        let others: Vec<_> = {
-            let unfit = self.remote.unfit.0.lock();
-            unfit.keys().copied().filter(|node| *node != but).collect()
-        };
-        for node in others {
-            let Some(unfit) = self.remote.unfit.0.lock().remove(&node) else { continue };
-            let rest = self.follow_all(unfit, now);
-            if !rest.is_empty() {
-                self.remote.unfit.0.lock().insert(node, rest);
-            }
-        }
-    }
-
-    /// Applies commands in order; gives back those that do not fit.
-    fn follow_all(&self, commands: Vec<Command>, now: Timestamp) -> Vec<Command> {
-        commands.into_iter().filter(|command| !self.follow_other(command, now)).collect()
-    }
-
-    /// Applies what another node has told. False if it does not fit, and might do so later.
-    fn follow_other(&self, command: &Command, now: Timestamp) -> bool {
-        if let Command::DeclareQueue(declare) = command {
-            self.make_way(declare, now);
-        }
-        let settled = self.follow_told(command, now);
-        match (command, settled) {
-            // A name that is taken here by another queue.
-            (Command::DeclareQueue(declare), Some(Ok(Outcome::QueueDeclared { queue, .. }))) => {
-                declare.id == Some(queue.id)
-            }
-            (Command::DeleteQueue { .. } | Command::Unbind(_), _) => true,
-            (Command::DeleteExchange { .. }, _) => true,
-            (_, settled) => matches!(settled, Some(Ok(_))),
-        }
-    }
-
-    /// Two nodes have given a name to a queue at the same time: the one that started first keeps it, as all nodes see it.
-    fn make_way(&self, declare: &QueueDeclare, now: Timestamp) {
-        let known = self.topology.read().queue(&declare.vhost, &declare.name).cloned();
-        let later = known.filter(|known| {
-            !known.durable && declare.id.is_some_and(|id| id.is_transient() && id < known.id)
-        });
-        let Some(known) = later else { return };
-        let delete = Self::delete_command(&known);
-        if self.home_of_transient(known.id) == Leads::Here {
-            // Nobody waits for the outcome.
-            let _ = self.propose(delete, now, Box::new(|_| {}));
-        } else {
-            self.follow_told(&delete, now);
         }
     }
 

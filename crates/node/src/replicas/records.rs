@@ -68,6 +68,7 @@ impl Node {
         self.with_queue(&cell, &mut scope, |queue, fx| {
             self.follow_record(&cell, queue, &known, now, fx);
         });
+        self.retry_gets(&cell, &mut scope);
         self.finish(&mut scope);
     }
 

@@ -1,11 +1,16 @@
 //! What is not durable, seen from other nodes.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::task::Waker;
+
 use leveret_cluster::replication::{ClusterCommand, Incarnation, NodeId};
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::{
     BindingSpec, Body, Command, Destination, NewRecord, Outcome, QueueId, Settlement, Table,
 };
 use leveret_protocol::{Answer, Broker as _, Call};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
 use super::support::{Cluster, NOW, bodies, durable};
 use crate::peers::Leads;
@@ -253,4 +258,55 @@ fn a_dead_letter_leaves_its_queue_when_the_other_node_has_it() {
     other.call(Call::Get { queue: dead, no_ack: true });
     let Answer::Got(Ok(Some((delivery, _)))) = other.answer() else { panic!("nothing was got") };
     assert_eq!(bodies(&[delivery]), ["a"]);
+}
+
+#[test]
+fn of_clients_that_declare_one_exclusive_queue_at_once_one_has_it() {
+    let cluster = Cluster::new(3);
+    cluster.flow();
+    let mut clients = [1, 2, 3].map(|n| cluster.client(n));
+    for client in &mut clients {
+        let exclusive_owner = Some(client.channel.connection);
+        client.call(Call::DeclareQueue(QueueDeclare { exclusive_owner, ..transient("q") }));
+    }
+    cluster.flow();
+    let has_it = clients.map(|mut client| matches!(client.answer(), Answer::Declared(Ok(_))));
+    assert_eq!(has_it, [true, false, false]);
+}
+
+/// Nodes declare one name and change the queue that is theirs, while each connection takes its own time.
+#[test]
+fn nodes_agree_on_a_name_in_whatever_order_they_hear_of_each_other() {
+    for seed in 0..500 {
+        let (cluster, mut random) = (Cluster::new(3), StdRng::seed_from_u64(seed));
+        let known = |n| cluster.node(n).topology.read().queue("/", "q").map(|queue| queue.id);
+        let mut under_way: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+        cluster.flow();
+        for _ in 0..40 {
+            let (n, from) = (random.random_range(1..=3), random.random_range(1..=3));
+            let (node, id) = (cluster.node(n), known(n));
+            if let Some(frame) = under_way.entry((from, n)).or_default().pop_front() {
+                node.frame(NodeId(from), frame, NOW);
+            } else if id.is_none_or(|id| node.leads(id)) {
+                cluster.propose(
+                    n,
+                    match (id, random.random_range(0..3)) {
+                        (None, _) => Command::DeclareQueue(transient("q")),
+                        (_, 0) => Command::Bind(bind("q")),
+                        (_, 1) => Command::Unbind(bind("q")),
+                        _ => Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id },
+                    },
+                );
+            }
+            for (to, frame) in node.take_frames(Waker::noop()) {
+                under_way.entry((n, to.0)).or_default().push_back(frame);
+            }
+        }
+        for ((from, to), frames) in under_way {
+            frames.into_iter().for_each(|frame| cluster.node(to).frame(NodeId(from), frame, NOW));
+        }
+        cluster.flow();
+        let seen = [1, 2, 3].map(|n| (known(n), n_bindings(&cluster, n)));
+        assert_eq!(seen, [seen[0]; 3], "seed {seed}");
+    }
 }
