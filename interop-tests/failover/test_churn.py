@@ -244,3 +244,33 @@ def test_an_exclusive_queue_is_a_lock(nodes):
 
     together([Client(node, {"exclusive": True}) for node in nodes * 2], contend)
     assert len(owners) > 1
+
+
+@pytest.mark.parametrize("durable", [False, True])
+def test_a_subscription_holds_though_the_last_one_of_its_exchange_goes_at_that_moment(nodes, durable):
+    def is_routed(publisher, key):
+        try:
+            publisher.channel.basic_publish("news", key, "", mandatory=True)
+            return True
+        except pika.exceptions.AMQPChannelError:
+            publisher.open()
+            return False
+
+    def subscribe(client):
+        publishers, queue = [Client(node, {}) for node in nodes], client.node.name
+        for _ in for_a_while():
+            client.step("declare", queue)
+            client.channel.exchange_declare("news", durable=durable, auto_delete=True)
+            try:
+                client.channel.queue_bind(queue, "news")
+            except pika.exceptions.ChannelClosedByBroker as closed:
+                assert closed.reply_code == 404
+                client.open()
+                continue
+            publisher = random.choice(publishers)
+            # A durable one may go, and is made again.
+            until(lambda: is_routed(publisher, queue), PATIENCE / 2 if durable else 0)
+            assert client.channel.queue_delete(queue).method.message_count == 1
+            time.sleep(random.random() / 100)
+
+    together([Client(node, {"exclusive": True}) for node in nodes], subscribe)

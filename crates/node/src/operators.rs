@@ -8,7 +8,7 @@ mod outbox;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
 
 use leveret_cluster::replication::wire::Frame;
@@ -35,6 +35,7 @@ pub(crate) struct Operators {
     counts: [AtomicU64; ClusterEvent::ALL.len()],
     outbox: Mutex<Outbox>,
     sender: Mutex<Sender>,
+    warned_of_no_mirrors: AtomicBool,
 }
 
 /// Whether there is somebody who sends notices elsewhere.
@@ -185,6 +186,24 @@ impl Node {
         if has_two {
             let (kind, queue) = (queue.kind.name(), queue.resource());
             tracing::warn!(kind, "{queue} has two copies and stands still when one is down");
+        }
+    }
+
+    /// RabbitMQ mirrors queues that are not durable as well. Said once: there may be one for each request.
+    pub(crate) fn warn_of_no_mirrors(&self, change: &Change) {
+        let (Change::QueueAdded(queue) | Change::QueueChanged(queue)) = change else { return };
+        let mut policies = queue.policy.iter().chain(&queue.operator_policy);
+        if !queue.durable
+            && queue.exclusive_owner.is_none()
+            && self.membership().is_some()
+            && policies.any(|policy| policy.get("ha-mode").is_some())
+            && !self.operators.warned_of_no_mirrors.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                "{} is not durable, so it gets no mirrors and goes with its node: declare it as durable. \
+                 `leveret ctl list_queues name durable policy` shows others like it",
+                queue.resource()
+            );
         }
     }
 

@@ -59,8 +59,10 @@ impl StateMachine for Node {
     fn apply(&self, agreed: &Agreed, from: NodeId, now: Timestamp) -> Answer {
         match agreed {
             Agreed::Topology(command) => {
-                let settled = self.change(command, Given::Agreed(from), now, |topology| {
-                    Some(topology.apply_agreed(command, now))
+                let settled = self.keeping_bindings(command, now, |note| {
+                    self.change(command, Given::Agreed(from), now, |topology| {
+                        Some(topology.apply_agreed(command, now).inspect(note))
+                    })
                 });
                 let gone = || Err(BrokerError::ShuttingDown).into();
                 Answer::Topology(settled.unwrap_or_else(gone))
@@ -117,6 +119,11 @@ impl Node {
         self.change(command, Given::Told, now, change).map(|settled| settled.outcome)
     }
 
+    /// Makes a binding of this node again that went with its exchange, and tells the others of it.
+    pub(crate) fn bind_again(&self, bind: &Command, now: Timestamp) {
+        self.change(bind, Given::Here, now, |topology| Some(topology.follow(bind, now)));
+    }
+
     /// Changes the topology and acts on it: before anyone can see it what must be, the rest at once afterwards.
     fn change(
         &self,
@@ -134,7 +141,7 @@ impl Node {
                     self.peers.follow(&applied.changes, from)
                 }
                 (Given::Here, Ok(applied)) => {
-                    self.share(command, applied);
+                    self.share(&topology, command, applied);
                     Changes::default()
                 }
                 _ => Changes::default(),
@@ -147,8 +154,9 @@ impl Node {
             };
             let changes = applied.as_ref().map(|applied| applied.changes.clone());
             let changes = changes.unwrap_or_default();
-            if is_own {
-                changes.iter().for_each(|change| self.warn_of_two_copies(change));
+            for change in changes.iter().filter(|_| is_own) {
+                self.warn_of_two_copies(change);
+                self.warn_of_no_mirrors(change);
             }
             let mut aftermath: Vec<_> = changes
                 .into_iter()

@@ -22,6 +22,13 @@ impl Topology {
         self.carry_out(command, now)
     }
 
+    /// What other nodes are told before a binding: its exchange, if that may just have gone there with its last one.
+    #[must_use]
+    pub fn before_binding(&self, spec: &BindingSpec) -> Option<Command> {
+        let source = self.exchange(&spec.vhost, &spec.source)?;
+        (source.auto_delete && !source.durable).then(|| declare_exchange(source))
+    }
+
     /// The commands that make everything again that is not durable: exchanges, then queues that `own` says are this node's,
     /// then bindings, but for those of other nodes' queues.
     #[must_use]
@@ -55,6 +62,24 @@ impl Topology {
 }
 
 impl Applied {
+    /// If a durable auto-delete exchange was agreed to go while something that is not durable was bound to it: what makes it again,
+    /// and those bindings.
+    #[must_use]
+    pub fn collected_too_early(&self, command: &Command) -> Option<(Command, Vec<BindingSpec>)> {
+        let Command::CollectExchange { name, .. } = command.deed() else { return None };
+        let (mut declare, mut bindings) = (None, Vec::new());
+        for change in &self.changes {
+            match change {
+                Change::ExchangeRemoved(it) if it.name == *name => {
+                    declare = Some(declare_exchange(it))
+                }
+                Change::BindingRemoved(it) if it.source == *name => bindings.push((**it).clone()),
+                _ => {}
+            }
+        }
+        Some((declare.filter(|_| !bindings.is_empty())?, bindings))
+    }
+
     /// What other nodes have to be told of a command that was [offered](Topology::offer) and applied at once. `own` says which queues are this
     /// node's.
     #[must_use]
@@ -67,7 +92,9 @@ impl Applied {
                 }
                 Change::ExchangeRemoved(exchange) if !exchange.durable => {
                     let (vhost, name) = (exchange.vhost.clone(), exchange.name.clone());
-                    out.push(Command::DeleteExchange { vhost, name, if_unused: false });
+                    // One that went with its last binding stays where another has come meanwhile.
+                    let if_unused = !matches!(command.deed(), Command::DeleteExchange { name: meant, .. } if *meant == name);
+                    out.push(Command::DeleteExchange { vhost, name, if_unused });
                 }
                 Change::QueueAdded(queue) if !queue.durable && own(queue) => {
                     out.push(declare(queue));

@@ -58,9 +58,13 @@ impl Node {
 
     /// Tells the other nodes of what has changed here and is not durable. The topology is locked, so that they hear of
     /// changes in their order.
-    pub(crate) fn share(&self, command: &Command, applied: &Applied) {
+    pub(crate) fn share(&self, topology: &Topology, command: &Command, applied: &Applied) {
         let Some(me) = self.membership() else { return };
-        self.tell_others(&applied.to_tell(command, |queue| is_of(queue.id, me.incarnation)));
+        let mut commands = applied.to_tell(command, |queue| is_of(queue.id, me.incarnation));
+        if let Some(Command::Bind(spec)) = commands.last() {
+            commands.splice(..0, topology.before_binding(spec));
+        }
+        self.tell_others(&commands);
     }
 
     /// The same for queues that something took away which was agreed on: a node may have heard of that before it heard of them.

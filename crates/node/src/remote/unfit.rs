@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use leveret_cluster::replication::NodeId;
-use leveret_engine::{Command, Outcome, QueueDeclare, QueueMeta, Timestamp};
+use leveret_engine::{Applied, Command, Outcome, QueueDeclare, QueueMeta, Timestamp};
 use parking_lot::Mutex;
 
 use super::transient::changed_queue;
@@ -51,8 +51,52 @@ impl Node {
         self.membership().map(|_| self.remote.unfit.0.lock())
     }
 
+    /// Lets `apply` do what was agreed on, and show what came of it.
+    ///
+    /// One node may take a durable auto-delete exchange for unused while another binds something to it that is not durable.
+    /// Such a binding waits on all nodes, and its own node declares the exchange again.
+    pub(crate) fn keeping_bindings<R>(
+        &self,
+        command: &Command,
+        now: Timestamp,
+        apply: impl FnOnce(&mut dyn FnMut(&Applied)) -> R,
+    ) -> R {
+        let is_of_exchange =
+            matches!(command.deed(), Command::CollectExchange { .. } | Command::DeclareExchange(_));
+        let Some(me) = self.membership().filter(|_| is_of_exchange) else {
+            return apply(&mut |_| {});
+        };
+        let (mut waiting, mut lost) = (self.remote.unfit.0.lock(), None);
+        let done = apply(&mut |applied| lost = applied.collected_too_early(command));
+        self.fit_all(&mut waiting, now);
+        if let (Command::DeclareExchange(declare), Some(own)) =
+            (command.deed(), waiting.get_mut(&me.node))
+        {
+            let its = |bind: &mut Command| binds_from(bind, &declare.vhost, &declare.name);
+            own.extract_if(.., its).for_each(|bind| self.bind_again(&bind, now));
+        }
+        let Some((declare, bindings)) = lost else { return done };
+        let mut any_own = false;
+        for bind in bindings.into_iter().map(Command::Bind) {
+            let home = match self.far_transient(&bind).map(|queue| self.home_of_transient(queue)) {
+                None => me.node,
+                Some(Leads::There(node)) => node,
+                Some(_) => continue,
+            };
+            any_own |= home == me.node;
+            waiting.entry(home).or_default().push(bind);
+        }
+        drop(waiting);
+        if any_own {
+            // Nobody waits for the outcome.
+            let _ = self.propose(declare, now, Box::new(|_| {}));
+        }
+        done
+    }
+
     fn fit_all(&self, waiting: &mut Waiting, now: Timestamp) {
-        for node in waiting.keys().copied().collect::<Vec<_>>() {
+        let me = self.membership().map(|me| me.node);
+        for node in waiting.keys().copied().filter(|node| Some(*node) != me).collect::<Vec<_>>() {
             let commands = waiting.remove(&node).unwrap_or_default();
             self.fit(waiting, node, commands, now);
         }
@@ -60,6 +104,7 @@ impl Node {
 
     fn fit(&self, waiting: &mut Waiting, from: NodeId, commands: Vec<Command>, now: Timestamp) {
         let mut unfit = waiting.remove(&from).unwrap_or_default();
+        let mut exchange = None;
         for command in commands {
             if let Command::DeclareQueue(declare) = &command {
                 self.make_way(declare, waiting, now);
@@ -67,7 +112,13 @@ impl Node {
             // It names a queue that waits, and so does not mean the one that has the name here.
             let is_behind = changed_queue(&command)
                 .is_some_and(|queue| unfit.iter().any(|it| declared_queue(it) == Some(queue)));
-            let is_applied = !is_behind && self.try_told(&command, now);
+            let fits = |command| !is_behind && self.try_told(command, now);
+            // An exchange is told right before its binding if it goes with the last one, and may do so between the two.
+            let is_applied = fits(&command)
+                || matches!(command, Command::Bind(_))
+                    && exchange.as_ref().is_some_and(fits)
+                    && fits(&command);
+            exchange = matches!(command, Command::DeclareExchange(_)).then(|| command.clone());
             if matches!(
                 command,
                 Command::DeleteQueue { .. } | Command::DeleteExchange { .. } | Command::Unbind(_)
@@ -129,6 +180,10 @@ fn declared_queue(command: &Command) -> Option<(&str, &str)> {
     Some((&declare.vhost, &declare.name))
 }
 
+fn binds_from(command: &Command, vhost: &str, exchange: &str) -> bool {
+    matches!(command, Command::Bind(spec) if *spec.vhost == *vhost && *spec.source == *exchange)
+}
+
 /// Whether a command leaves nothing of an earlier one of the same node.
 fn takes_back(command: &Command, earlier: &Command) -> bool {
     match (command, earlier) {
@@ -139,8 +194,8 @@ fn takes_back(command: &Command, earlier: &Command) -> bool {
         (Command::DeleteExchange { vhost, name, .. }, Command::DeclareExchange(declare)) => {
             (vhost, name) == (&declare.vhost, &declare.name)
         }
-        (Command::DeleteExchange { vhost, name, .. }, Command::Bind(bound)) => {
-            (vhost, name) == (&bound.vhost, &bound.source)
+        (Command::DeleteExchange { vhost, name, if_unused: false }, _) => {
+            binds_from(earlier, vhost, name)
         }
         _ => false,
     }
