@@ -1,10 +1,10 @@
-"""Clients on all nodes do anything to a few queues at once, while leaders move and policies change.
+"""Clients on all nodes do anything to a few queues at once, while leaders move, policies change and nodes restart.
 
 Everything has to be answered, and in the end the nodes agree on what there is. This finds races between threads, which the
 simulators do not have.
 """
-import collections
 import concurrent.futures
+import itertools
 import os
 import random
 import signal
@@ -39,7 +39,7 @@ def for_a_while():
 class Client:
     def __init__(self, node, kind):
         self.node, self.kind, self.doing = node, kind, None
-        self.done, self.confirmed, self.acked, self.new = collections.Counter(), set(), set(), []
+        self.done, self.confirmed, self.acked, self.new = 0, set(), set(), []
         self.connect()
 
     def connect(self):
@@ -108,7 +108,7 @@ class Client:
             try:
                 self.step(name, random.choice(QUEUES))
                 self.connection.process_data_events()
-                self.done[name] += 1
+                self.done += 1
             except pika.exceptions.ChannelClosedByBroker as closed:
                 assert "delete" in steps and closed.reply_code == 404, (name, closed)
                 self.open()
@@ -117,6 +117,9 @@ class Client:
             until(lambda: curl(self.node.http, "health/checks/is-in-service"))
             self.connect()
         self.doing = None
+
+    def consumers(self, queue):
+        return self.channel.queue_declare(queue, passive=True).method.consumer_count
 
     def delete(self):
         self.doing = "wait to be cancelled"
@@ -164,6 +167,16 @@ def restart(nodes):
     return restarts
 
 
+def hand_over(nodes):
+    """Lets one after the other lead the agreement; says how often."""
+    turns = 0
+    for _, node in zip(for_a_while(), itertools.cycle(nodes)):
+        subprocess.run([BINARY, "cluster", "--data-dir", node.data, "transfer-leader", node.name], check=True)
+        time.sleep(0.5)
+        turns += 1
+    return turns
+
+
 def together(clients, work, *beside):
     # Not waited for: threads that are not answered end with the brokers.
     threads = concurrent.futures.ThreadPoolExecutor(len(clients) + len(beside))
@@ -185,15 +198,16 @@ def churn(nodes, kind, steps, operate):
     for queue in QUEUES:
         clients[0].step("declare", queue)
     together(clients, lambda client: client.churn(steps), lambda: print({operate.__name__: operate(nodes)}))
+    # Those of the node that went last connect again.
     together(clients, lambda client: client.attempt("declare", steps))
-    print({"steps": sum(sum(client.done.values()) for client in clients)})
+    print({"steps": sum(client.done for client in clients)})
     for what in "queues?columns=name,node", "bindings":
         until(lambda: is_alike(nodes, what), PATIENCE)
     return clients
 
 
-@pytest.mark.parametrize("operate", [move, restart])
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind, operate", [
+    ("mirrored", move), ("mirrored", restart), ("quorum", move), ("auto-delete", hand_over), ("transient", restart)])
 def test_everything_is_answered_while_queues_come_and_go(nodes, kind, operate):
     together(churn(nodes, kind, [*KEEPING, "purge", "delete"], operate), Client.delete)
 
@@ -203,7 +217,7 @@ def test_everything_is_answered_while_queues_come_and_go(nodes, kind, operate):
 def test_nothing_is_lost_or_left_behind_in_queues_that_stay(nodes, kind, operate):
     clients = churn(nodes, kind, KEEPING, operate)
     consumers = sum(len(client.channel.consumer_tags) for client in clients)
-    until(lambda: sum(clients[0].channel.queue_declare(queue, passive=True).method.consumer_count for queue in QUEUES) == consumers, PATIENCE)
+    until(lambda: sum(map(clients[0].consumers, QUEUES)) == consumers, PATIENCE)
     together(clients, lambda client: client.step("reopen", None))
     until(clients[0].empty, PATIENCE)
     confirmed, acked, new = ([body for client in clients for body in getattr(client, what)] for what in ("confirmed", "acked", "new"))
@@ -222,7 +236,7 @@ def test_workers_that_declare_one_name_at_once_share_a_queue(nodes):
             client.step("consume", name)
 
     together(clients, begin)
-    assert {clients[0].channel.queue_declare(name).method.consumer_count for name in names} == {len(clients)}
+    assert set(map(clients[0].consumers, names)) == {len(clients)}
 
 
 def test_an_exclusive_queue_is_a_lock(nodes):

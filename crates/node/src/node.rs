@@ -307,7 +307,7 @@ impl Node {
     }
 
     /// Whether a queue that was known here is gone. It is so before those are answered who wait for it: whoever asks this after
-    /// he has begun to wait is either among them or hears it here.
+    /// beginning to wait is either among them or hears it here.
     pub(crate) fn is_deleted(&self, id: QueueId) -> bool {
         self.queues.get(id).is_none()
     }

@@ -17,7 +17,8 @@
 //! other nodes as it knows its own.
 //!
 //! *Invariants:* what is published by one connection to one queue is handed over in its order, by one thread at a time. No
-//! queue is locked while a lock of this module is held.
+//! queue is locked while a lock of this module is held, but for [`Node::hold_names`] and [`Node::hold_consumers`], which
+//! come before all others, in this order.
 
 mod asked;
 mod consumer;

@@ -18,7 +18,7 @@ use crate::node::Node;
 
 impl Node {
     /// Keeps consumers where they are, with their queue here or on the way to its leader. Whoever moves them holds this, and so
-    /// does whoever begins or ends one: between the two places it would be missed. It is taken before any other lock.
+    /// does whoever begins or ends one: between the two places it would be missed.
     pub(crate) fn hold_consumers(&self) -> Option<impl Sized + '_> {
         self.membership().map(|_| self.remote.moving.lock())
     }

@@ -178,9 +178,15 @@ async fn transfer(
     if !control.consensus.standing().voters.contains(&node) {
         return no(format!("node {node} has no vote, so that it cannot lead"));
     }
-    control.consensus.transfer(node);
     let leads = async {
-        while control.consensus.standing().leader != Some(node) {
+        let mut asked = None;
+        while let leader = control.consensus.standing().leader
+            && leader != Some(node)
+        {
+            // A third node may win the election.
+            if std::mem::replace(&mut asked, leader) != leader && leader.is_some() {
+                control.consensus.transfer(node);
+            }
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };

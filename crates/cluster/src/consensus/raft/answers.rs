@@ -107,10 +107,12 @@ impl Answers {
                 }
             }
             Question::Propose(batch) => self.propose(&batch).await?,
-            Question::Lead => {
-                self.proposals.lead();
-                Answered::Noted
-            }
+            Question::Lead if self.leads() => Answered::Noted,
+            // Not in turn with proposals: they may be waiting for a leader.
+            Question::Lead => match self.raft.trigger().elect().await {
+                Ok(()) => Answered::Noted,
+                Err(error) => refused(&error),
+            },
             Question::Transfer(to) => {
                 self.proposals.transfer(NodeId(to));
                 Answered::Noted

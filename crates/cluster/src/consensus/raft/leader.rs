@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
+use openraft::{BasicNode, Raft, RaftMetrics};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -147,7 +147,11 @@ impl Leader {
         silent(true);
         let mut metrics = self.raft.metrics();
         let led = async {
-            while metrics.borrow_and_update().current_leader != Some(to) {
+            // Once it asks for votes it takes no more entries from here, and without the last one it gets none.
+            sleep(HAND_OVER_EVERY).await;
+            let _ = metrics.wait_for(|now| !lacks_entries(now, to)).await;
+            while metrics.borrow_and_update().current_leader.is_none_or(|leader| leader == self.me)
+            {
                 let asked = self.ways.ask(to, &Question::Lead, HAND_OVER_EVERY).await;
                 if asked.is_err() {
                     return;
@@ -159,4 +163,10 @@ impl Leader {
         let _ = tokio::time::timeout(HANDED_OVER_WITHIN, led).await;
         silent(false);
     }
+}
+
+/// Whether this node leads and has entries that another one has not.
+fn lacks_entries(metrics: &RaftMetrics<u64, BasicNode>, node: u64) -> bool {
+    let has = metrics.replication.as_ref().and_then(|nodes| nodes.get(&node));
+    has.is_some_and(|has| has.map(|last| last.index) < metrics.last_log_index)
 }

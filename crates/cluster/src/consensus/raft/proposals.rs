@@ -43,9 +43,7 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(15);
 pub(super) struct Proposals {
     inner: Mutex<Inner>,
     wake: Notify,
-    /// Told when this node is to lead.
-    called: Notify,
-    /// Told when another one is to, and who.
+    /// Told when a node is to lead, and who.
     moved: Notify,
     to: Mutex<Option<NodeId>>,
     /// Whether this node lets another one lead.
@@ -204,11 +202,6 @@ impl Proposals {
         *self.figures.lock()
     }
 
-    /// This node is to lead as soon as it can.
-    pub(super) fn lead(&self) {
-        self.called.notify_one();
-    }
-
     /// Another node is to lead, if it is there.
     pub(super) fn transfer(&self, to: NodeId) {
         *self.to.lock() = Some(to);
@@ -273,10 +266,6 @@ impl Proposals {
                     if let Some(to) = to {
                         leader.hand_over(to.0, &self.yields).await;
                     }
-                    continue;
-                }
-                () = self.called.notified() => {
-                    raft.trigger().elect().await.map_err(|error| error.to_string())?;
                     continue;
                 }
             };
