@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_engine::{Budget, Delivery, Timestamp};
+use leveret_engine::{Budget, Delivery, SeqRange, Settle, Settlement, Timestamp};
 use leveret_protocol::{
     Connection, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Put, Watchers,
 };
@@ -252,10 +252,9 @@ impl Session {
                 Source::Far(consumer) => self.node.take_far(consumer, budget, taken),
             };
             for delivery in self.deliveries.drain(..) {
-                // A consumer that was cancelled has nothing to take any more.
-                let known = self.connection.deliver(&delivery, &mut self.out);
-                debug_assert!(known, "a queue handed out messages for a consumer that is gone");
-                if watched {
+                if !self.connection.deliver(&delivery, &mut self.out) {
+                    self.node.give_back(&entry.source, &delivery, &mut scope);
+                } else if watched {
                     tapped.push(delivery);
                 }
             }
@@ -283,5 +282,20 @@ impl Session {
             self.traced = (version, self.connection.is_traced(&self.node.topology.read()));
         }
         self.traced.1
+    }
+}
+
+impl Node {
+    /// Messages were taken for a consumer that its connection does not know: its queue is being deleted, or has begun to be led
+    /// here and has taken it, and that answer is still in the mailbox.
+    #[cold]
+    fn give_back(&self, source: &Source, delivery: &Delivery, scope: &mut Scope<'_>) {
+        let Source::Queue(cell) = source else {
+            return debug_assert!(false, "a consumer that is gone has nothing to take");
+        };
+        debug_assert!(self.is_deleted(cell.id) || self.membership().is_some());
+        let range = SeqRange { first: delivery.first_seq, n: delivery.n };
+        let settle = Settle { consumer: Some(delivery.consumer), range, how: Settlement::Requeue };
+        self.settle_own(cell, &[settle], scope);
     }
 }
