@@ -4,10 +4,13 @@ Everything has to be answered, and in the end the nodes agree on what there is. 
 simulators do not have.
 """
 import concurrent.futures
+import contextlib
 import itertools
 import os
+import pathlib
 import random
 import signal
+import socket
 import subprocess
 import threading
 import time
@@ -15,6 +18,7 @@ import uuid
 
 import pika
 import pytest
+from pika.spec import Basic, Channel, Connection, Queue
 
 from nodes import BINARY, curl, until
 
@@ -27,13 +31,32 @@ KINDS = {
     "auto-delete": {"durable": True, "auto_delete": True},
     "transient": {}}
 POLICIES = [{"ha-mode": "all"}, *({"ha-mode": "exactly", "ha-params": n} for n in (1, 2))]
-KEEPING = "declare count bind unbind publish fan_out commit get consume cancel recover reopen reconnect".split()
+KEEPING = "declare count bind unbind publish fan_out commit get consume cancel recover reopen reconnect vanish".split()
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
 def for_a_while():
     end = time.monotonic() + SECONDS
     return iter(lambda: time.monotonic() < end, False)
+
+
+def vanish(node, queue):
+    """Asks for much without waiting for answers, as asynchronous clients do, and is gone in the midst of them."""
+    methods = [(0, Connection.StartOk({}, response="\0guest\0guest")), (0, Connection.TuneOk(9, 131072)), (0, Connection.Open())]
+    for channel in 1, 2, 3:
+        asked = [Channel.Open(), Basic.Qos(prefetch_count=5)]
+        for tag in range(random.randrange(8)):
+            asked.append(random.choice([
+                Basic.Consume(queue=queue, consumer_tag=str(tag), nowait=tag % 2), Basic.Cancel(str(tag - 1)),
+                Basic.Get(queue=queue), Basic.Recover(requeue=True), Queue.Declare(exclusive=True)]))
+        asked += random.choice([[], [Channel.Close(200, "", 0, 0)], [Basic.Ack(9999)]])
+        methods += [(channel, method) for method in asked]
+    methods += random.choice([[], [(0, Connection.Close(200, "", 0, 0))]])
+    frames = [pika.frame.ProtocolHeader(), *itertools.starmap(pika.frame.Method, methods)]
+    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", node.amqp)) as opened:
+        opened.sendall(b"".join(frame.marshal() for frame in frames))
+        opened.recv(1)
+        time.sleep(random.choice([0, 0.001, 0.01]))
 
 
 class Client:
@@ -92,6 +115,7 @@ class Client:
             "recover": lambda: channel.consumer_tags or channel.basic_recover(requeue=True),
             "reopen": lambda: (channel.close(), self.open()),
             "reconnect": lambda: (self.connection.close(), self.connect()),
+            "vanish": lambda: vanish(self.node, queue),
             "purge": lambda: channel.queue_purge(queue),
             "delete": lambda: channel.queue_delete(queue),
         }[name]()
@@ -136,6 +160,10 @@ class Client:
         left = curl(self.node.http, "queues?columns=messages,consumers")
         print(left)
         return left == [{"messages": 0, "consumers": 0}] * len(QUEUES)
+
+
+def rest(_):
+    """A new leader would take back what was left with clients that are gone, and hide it."""
 
 
 def move(nodes):
@@ -203,6 +231,7 @@ def churn(nodes, kind, steps, operate):
     print({"steps": sum(client.done for client in clients)})
     for what in "queues?columns=name,node", "bindings":
         until(lambda: is_alike(nodes, what), PATIENCE)
+    assert not any("panicked" in pathlib.Path(node.log.name).read_text() for node in nodes)
     return clients
 
 
@@ -212,8 +241,7 @@ def test_everything_is_answered_while_queues_come_and_go(nodes, kind, operate):
     together(churn(nodes, kind, [*KEEPING, "purge", "delete"], operate), Client.delete)
 
 
-@pytest.mark.parametrize("operate", [move, restart])
-@pytest.mark.parametrize("kind", ["mirrored", "quorum"])
+@pytest.mark.parametrize("kind, operate", [*itertools.product(["mirrored", "quorum"], [move, restart]), ("transient", rest)])
 def test_nothing_is_lost_or_left_behind_in_queues_that_stay(nodes, kind, operate):
     clients = churn(nodes, kind, KEEPING, operate)
     consumers = sum(len(client.channel.consumer_tags) for client in clients)

@@ -178,10 +178,6 @@ impl ConnectionTable {
         self.handles.read().get(&id).cloned()
     }
 
-    pub(crate) fn is_there(&self, id: ConnectionId) -> bool {
-        self.handles.read().contains_key(&id)
-    }
-
     pub(crate) fn all(&self) -> Vec<Arc<Handle>> {
         self.handles.read().values().cloned().collect()
     }

@@ -66,6 +66,7 @@ struct Inner {
     retries: Vec<Retry>,
     rested: bool,
     waker: Option<Waker>,
+    closed: bool,
 }
 
 /// What a connection finds in its mailbox.
@@ -81,7 +82,12 @@ pub(crate) struct Mail {
 impl Mailbox {
     /// Leaves an event for the connection.
     pub(crate) fn post(&self, event: Event) {
-        self.leave(|inner| inner.events.push(event));
+        self.try_post(event);
+    }
+
+    /// The same; false if the connection is gone and will not see it.
+    pub(crate) fn try_post(&self, event: Event) -> bool {
+        self.leave(|inner| inner.events.push(event))
     }
 
     /// Tells the connection that there is something for one of its consumers.
@@ -99,15 +105,25 @@ impl Mailbox {
         self.leave(|inner| inner.retries.push(retry));
     }
 
-    fn leave(&self, put: impl FnOnce(&mut Inner)) {
+    fn leave(&self, put: impl FnOnce(&mut Inner)) -> bool {
         let waker = {
             let mut inner = self.inner.lock();
+            if inner.closed {
+                return false;
+            }
             put(&mut inner);
             inner.waker.take()
         };
         if let Some(waker) = waker {
             waker.wake();
         }
+        true
+    }
+
+    /// Takes nothing from now on, and gives the last events out. What else is left may refer to its connection, which would stay.
+    pub(crate) fn close(&self) -> Vec<Event> {
+        let closed = Inner { closed: true, ..Inner::default() };
+        std::mem::replace(&mut *self.inner.lock(), closed).events
     }
 
     /// Moves everything out, and leaves `waker` for the next arrival.

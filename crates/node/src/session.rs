@@ -9,7 +9,8 @@ use std::task::Waker;
 
 use leveret_engine::{Budget, Delivery, SeqRange, Settle, Settlement, Timestamp};
 use leveret_protocol::{
-    Connection, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Put, Watchers,
+    Answer, Connection, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Put,
+    Watchers,
 };
 
 use crate::connections::Handle;
@@ -162,12 +163,16 @@ impl Session {
     /// The socket is gone: everything unacked goes back, everything exclusive is deleted.
     pub fn disconnect(&mut self, now: Timestamp) {
         let was_open = self.was_open;
-        self.node.forget_questions_of(&self.handle);
-        // What has been answered meanwhile may be a message, which goes back with the others.
+        // What the client has sent may wait for an answer that is there by now.
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let events = std::mem::take(&mut self.mail.events);
         self.hand_over(events, now);
         self.turn(now, |connection, ports, _| connection.closed(now, ports));
+        self.node.forget_questions_of(&self.handle);
+        // Messages that have come meanwhile go back with the others.
+        let mut events = self.handle.mailbox.close();
+        events.retain(|event| matches!(event, Event::Answer { answer: Answer::Got(_), .. }));
+        self.hand_over(events, now);
         let mut scope = Scope::of(self.handle.id, &mut self.own, now);
         let end = self.connection.end();
         self.node.connection_ended(&self.handle, &end, was_open, &mut scope);

@@ -72,9 +72,9 @@ pub(crate) enum Wanted {
 }
 
 impl Wanted {
-    /// Whether it is for a consumer that was cancelled while it was being moved to another leader.
+    /// Whether it is for a consumer that was cancelled before a leader had taken it.
     fn is_void(&self) -> bool {
-        matches!(self, Self::Consuming { consumer, .. } if consumer.is_told() && consumer.is_gone())
+        matches!(self, Self::Consuming { consumer, .. } if consumer.is_gone())
     }
 
     fn channel(&self) -> ChannelKey {
@@ -414,17 +414,20 @@ impl Node {
         let queue = question.queue;
         let found =
             found.and_then(|(messages, left)| Some((delivery(ConsumerId::GET, &messages)?, left)));
-        if let Some((delivery, _)) = &found {
-            if !self.connections.is_there(channel.connection) {
-                return self.give_back_got(from, queue, delivery.first_seq);
-            }
-            if no_ack {
-                self.settle_got(from, queue, delivery.first_seq, How::Ack);
-            } else {
-                self.remote.far_or_new(queue).state.lock().has_got(delivery.first_seq);
-            }
+        let Some(position) = found.as_ref().map(|(delivery, _)| delivery.first_seq) else {
+            return question.answer(Answer::Got(Ok(None)));
+        };
+        let far = self.remote.far_or_new(queue);
+        // Before the client can settle it.
+        let mut state = far.state.lock();
+        let answer = Answer::Got(Ok(found));
+        if !question.handle.mailbox.try_post(Event::Answer { channel, answer }) {
+            self.give_back_got(from, queue, position);
+        } else if no_ack {
+            self.settle_got(from, queue, position, How::Ack);
+        } else {
+            state.has_got(position);
         }
-        question.answer(Answer::Got(Ok(found)));
     }
 
     fn give_back_got(&self, leader: NodeId, queue: QueueId, position: Seq) {
@@ -487,7 +490,7 @@ impl Question {
             return (!is_taken && !consumer.is_gone()).then_some(Turn::Lost);
         }
         self.answer(Answer::Consuming(taken));
-        is_taken.then_some(Turn::Begun)
+        (is_taken && !consumer.is_gone()).then_some(Turn::Begun)
     }
 
     fn answer(&self, answer: Answer) {

@@ -91,7 +91,8 @@ impl Channel {
     fn abandon_call<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         match self.waiting.take() {
             Some(Waiting::Consume { consumer, .. }) => {
-                let (queue, hand_over) = (consumer.queue, HandOver::AtOnce);
+                // What has come for it goes back: nobody would settle it.
+                let (queue, hand_over) = (consumer.queue, HandOver::WhenSettled);
                 let call = Call::Cancel { queue, consumer: consumer.id, hand_over };
                 self.cancel_call(call, context);
             }
