@@ -31,6 +31,7 @@ KINDS = {
     "auto-delete": {"durable": True, "auto_delete": True},
     "transient": {}}
 POLICIES = [{"ha-mode": "all"}, *({"ha-mode": "exactly", "ha-params": n} for n in (1, 2))]
+# The steps of a client that take nothing away.
 KEEPING = "declare count bind unbind publish fan_out commit get consume cancel recover reopen reconnect vanish".split()
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 

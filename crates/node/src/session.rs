@@ -295,12 +295,11 @@ impl Node {
     /// here and has taken it, and that answer is still in the mailbox.
     #[cold]
     fn give_back(&self, source: &Source, delivery: &Delivery, scope: &mut Scope<'_>) {
-        let Source::Queue(cell) = source else {
-            return debug_assert!(false, "a consumer that is gone has nothing to take");
-        };
-        debug_assert!(self.is_deleted(cell.id) || self.membership().is_some());
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
         let settle = Settle { consumer: Some(delivery.consumer), range, how: Settlement::Requeue };
-        self.settle_own(cell, &[settle], scope);
+        match source {
+            Source::Queue(cell) => self.settle_own(cell, &[settle], scope),
+            Source::Far(consumer) => _ = self.settle_far(consumer.queue, &[settle], scope),
+        }
     }
 }

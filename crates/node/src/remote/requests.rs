@@ -418,7 +418,7 @@ impl Node {
             return question.answer(Answer::Got(Ok(None)));
         };
         let far = self.remote.far_or_new(queue);
-        // Before the client can settle it.
+        // Locked, so that the client does not settle it before it is noted.
         let mut state = far.state.lock();
         let answer = Answer::Got(Ok(found));
         if !question.handle.mailbox.try_post(Event::Answer { channel, answer }) {

@@ -19,7 +19,7 @@ use crate::peers::Leads;
 /// Commands of one node that wait, at most. Later ones are known again when that node connects anew.
 const UNFIT_MAX: usize = 10_000;
 
-/// The commands of each node, in their order.
+/// The commands of each node, in their order. Those of this one are bindings that wait for [their exchange](Node::keeping_bindings).
 type Waiting = BTreeMap<NodeId, Vec<Command>>;
 
 /// What other nodes have told and could not be applied yet. Locked while any of that is applied.
@@ -114,15 +114,10 @@ impl Node {
                 .is_some_and(|queue| unfit.iter().any(|it| declared_queue(it) == Some(queue)));
             let fits = |command| !is_behind && self.try_told(command, now);
             // An exchange is told right before its binding if it goes with the last one, and may do so between the two.
-            let is_applied = fits(&command)
-                || matches!(command, Command::Bind(_))
-                    && exchange.as_ref().is_some_and(fits)
-                    && fits(&command);
+            let source = exchange.take().filter(|_| matches!(command, Command::Bind(_)));
+            let is_applied = fits(&command) || source.as_ref().is_some_and(fits) && fits(&command);
             exchange = matches!(command, Command::DeclareExchange(_)).then(|| command.clone());
-            if matches!(
-                command,
-                Command::DeleteQueue { .. } | Command::DeleteExchange { .. } | Command::Unbind(_)
-            ) {
+            if is_removal(&command) {
                 unfit.retain(|earlier| !takes_back(&command, earlier));
             } else if !is_applied && unfit.len() < UNFIT_MAX {
                 unfit.push(command);
@@ -178,6 +173,13 @@ impl Node {
 fn declared_queue(command: &Command) -> Option<(&str, &str)> {
     let Command::DeclareQueue(declare) = command else { return None };
     Some((&declare.vhost, &declare.name))
+}
+
+fn is_removal(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::DeleteQueue { .. } | Command::DeleteExchange { .. } | Command::Unbind(_)
+    )
 }
 
 fn binds_from(command: &Command, vhost: &str, exchange: &str) -> bool {
