@@ -121,6 +121,10 @@ impl Node {
     /// A queue has another leader, the same one in another reign, or the connection to it is new: publishes that are not
     /// settled, consumers and questions go to it, in this order.
     pub(super) fn begin_again(&self, far: &Far, scope: &mut Scope<'_>) {
+        if self.is_deleted(far.id) {
+            // Its leader may not know yet, and is to find its consumers when it does.
+            return self.end_if_deleted(far, scope);
+        }
         let _held = self.hold_consumers();
         let (leads, epoch) = self.reign_of(far.id);
         let mut cancelled = Vec::new();
