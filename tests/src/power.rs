@@ -86,9 +86,11 @@ impl Power {
     }
 
     fn try_cut(&self, rng: &mut impl Rng) -> io::Result<Taken> {
-        let path = self.journal.join("journal");
-        let bytes = if path.exists() { fs::read(&path)? } else { Vec::new() };
-        let (files, folders) = journal::unsynced(&Entry::all(&bytes));
+        let paths = (0..).map(|n| self.journal.join(format!("journal-{n}")));
+        let parts: Vec<_> =
+            paths.take_while(|path| path.exists()).map(fs::read).collect::<io::Result<_>>()?;
+        let entries: Vec<_> = parts.iter().flat_map(|bytes| Entry::all(bytes)).collect();
+        let (files, folders) = journal::unsynced(&entries);
         let mut taken = Taken::default();
         let places = self.places()?;
         for (file, writes) in &files {

@@ -2,11 +2,13 @@
 //! killed, and the next one has to make do with the rest. `LEVERET_ROUNDS` and `LEVERET_SEED` say how many rounds and from
 //! which seed. That a broker without the sync is found out is shown first.
 
+use std::fs;
 use std::path::Path;
+use std::process::Command;
 
-use leveret_tests::Broker;
 use leveret_tests::power::{Power, Taken};
 use leveret_tests::proof::{Round, Series, rounds, seeds};
+use leveret_tests::{Broker, Folder};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -71,4 +73,22 @@ fn nothing_confirmed_is_lost_when_the_power_fails() {
     }
     eprintln!("measured: {taken:?}");
     assert!(taken.writes > 0 && taken.names > 0, "the cuts took nothing: {taken:?}");
+}
+
+/// A kill may end a write between two pages.
+#[test]
+fn a_cut_takes_what_was_written_before_and_after_a_kill_in_the_midst_of_the_journal() {
+    let folder = Folder::new("stump");
+    let power = Power::of(folder.path());
+    let write = |name: &str| {
+        let mut dd = Command::new("dd");
+        dd.args(["if=/dev/zero", name, "count=3", "status=none"]).current_dir(folder.path());
+        assert!(dd.envs(power.environment()).status().unwrap().success());
+    };
+    write("of=before");
+    let journal = fs::read_dir(folder.path().with_extension("journal")).unwrap().next().unwrap();
+    let journal = fs::File::options().write(true).open(journal.unwrap().path()).unwrap();
+    journal.set_len(journal.metadata().unwrap().len() - 11).unwrap();
+    write("of=after");
+    assert_eq!(power.cut(&mut StdRng::seed_from_u64(1)).writes, 2 + 3);
 }

@@ -1,5 +1,8 @@
 //! The journal on disk: entries of a length in 4 bytes, a kind and numbers in 8 bytes each, little endian, names with a
 //! length of 8 bytes, and old content at the end. What loses its last name is kept in the journal's folder under a number.
+//!
+//! Each process has a file of its own, `journal-0` and on: a kill may end a write between two pages, and nothing could be read
+//! behind such a stump.
 
 use std::ffi::CString;
 
@@ -47,9 +50,10 @@ impl Entry {
 }
 
 impl Journal {
-    /// The journal in a folder that exists; it is continued.
+    /// The next file of the journal, in a folder that exists.
     pub(crate) fn open(folder: &[u8]) -> Option<Self> {
-        let path = CString::new([folder, b"/journal"].concat()).ok()?;
+        let mut paths = (0..).map(|n| [folder, format!("/journal-{n}").as_bytes()].concat());
+        let path = CString::new(paths.find(|path| status_at(path).is_none())?).ok()?;
         let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | libc::O_CLOEXEC;
         let fd = call!(SYS_openat, libc::AT_FDCWD, path.as_ptr(), flags, 0o600);
         let fd = c_int::try_from(fd).ok().filter(|fd| *fd >= 0)?;
@@ -58,8 +62,7 @@ impl Journal {
         Some(Self { fd, folder: folder.to_vec(), kept })
     }
 
-    /// Appends with one write, so that a process that is killed leaves whole entries. Ends the process where that fails: a
-    /// journal with a hole would prove nothing.
+    /// Ends the process where it fails: a journal with a hole would prove nothing.
     fn append(&self, Entry(mut bytes): Entry) {
         let length = (bytes.len() - 4) as u32;
         if let Some(head) = bytes.get_mut(..4) {

@@ -91,7 +91,7 @@ impl Write<'_> {
 }
 
 impl<'a> Entry<'a> {
-    /// All whole entries.
+    /// All whole entries that one process wrote.
     ///
     /// # Panics
     /// When one is not as the library writes it.
