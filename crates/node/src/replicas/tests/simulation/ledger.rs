@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::{ChannelKey, SettleOutcome, Settlement};
+use leveret_engine::{ChannelKey, Seq, SettleOutcome, Settlement};
 
 use super::plan::{Extra, Kind, Plan};
 
@@ -31,6 +31,8 @@ struct Message {
     /// Whether a process ended before it was confirmed. It may have been delivered, lost and published again.
     is_in_doubt: bool,
     came_first: bool,
+    /// Where its queue had it when it came.
+    position: Option<Seq>,
     /// The last word of a client.
     settled: Option<Settlement>,
 }
@@ -43,8 +45,10 @@ impl Ledger {
     /// The number of a new message.
     pub(super) fn publish(&mut self, publisher: Who, is_persistent: bool) -> usize {
         let lasts = is_persistent || self.plan.keeps_transient();
-        let (answer, is_in_doubt, came_first, settled) = Default::default();
-        self.messages.push(Message { publisher, lasts, answer, is_in_doubt, came_first, settled });
+        let (answer, is_in_doubt, came_first, position, settled) = Default::default();
+        let message =
+            Message { publisher, lasts, answer, is_in_doubt, came_first, position, settled };
+        self.messages.push(message);
         self.messages.len() - 1
     }
 
@@ -71,6 +75,15 @@ impl Ledger {
 
     pub(super) fn is_answered(&self, number: usize) -> bool {
         self.messages[number].answer.is_some()
+    }
+
+    /// A message comes from a position of its queue. A publish that was sent again has no second one.
+    pub(super) fn came_from(&mut self, body: &str, position: Seq) {
+        let number = self.number(body);
+        let message = &mut self.messages[number];
+        let is_sure = !message.is_in_doubt && !self.is_unclean;
+        let before = message.position.replace(position).filter(|_| is_sure);
+        assert!(before.is_none_or(|it| it == position), "D2: {number} is in its queue twice");
     }
 
     /// A message comes without `redelivered`; to a consumer, unless it is got.

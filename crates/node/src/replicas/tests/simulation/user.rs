@@ -1,6 +1,6 @@
 //! The client of each machine, and what it does.
 
-use leveret_engine::{ConsumerId, Delivery, HandOver, QueueId, Settlement, StreamOffset};
+use leveret_engine::{ConsumerId, Delivery, HandOver, QueueId, Seq, Settlement, StreamOffset};
 use leveret_protocol::{Answer, Call};
 use rand::Rng;
 
@@ -190,14 +190,18 @@ impl User {
         }
         for delivery in came {
             let Delivery { consumer, redelivered, first_seq, .. } = delivery;
-            for body in bodies(std::slice::from_ref(&delivery)) {
+            for (position, body) in (first_seq.0..).zip(bodies(std::slice::from_ref(&delivery))) {
                 let to = self.who.0.connection.0;
                 world.note(format!(
-                    "{to:x} is handed {body:.6} of {first_seq:?} as {:x}, again: {redelivered}",
+                    "{to:x} is handed {body:.6} of {position} as {:x}, again: {redelivered}",
                     consumer.0
                 ));
                 // Dead letters may be there twice.
-                if !redelivered && self.queue == main {
+                if self.queue != main {
+                    continue;
+                }
+                ledger.came_from(&body, Seq(position));
+                if !redelivered {
                     ledger.came_first(&body, (consumer != ConsumerId::GET).then_some(self.who));
                 }
             }
