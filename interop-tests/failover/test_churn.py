@@ -95,8 +95,9 @@ class Client:
         if body and not method.redelivered:
             self.new.append(body)
         if random.random() < chance:
-            channel.basic_ack(method.delivery_tag)
+            # First: a node may take the ack and end before pika returns.
             self.acked.add(body)
+            channel.basic_ack(method.delivery_tag)
         else:
             channel.basic_nack(method.delivery_tag)
 
@@ -250,7 +251,8 @@ def test_nothing_is_lost_or_left_behind_in_queues_that_stay(nodes, kind, operate
     together(clients, lambda client: client.step("reopen", None))
     until(clients[0].empty, PATIENCE)
     confirmed, acked, new = ([body for client in clients for body in getattr(client, what)] for what in ("confirmed", "acked", "new"))
-    assert confirmed and not set(confirmed) - set(acked)
+    lost = set(confirmed) - set(acked)
+    assert confirmed and not lost
     assert len(new) == len(set(new))
 
 
@@ -317,3 +319,25 @@ def test_a_subscription_holds_though_the_last_one_of_its_exchange_goes_at_that_m
             time.sleep(random.random() / 100)
 
     together([Client(node, {"exclusive": True}) for node in nodes], subscribe)
+
+
+def test_a_node_that_has_just_started_knows_the_queues_of_the_others(nodes):
+    *others, restarted = nodes
+    owners = [Client(node, {"exclusive": True}) for node in others]
+    for owner in owners:
+        for step in "declare", "bind":
+            owner.step(step, owner.node.name)
+    for _ in for_a_while():
+        restarted.kill()
+        restarted.start()
+        while not is_listening(restarted):
+            time.sleep(0.001)
+        Client(restarted, {}).step("fan_out", None)
+        for owner in owners:
+            assert owner.channel.queue_purge(owner.node.name).method.message_count == 1
+
+
+def is_listening(node):
+    assert node.process.poll() is None
+    with socket.socket() as opened:
+        return opened.connect_ex(("127.0.0.1", node.amqp)) == 0

@@ -24,6 +24,7 @@ mod asked;
 mod consumer;
 mod consuming;
 mod credit;
+mod expected;
 mod following;
 mod known;
 mod publisher;

@@ -97,15 +97,17 @@ impl Replicas {
 }
 
 impl Node {
-    /// Whether this node knows what is agreed on, but for what was agreed on in the time of a lease. One that is alone does.
+    /// Whether this node knows what the others have, and what is agreed on but for the time of a lease. One that is alone does.
     #[inline]
     pub(crate) fn is_current(&self, now: Timestamp) -> bool {
-        self.peers.membership().is_none() || now < self.replicas.lease_until()
+        self.peers.membership().is_none()
+            || now < self.replicas.lease_until() && self.has_met_others()
     }
 
     /// This node may serve clients, and deliver from queues with other copies, until then: a heartbeat was answered.
     pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
         let before = self.replicas.lease_until.swap(until.0, Ordering::Relaxed);
+        self.expect_others(now);
         self.tell_operators(now);
         self.refuse_stuck(now);
         self.retry_unfit(now);
@@ -114,14 +116,18 @@ impl Node {
         if before > now.plus(LAPSES_MS).0 {
             return;
         }
-        // A client may not have been read until now.
-        for handle in self.connections.all() {
-            handle.mailbox.end_rest();
-        }
+        self.read_clients();
         for cell in self.copied() {
             let mut scope = Scope::new(now);
             self.with_copy(&cell, &mut scope, |_, _, _| {});
             self.finish(&mut scope);
+        }
+    }
+
+    /// Clients may not have been read until now, since this node was not [current](Self::is_current).
+    pub(crate) fn read_clients(&self) {
+        for handle in self.connections.all() {
+            handle.mailbox.end_rest();
         }
     }
 

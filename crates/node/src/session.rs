@@ -111,7 +111,7 @@ impl Session {
     }
 
     /// Whether the socket should be read: not while the client is blocked, nor while it does not take what it is sent, nor
-    /// while this node may not know what is agreed on.
+    /// while this node may not know what is agreed on, or what the others have.
     pub fn wants_read(&self, now: Timestamp) -> bool {
         now >= self.rest_until
             && self.out.len() < OUTPUT_HIGH

@@ -309,6 +309,7 @@ impl Node {
     /// had of its queues.
     pub(super) fn link_back(&self, node: NodeId, now: Timestamp) {
         self.remote.heard.write().insert(node);
+        self.answer_held();
         let mut scope = Scope::new(now);
         self.begin_again_with(node, &mut scope);
         self.finish(&mut scope);

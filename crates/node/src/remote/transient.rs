@@ -115,10 +115,11 @@ impl Node {
             }
         }
         self.follow_other(from, commands, now);
-        self.note_known(from, number);
         if all {
             self.link_back(from, now);
         }
+        // Last: it may serve clients when it hears this, and has to be waited for from then on.
+        self.note_known(from, number);
     }
 
     /// What is known of a node's queues and is not in what it says it has.

@@ -204,10 +204,13 @@ impl Cluster for View {
         }
         let state = self.node.with_metadata(|all| all.node(me.node).map(|own| own.state));
         match state {
-            Some(NodeState::Up) if self.consensus.lease_until() > self.clock.now() => None,
-            Some(NodeState::Up) => {
+            Some(NodeState::Up) if self.consensus.lease_until() <= self.clock.now() => {
                 Some("whoever leads the cluster does not hear of this node".to_owned())
             }
+            Some(NodeState::Up) if !self.node.has_met_others() => {
+                Some("this node is about to connect with the others".to_owned())
+            }
+            Some(NodeState::Up) => None,
             Some(NodeState::Draining) => Some("this node is about to stop".to_owned()),
             Some(NodeState::Fenced | NodeState::Stopped) => {
                 Some("the cluster has given this node up, which is about to come back".to_owned())

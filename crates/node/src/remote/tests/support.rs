@@ -99,10 +99,8 @@ impl Cluster {
             Node::new(config(me, metadata.clone(), seat), NOW)
         });
         let cluster = Self { nodes: nodes.collect() };
-        for node in &cluster.nodes {
-            node.set_lease(NOW.plus(60_000), NOW);
-        }
         for a in 1..=n {
+            cluster.lease(a, 0);
             for b in (1..=n).filter(|b| *b != a) {
                 cluster.node(a).peer_up(NodeId(b), Incarnation(b), NOW);
             }
@@ -112,6 +110,11 @@ impl Cluster {
 
     pub(super) fn node(&self, n: u64) -> &Arc<Node> {
         &self.nodes[n as usize - 1]
+    }
+
+    /// A node gets a long lease, so many milliseconds after the beginning.
+    pub(super) fn lease(&self, n: u64, after_ms: u64) {
+        self.node(n).set_lease(NOW.plus(after_ms + 60_000), NOW.plus(after_ms));
     }
 
     /// Lets everything that is under way arrive, as bytes.
@@ -165,9 +168,11 @@ impl Cluster {
             self.cut(n, other);
         }
         let (node, incarnation) = (NodeId(n), Incarnation(n));
-        let fence = ClusterCommand::Fence { node, incarnation, lease_over: true };
-        let asker = self.nodes.iter().find(|node| node.membership().unwrap().node.0 != n).unwrap();
-        asker.decide(fence, NOW, Box::new(|decided| assert!(decided.is_ok())));
+        self.decide(ClusterCommand::Fence { node, incarnation, lease_over: true });
+    }
+
+    pub(super) fn decide(&self, command: ClusterCommand) {
+        self.node(1).decide(command, NOW, Box::new(|decided| assert!(decided.is_ok())));
     }
 
     /// A queue with copies on all nodes.

@@ -14,6 +14,7 @@ use rand::{Rng, SeedableRng};
 
 use super::support::{Cluster, NOW, bodies, durable};
 use crate::peers::Leads;
+use crate::remote::expected::EXPECTED_MS;
 
 fn transient(name: &str) -> QueueDeclare {
     QueueDeclare { durable: false, ..durable(name) }
@@ -79,10 +80,79 @@ fn a_client_is_told_of_its_queue_once_all_nodes_know_it() {
     cluster.flow_from(1);
     cluster.flow_from(2);
     assert!(!client.has_answer());
-    // Node 3 is no longer connected, and is told when it is.
     cluster.cut(1, 3);
+    assert!(!client.has_answer());
+    cluster.mend(1, 3);
+    cluster.flow();
     let Answer::Declared(Ok(declared)) = client.answer() else { panic!("not declared") };
-    assert!(knows(&cluster, 2, declared.queue.id));
+    assert!((1..=3).all(|n| knows(&cluster, n, declared.queue.id)));
+}
+
+#[test]
+fn a_node_that_is_not_connected_is_waited_for_until_it_is_fenced_or_missing_for_too_long() {
+    for is_fenced in [false, true] {
+        let cluster = Cluster::new(3);
+        cluster.cut(1, 3);
+        let mut client = cluster.client(1);
+        client.call(Call::DeclareQueue(transient("q")));
+        cluster.flow();
+        cluster.lease(1, EXPECTED_MS - 1);
+        assert!(!client.has_answer());
+        if is_fenced {
+            cluster.lose(3);
+        }
+        cluster.lease(1, if is_fenced { EXPECTED_MS - 1 } else { EXPECTED_MS });
+        assert!(matches!(client.answer(), Answer::Declared(Ok(_))));
+        client.call(Call::DeclareQueue(transient("next")));
+        cluster.flow();
+        assert!(matches!(client.answer(), Answer::Declared(Ok(_))));
+    }
+}
+
+#[test]
+fn a_node_that_starts_serves_clients_once_it_and_the_others_have_told_what_they_have() {
+    let cluster = Cluster::new(3);
+    cluster.cut(2, 3);
+    let queue = declare(&cluster, 2, transient("q"));
+    assert_eq!([1, 2, 3].map(|n| cluster.node(n).is_current(NOW)), [true, false, false]);
+    cluster.mend(2, 3);
+    cluster.flow_from(2);
+    assert!(knows(&cluster, 3, queue) && !cluster.node(3).is_current(NOW));
+    cluster.flow();
+    assert!((1..=3).all(|n| cluster.node(n).is_current(NOW)));
+    // Clients are served on while another node is missing.
+    cluster.cut(2, 3);
+    cluster.lease(3, 1);
+    assert!(cluster.node(3).is_current(NOW));
+}
+
+#[test]
+fn a_node_that_starts_and_does_not_reach_another_one_serves_clients_after_a_while() {
+    let cluster = Cluster::new(3);
+    cluster.cut(2, 3);
+    cluster.flow();
+    cluster.lease(3, EXPECTED_MS);
+    assert!(cluster.node(3).is_current(NOW));
+}
+
+#[test]
+fn a_node_that_was_cut_off_serves_clients_when_it_is_taken_back_and_has_met_the_others() {
+    let cluster = Cluster::new(3);
+    cluster.flow();
+    cluster.lose(3);
+    cluster.mend(1, 3);
+    cluster.flow();
+    let serves_after = |ms| {
+        cluster.lease(3, ms);
+        cluster.node(3).is_current(NOW)
+    };
+    assert!(!serves_after(10_000));
+    cluster.decide(ClusterCommand::Unfence { node: NodeId(3), incarnation: Incarnation(3) });
+    cluster.flow();
+    assert!(!serves_after(20_000));
+    cluster.mend(2, 3);
+    cluster.flow();
+    assert!(cluster.node(3).is_current(NOW));
 }
 
 #[test]
@@ -191,13 +261,10 @@ fn a_node_that_hung_and_is_taken_back_still_has_its_queues_for_the_others() {
     let cluster = Cluster::new(3);
     let queue = declare(&cluster, 1, transient("q"));
     let (node, incarnation) = (NodeId(1), Incarnation(1));
-    let agree = |command| {
-        cluster.node(2).decide(command, NOW, Box::new(|decided| assert!(decided.is_ok())));
-    };
-    agree(ClusterCommand::Fence { node, incarnation, lease_over: true });
+    cluster.decide(ClusterCommand::Fence { node, incarnation, lease_over: true });
     assert!(!knows(&cluster, 2, queue));
     // Its connections have lasted.
-    agree(ClusterCommand::Unfence { node, incarnation });
+    cluster.decide(ClusterCommand::Unfence { node, incarnation });
     cluster.flow();
     assert!((1..=3).all(|n| knows(&cluster, n, queue)));
 }
@@ -262,16 +329,25 @@ fn a_dead_letter_leaves_its_queue_when_the_other_node_has_it() {
 
 #[test]
 fn of_clients_that_declare_one_exclusive_queue_at_once_one_has_it() {
-    let cluster = Cluster::new(3);
-    cluster.flow();
-    let mut clients = [1, 2, 3].map(|n| cluster.client(n));
-    for client in &mut clients {
-        let exclusive_owner = Some(client.channel.connection);
-        client.call(Call::DeclareQueue(QueueDeclare { exclusive_owner, ..transient("q") }));
+    for is_connected in [true, false] {
+        let cluster = Cluster::new(3);
+        cluster.flow();
+        if !is_connected {
+            cluster.cut(1, 2);
+        }
+        let mut clients = [1, 2, 3].map(|n| cluster.client(n));
+        for client in &mut clients {
+            let exclusive_owner = Some(client.channel.connection);
+            client.call(Call::DeclareQueue(QueueDeclare { exclusive_owner, ..transient("q") }));
+        }
+        cluster.flow();
+        if !is_connected {
+            cluster.mend(1, 2);
+            cluster.flow();
+        }
+        let has_it = clients.map(|mut client| matches!(client.answer(), Answer::Declared(Ok(_))));
+        assert_eq!(has_it, [true, false, false]);
     }
-    cluster.flow();
-    let has_it = clients.map(|mut client| matches!(client.answer(), Answer::Declared(Ok(_))));
-    assert_eq!(has_it, [true, false, false]);
 }
 
 /// Nodes declare one name and change the queue that is theirs, while each connection takes its own time.
