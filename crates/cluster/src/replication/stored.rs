@@ -250,9 +250,9 @@ impl FoundCopy {
     fn append(&mut self, first: OpIndex, entries: Vec<Entry>) {
         let base = self.head.base.index.0;
         let next = base + self.entries.len() as u64 + 1;
-        // What went into the checkpoint before it was retired.
-        let known = next.saturating_sub(first.0);
-        debug_assert!(first.0 <= next, "a gap in what is kept of a log");
+        // What went into the checkpoint before it was retired. Behind a gap is the tail of a log that was cut off and replaced:
+        // its record has stayed for another queue.
+        let Some(known) = next.checked_sub(first.0) else { return };
         if next == base + 1 || known == 0 {
             let known = usize::try_from(known).unwrap_or(usize::MAX);
             self.entries.extend(entries.into_iter().skip(known));
@@ -311,6 +311,13 @@ mod tests {
             copy.take(kept);
         }
         assert_eq!(epochs(&copy), [(5, 1), (6, 2)]);
+    }
+
+    #[test]
+    fn the_tail_of_a_log_that_was_replaced_is_left_out() {
+        let mut copy = FoundCopy::beginning(Life::default(), at(2, 6));
+        copy.take(append(1, 9, 2));
+        assert_eq!(epochs(&copy), []);
     }
 
     #[test]
