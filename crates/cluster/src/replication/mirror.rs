@@ -120,12 +120,14 @@ impl Replica {
             return;
         }
         let (at, natural) = (part.at, part.natural);
-        let whole = self.lacks_upto == OpIndex(0) && at.index <= self.commit;
+        let is_there = at.index <= self.commit || self.log.has(at);
         let Role::Mirror(mirror) = &mut self.role else { return };
-        // A copy that was taken already, or that has nothing that is not here.
-        if whole || natural && self.log.base() == at && mirror.incoming.is_none() {
+        // A copy that has nothing that is not here must not take the place of the log: the acks for that may still be on their
+        // way, and let this mirror join (rule R10).
+        if is_there && (natural || self.lacks_upto == OpIndex(0)) {
             mirror.matched = mirror.matched.max(at.index);
             mirror.incoming = None;
+            self.mirror_commit(at.index, fx);
             return self.ack(fx);
         }
         // One that begins here ends whatever was on its way, and so does one that its leader begins again.
@@ -146,6 +148,12 @@ impl Replica {
         let Some(leader) = mirror.leader else { return };
         let ack = PartAck { queue, node, rid, epoch, at, next, has: Vec::new() };
         fx.sends.push((leader, Message::PartAck(ack)));
+    }
+
+    /// Whether a copy is on its way here.
+    #[must_use]
+    pub fn is_receiving(&self) -> bool {
+        matches!(&self.role, Role::Mirror(mirror) if mirror.incoming.is_some())
     }
 
     /// The copy is complete: it takes the place of all that was here.

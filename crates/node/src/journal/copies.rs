@@ -25,6 +25,8 @@ pub(crate) enum CopyWrite {
     Chunk { chunk: PartChunk, to: Destination },
     /// The copy that has come takes the place of the one before: its head, and the state of its queue.
     Replace { head: Head, state: Arc<[u8]>, from: Destination },
+    /// No more comes of the copy that was on its way: its chunks go.
+    Abandon,
 }
 
 /// Where the chunks of a copy that is on its way here are.
@@ -42,7 +44,7 @@ impl CopyWrite {
             Self::Kept(Kept::Append { entries, .. }) => {
                 entries.iter().map(|entry| entry.byte_len()).sum()
             }
-            Self::Kept(_) => OP_BYTES,
+            Self::Kept(_) | Self::Abandon => OP_BYTES,
             Self::Chunk { chunk, .. } => chunk.data.len(),
             Self::Replace { state, .. } => state.len(),
         }
@@ -161,6 +163,7 @@ pub(super) fn encode(
                 };
                 batch.chunks.push(put(own, chunk));
             }
+            CopyWrite::Abandon => batch.dropped_slots.extend(place.take_incoming()),
             CopyWrite::Replace { head, state, from } => {
                 let own = match (from, place.slot()) {
                     (Destination::Beside, Some(own)) => {

@@ -312,6 +312,9 @@ impl Copy {
                 }
             });
         }
+        if let Some(incoming) = self.incoming.as_mut().filter(|_| !replica.is_receiving()) {
+            kept.extend(incoming.abandon());
+        }
         kept
     }
 
@@ -333,7 +336,7 @@ impl Copy {
                 self.applied.is_some_and(|applied| *first <= applied)
             }
             CopyWrite::Replace { .. } => true,
-            CopyWrite::Kept(_) | CopyWrite::Chunk { .. } => false,
+            CopyWrite::Kept(_) | CopyWrite::Chunk { .. } | CopyWrite::Abandon => false,
         });
         // What the queue has done and may be undone is no part of a copy.
         let begins =

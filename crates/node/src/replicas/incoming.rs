@@ -99,6 +99,12 @@ impl Incoming {
         }
     }
 
+    /// No more of the copy comes: what is to be written, if chunks of it take room in a place of their own.
+    pub(super) fn abandon(&mut self) -> Option<CopyWrite> {
+        let Place::Apart { bare } = &mut self.place else { return None };
+        (!std::mem::replace(bare, true)).then_some(CopyWrite::Abandon)
+    }
+
     /// Whether a checkpoint is to be made of what the queue has.
     pub(super) fn wants_checkpoint(&self) -> bool {
         matches!(self.place, Place::Filing { checkpoint: None, .. })

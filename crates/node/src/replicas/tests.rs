@@ -8,6 +8,7 @@ mod streams;
 
 use std::sync::atomic::Ordering;
 
+use leveret_cluster::replication::{ClusterCommand, SyncMode};
 use leveret_cluster::replication::{Epoch, Message, NodeId, Part, Position, ReplicaId};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Settlement, Table, Value};
@@ -346,6 +347,27 @@ fn a_mirror_is_sent_the_next_batch_when_it_has_the_last_one() {
     };
     let sent = [1, 40, 4096].map(sent_to_a_slow_disk);
     assert!(sent[0] < sent[1] && sent[1] < sent[2], "{sent:?}");
+}
+
+#[test]
+fn a_sync_that_is_cancelled_leaves_nothing_on_the_disk_and_can_begin_again() {
+    let mut world = World::new(3, 63);
+    world.set_window(256);
+    let queue = world.declare(0, "main");
+    publish(&mut world, queue, 0..200);
+    let size = ("ha-sync-batch-size", ParameterValue::Integer(1));
+    world.set_policy("main", &[("ha-mode", text("all")), ("ha-sync-mode", text("manual")), size]);
+    world.run_for(1_000);
+    world.command(ClusterCommand::SetSync { queue, mode: SyncMode::Copy });
+    world.run_until("a part has come", |world| world.n_slots(1) == 2);
+    world.command(ClusterCommand::SetSync { queue, mode: SyncMode::Natural });
+    world.run_for(1_000);
+    assert_eq!((world.n_slots(1), world.in_sync(queue).contains(&1)), (1, false));
+    world.command(ClusterCommand::SetSync { queue, mode: SyncMode::Copy });
+    whole(&mut world, queue);
+    world.move_leader(queue, 1);
+    assert_eq!(led_again(&mut world, queue), 1);
+    assert_eq!(drain(&mut world, queue), Vec::from_iter(0..200));
 }
 
 #[test]

@@ -272,6 +272,13 @@ impl World {
         self.machines[of].store.figures().written_bytes
     }
 
+    /// How many slots the store of a machine has: one for each copy, and for each that is on its way.
+    pub(crate) fn n_slots(&self, of: usize) -> usize {
+        let mut n = 0;
+        self.machines[of].store.checkpoints(&mut |_, _| n += 1).unwrap();
+        n
+    }
+
     /// How many machines there are.
     pub(crate) fn len(&self) -> usize {
         self.machines.len()

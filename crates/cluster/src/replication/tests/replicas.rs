@@ -462,6 +462,34 @@ fn a_mirror_that_gets_only_what_is_new_is_in_sync_when_what_is_older_is_consumed
 }
 
 #[test]
+fn a_mirror_whose_acks_are_late_keeps_what_they_speak_of() {
+    let manual = [("ha-mode", "all".into()), ("ha-sync-mode", "manual".into())];
+    let mut cluster = Cluster::new(2, &manual);
+    cluster.settle();
+    cluster.run(1, |copy, now, fx| copy.evict(NodeId(2), now, fx));
+    cluster.publish(1, 1, 3).unwrap();
+    let deliver = |cluster: &mut Cluster, node| {
+        let (its, others) = cluster.net.drain(..).partition(|(to, _)| to.0 == node);
+        cluster.net = others;
+        for (_, message) in VecDeque::into_iter(its) {
+            cluster.run(node, |copy, now, fx| copy.receive(message, now, fx));
+        }
+    };
+    deliver(&mut cluster, 2);
+    for (node, ticket) in std::mem::take(&mut cluster.writing) {
+        cluster.run(node, |copy, now, fx| copy.written(ticket, now, fx));
+    }
+    cluster.learn_all();
+    // The leader has heard nothing, and lets it begin again with what is new.
+    cluster.run(1, |copy, _, _| copy.retire(OpIndex(u64::MAX), usize::MAX));
+    cluster.run(1, |copy, now, fx| copy.reconnected(NodeId(2), now, fx));
+    assert!(cluster.net.iter().any(|(_, it)| matches!(it, Message::Part(part) if part.natural)));
+    deliver(&mut cluster, 2);
+    cluster.wait(3_000);
+    assert_eq!((cluster.in_sync(), cluster.publishes(2)), (vec![1, 2], vec![1, 2, 3]));
+}
+
+#[test]
 fn such_a_mirror_is_copied_to_when_an_operator_asks_for_it() {
     let (mut cluster, _) = back_by_hand();
     assert_eq!(cluster.in_sync(), [1]);
