@@ -2,6 +2,7 @@
 
 use leveret_cluster::replication::{ClusterCommand, SyncMode};
 use rand::Rng;
+use rand::seq::IteratorRandom;
 
 use super::plan::{Kind, MACHINES};
 use super::{GOES_ON_MS, Run};
@@ -10,13 +11,18 @@ use crate::testing::World;
 /// How long a fault lasts that ends by itself, in milliseconds at most: longer than it takes to fence a node.
 pub(super) const LASTS_MS: u64 = 6_000;
 
+/// Faults have the numbers below this one; those that are to be more frequent have several.
+const FAULTS: u32 = 23;
+
 impl Run {
     /// Something happens to a machine, or stops happening.
     pub(super) fn fail(&mut self, at: usize) {
         let world = &mut self.world;
         let other = (at + world.random.random_range(1..MACHINES)) % MACHINES;
         let ms = LASTS_MS >> world.random.random_range(0..6);
-        match world.random.random_range(0..30) {
+        let happens = |fault: &u32| self.plan.faults >> fault & 1 == 1;
+        let fault = (0..FAULTS).filter(happens).choose(&mut world.random);
+        match fault.filter(|_| world.random.random_ratio(3, 4)).unwrap_or(FAULTS) {
             0..2 => self.crash(at),
             2 => self.restart(at),
             3 => self.power_cut(),
@@ -41,7 +47,7 @@ impl Run {
             }
             18 => _ = world.running(at).inspect(|node| node.limit_memory(0)),
             19 if self.plan.is_long => self.pass(12 * ms),
-            20..23 if self.plan.kind == Kind::Changing => {
+            20..FAULTS if self.plan.kind == Kind::Changing => {
                 world.change_policy("main", &self.plan.policy(at + 1));
             }
             _ => self.heal([at, other].into_iter()),

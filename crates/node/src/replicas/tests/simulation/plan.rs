@@ -52,6 +52,8 @@ pub(super) struct Plan {
     /// A few large bodies are worth a chunk as they are in their record.
     pub(super) body_bytes: usize,
     pub(super) steps_per_fault: u32,
+    /// A bit for each fault that happens. What takes several of a few kinds is rare where all kinds get in between.
+    pub(super) faults: u32,
     /// How likely a client settles something when it could: lazy ones leave a backlog.
     pub(super) diligence: f64,
 }
@@ -87,6 +89,7 @@ impl Plan {
             body_bytes: *[0, 0, 6_000].choose(random).unwrap(),
             steps_per_fault: random.random_range(3..12),
             diligence: random.random_range(0.1..1.0),
+            faults: (0..random.random_range(0..3)).fold(!0, |all, _| all & random.random::<u32>()),
         }
     }
 
