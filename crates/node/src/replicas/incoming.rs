@@ -99,10 +99,11 @@ impl Incoming {
         }
     }
 
-    /// No more of the copy comes: what is to be written, if chunks of it take room in a place of their own.
+    /// No more of the copy comes: this one may even lead by now. What is to be written, if chunks of it take room in a place of
+    /// their own.
     pub(super) fn abandon(&mut self) -> Option<CopyWrite> {
-        let Place::Apart { bare } = &mut self.place else { return None };
-        (!std::mem::replace(bare, true)).then_some(CopyWrite::Abandon)
+        let before = std::mem::take(&mut self.place);
+        matches!(before, Place::Apart { bare: false }).then_some(CopyWrite::Abandon)
     }
 
     /// Whether a checkpoint is to be made of what the queue has.

@@ -43,6 +43,32 @@ fn a_new_mirror_is_not_copied_from_a_leader_that_cannot_read() {
 }
 
 #[test]
+fn a_mirror_that_takes_over_as_its_sync_begins_keeps_what_is_published_to_it() {
+    let mut world = World::new(2, 64);
+    world.set_window(256);
+    let always = ("ha-promote-on-failure", text("always"));
+    world.set_policy("main", &[("ha-mode", text("all")), always]);
+    let (queue, other) = (world.declare(0, "main"), world.declare(1, "other"));
+    world.crash(1, 0);
+    world.run_until("it is out of sync", |world| world.in_sync(queue) == [0]);
+    publish(&mut world, queue, 0..50);
+    // Its disk is busy when the first part comes, so that it cannot write down what it has.
+    world.slow_disk(1, 5_000);
+    world.start(1);
+    Publisher::connect(&world, 1, other).publish(&mut world, [0]);
+    world.run_until("a part is sent", |world| world.copied > 0);
+    world.run_for(100);
+    world.crash(0, 0);
+    world.run_until("it leads", |world| world.leader(queue) == Some(1));
+    world.run_for(100);
+    let mut publisher = Publisher::connect(&world, 1, queue);
+    publisher.publish(&mut world, 50..53);
+    world.run_for(10_000);
+    assert_eq!(publisher.answers(), [(50, true), (51, true), (52, true)]);
+    assert_eq!(drain(&mut world, queue), [50, 51, 52]);
+}
+
+#[test]
 fn what_only_the_old_leader_had_is_set_aside_when_it_is_back() {
     // After a minute another node has its place.
     for away_ms in [0, 70_000] {
