@@ -126,7 +126,7 @@ impl Node {
                 // The leader of the queue sees in the record whether it was done.
                 self.decide(ClusterCommand::Alter(alteration), now, Box::new(|_| {}));
             }
-            Frame::Ask(ask) => self.asked(from, ask, now),
+            Frame::Ask(epoch, ask) => self.asked(from, epoch, ask, now),
             Frame::Tell(tell) => self.told(from, tell, now),
             Frame::Transient(told) => self.others_have(from, told, now),
             Frame::Notified(told) => self.others_notified(&told),

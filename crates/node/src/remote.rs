@@ -258,7 +258,7 @@ impl Node {
     }
 
     fn ask(&self, leader: NodeId, ask: Ask) {
-        self.send_frame(leader, Frame::Ask(ask));
+        self.send_frame(leader, Frame::Ask(self.epoch_of(asked::queue_of(&ask)), ask));
     }
 
     fn tell_node(&self, node: NodeId, tell: Tell) {

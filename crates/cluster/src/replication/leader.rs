@@ -122,6 +122,12 @@ impl Replica {
         matches!(&self.role, Role::Leader(leader) if self.log.durable() >= leader.start)
     }
 
+    /// Whether this copy leads, and all copies in sync have received what it had when it began to.
+    #[must_use]
+    pub fn is_followed(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.visible >= leader.start)
+    }
+
     pub(super) fn leader_written(&mut self, now: Timestamp, fx: &mut Effects) {
         self.send_all(now, fx);
         self.advance(now, fx);

@@ -14,7 +14,7 @@ pub mod proxy;
 pub mod samples;
 
 use super::effects::{Alteration, Message};
-use super::ids::Incarnation;
+use super::ids::{Epoch, Incarnation};
 use super::metadata::Dated;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -25,7 +25,7 @@ pub use greeting::{CLOCK_SKEW_MAX_MS, ClusterId, Hello, Refused};
 pub use proof::{Nonce, Proof, Side};
 
 /// The version of all frames but greetings.
-pub const VERSION: u16 = 2;
+pub const VERSION: u16 = 3;
 
 /// Bytes of a payload, at most: the largest message that RabbitMQ takes, 128 MiB, and what goes with it.
 // rabbitmq: max_message_size
@@ -67,8 +67,8 @@ pub enum Frame {
     Copies(Vec<Message>),
     /// The leader of a queue asks the leader of the agreement for a change.
     Alter(Alteration),
-    /// The node of a client asks the leader of a queue.
-    Ask(proxy::Ask),
+    /// The node of a client asks the leader of a queue, which it knows in this epoch.
+    Ask(Epoch, proxy::Ask),
     /// The leader of a queue tells the node of a client.
     Tell(proxy::Tell),
     /// What a node has that is not durable.
@@ -145,7 +145,7 @@ impl Frame {
             Self::Heard { .. } => 5,
             Self::Copies(_) => 6,
             Self::Alter(_) => 7,
-            Self::Ask(_) => 8,
+            Self::Ask(..) => 8,
             Self::Tell(_) => 9,
             Self::Transient(_) => 10,
             Self::Agreement(_) => 11,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use leveret_cluster::replication::wire::proxy::{Ask, Done, Messages, Subscriber, Tell, Told};
-use leveret_cluster::replication::{NodeId, SessionId};
+use leveret_cluster::replication::{Epoch, NodeId, SessionId};
 use leveret_engine::Command as C;
 use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::{
@@ -47,8 +47,8 @@ fn is_answered(ask: &Ask) -> bool {
     }
 }
 
-/// What a node asks of a queue, if it has to be told when this node begins to lead it.
-fn queue_of(ask: &Ask) -> QueueId {
+/// The queue of which something is asked.
+pub(super) fn queue_of(ask: &Ask) -> QueueId {
     match ask {
         Ask::Publish { queue, .. }
         | Ask::EndSession { queue, .. }
@@ -69,9 +69,13 @@ fn queue_of(ask: &Ask) -> QueueId {
 }
 
 impl Node {
-    /// Takes what a node asks of the leader of a queue.
-    pub(crate) fn asked(&self, from: NodeId, ask: Ask, now: Timestamp) {
+    /// Takes what a node asks of the leader of a queue, which it knows in this epoch.
+    pub(crate) fn asked(&self, from: NodeId, epoch: Epoch, ask: Ask, now: Timestamp) {
         let queue = queue_of(&ask);
+        if is_answered(&ask) && epoch < self.epoch_of(queue) {
+            // It asks again in each new epoch, and another leader may have done this long ago.
+            return;
+        }
         let may_be_early = matches!(ask, Ask::StoodDown { .. });
         // Other nodes may have applied more of what was agreed on than this one.
         let is_not_here = match self.cell(queue) {

@@ -86,8 +86,13 @@ impl Node {
 
     /// Who leads a queue, and in which epoch.
     pub(super) fn reign_of(&self, queue: QueueId) -> (Leads, Epoch) {
-        let epoch = self.with_metadata(|metadata| metadata.queue(queue).map(|record| record.epoch));
-        (self.leader_of(queue), epoch.unwrap_or_default())
+        let epoch = self.epoch_of(queue);
+        (self.leader_of(queue), epoch)
+    }
+
+    /// The epoch of a queue as it is agreed on; 0 for one that is not durable.
+    pub(super) fn epoch_of(&self, queue: QueueId) -> Epoch {
+        self.peers.metadata().queue(queue).map(|record| record.epoch).unwrap_or_default()
     }
 
     /// Consumers of this node's clients whose queue is led elsewhere from now on.

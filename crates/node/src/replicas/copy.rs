@@ -626,8 +626,11 @@ impl Copy {
         if self.last_leader.as_mut().is_some_and(|last| last.is_done(reign)) {
             self.deliver_from = self.deliver_from.min(now);
         }
+        // The queue does not go on hiding what earlier leaders have left it once it has published behind that.
+        let is_followed = self.delivers || self.replica().is_some_and(Replica::is_followed);
         let may = queue.leads()
             && self.leads().is_some()
+            && is_followed
             && now >= self.deliver_from
             && (now < lease_until || Bug::DeliversWithoutLease.is_planted())
             && self.record().is_some_and(|record| record.has_quorum());

@@ -123,7 +123,7 @@ impl Node {
             && let Some(had) = copy.take_stood_down(reign)
         {
             let told = Ask::StoodDown { queue: cell.id, reign, had };
-            self.send_frame(leader.node, Frame::Ask(told));
+            self.send_frame(leader.node, Frame::Ask(reign, told));
         }
         if fx.ops.is_empty() && copy.is_alone_and_done() {
             self.end_copy(cell, &mut place, queue, now, fx);

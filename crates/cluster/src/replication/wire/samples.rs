@@ -106,7 +106,7 @@ pub fn frames() -> Vec<Frame> {
         Frame::Knows { upto: 7 },
     ]
     .into_iter()
-    .chain(asks().into_iter().map(Frame::Ask))
+    .chain(asks().into_iter().map(|ask| Frame::Ask(Epoch(2), ask)))
     .chain(tells().into_iter().map(Frame::Tell))
     .chain([Frame::Transient(Transient { all: true, number: 7, commands: Vec::new() })])
     .collect()

@@ -15,6 +15,7 @@ use leveret_engine::command::{ApplyTo, PolicySpec, QueueDeclare};
 use leveret_engine::limits::TopologyLimits;
 use leveret_engine::topology::{TopologyConfig, default_commands};
 use leveret_engine::{Command, Outcome, ParameterValue, QueueId, Table, Timestamp, Topology};
+use leveret_store::Slot;
 
 use crate::node::{Node, NodeConfig};
 use crate::peers::Membership;
@@ -125,6 +126,10 @@ impl Cluster {
     fn flow_once(&self) -> bool {
         let mut any = false;
         for (at, node) in self.nodes.iter().enumerate() {
+            // The start of an epoch has to be written; nothing is read again.
+            while let Some(sealed) = node.seal(Waker::noop(), &mut || Ok(Slot(0))).unwrap() {
+                node.synced(sealed, NOW);
+            }
             for (to, frame) in node.take_frames(Waker::noop()) {
                 let mut bytes = Vec::new();
                 frame.encode(0, &mut bytes).unwrap();

@@ -4,10 +4,11 @@ use leveret_cluster::replication::Bug;
 use std::collections::BTreeMap;
 
 use leveret_engine::parameter::ParameterValue;
+use leveret_protocol::{Answer, Call};
 use rand::Rng;
 
-use super::{led_again, mirrored, whole};
-use crate::testing::{Publisher, World, drain};
+use super::{led_again, mirrored, publish, whole};
+use crate::testing::{Client, Publisher, World, drain, get};
 
 /// Publishes of one run.
 const N: u32 = 12;
@@ -145,4 +146,38 @@ fn nothing_is_remembered_of_publishers_whose_node_is_forgotten() {
 #[test]
 fn publishes_that_are_not_recognised_are_found_out() {
     assert!((0..40).any(|seed| run(seed, true).is_err()), "no publish was there twice");
+}
+
+#[test]
+fn a_purge_that_was_held_up_on_its_way_is_not_done_again_when_its_node_leads_once_more() {
+    let (mut world, queue) = mirrored(70);
+    let mut client = Client::new(world.node(1).unwrap(), world.time());
+    world.stall(1, 0, 1_500);
+    client.call(Call::Purge { queue });
+    world.pump();
+    world.move_leader(queue, 2);
+    world.run_until("the next leader has purged", |_| client.has_answer());
+    assert!(matches!(client.answer(), Answer::Purged(Ok(0))));
+    assert_eq!(publish(&mut world, queue, 0..5).len(), 5);
+    world.move_leader(queue, 0);
+    assert_eq!(led_again(&mut world, queue), 0);
+    assert_eq!(drain(&mut world, queue), Vec::from_iter(0..5));
+}
+
+#[test]
+fn a_new_leader_delivers_nothing_that_the_next_one_might_be_sent_again() {
+    let (mut world, queue) = mirrored(71);
+    world.run_for(1_000);
+    world.stall(0, 1, 1_000);
+    world.slow_disk(2, 1_000);
+    let mut publishers = [0, 2].map(|at| Publisher::connect(&world, at, queue));
+    publishers[0].publish(&mut world, [0]);
+    world.run_for(10);
+    world.move_leader(queue, 2);
+    world.run_for(100);
+    publishers[1].publish(&mut world, [1]);
+    world.run_for(100);
+    assert_eq!(get(&mut world, 2, queue, None), None, "machine 1 does not have it");
+    led_again(&mut world, queue);
+    assert_eq!(drain(&mut world, queue), [0, 1]);
 }
