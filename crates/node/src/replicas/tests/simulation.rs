@@ -1,5 +1,5 @@
 //! The simulator: whole nodes in one thread, in virtual time and from one seed. A client on each of them publishes, consumes,
-//! gets, rejects and reconnects while processes, disks and the network fail; then a majority is healed and has to go on, then
+//! gets, rejects, purges and reconnects while processes, disks and the network fail; then a majority is healed and has to go on, then
 //! all of them have to come to rest. Whatever goes wrong is a panic that names the invariant.
 //!
 //! `LEVERET_SEED` is the first seed, and `LEVERET_SEEDS` how many there are.

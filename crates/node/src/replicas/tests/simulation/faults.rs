@@ -57,7 +57,9 @@ impl Run {
     /// A process ends. Of a write that was under way the disk has all, or what its checksum makes nothing.
     pub(super) fn crash(&mut self, at: usize) {
         let kept = self.world.random.random_range(0..2);
-        self.users[at] = None;
+        if let Some(mut user) = self.users[at].take() {
+            user.end_purge(&mut self.ledger);
+        }
         self.world.crash(at, kept);
         self.ledger.crashed();
     }

@@ -115,6 +115,11 @@ impl Ledger {
         self.messages.iter_mut().for_each(|message| message.settled = None);
     }
 
+    /// Whatever was published until now may be gone.
+    pub(super) fn purged(&mut self) {
+        self.messages.iter_mut().for_each(|message| message.lasts = false);
+    }
+
     pub(super) fn crashed(&mut self) {
         self.messages.iter_mut().for_each(|message| message.is_in_doubt |= !message.is_confirmed());
     }

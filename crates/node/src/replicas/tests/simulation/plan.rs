@@ -51,6 +51,8 @@ pub(super) struct Plan {
     window: u64,
     /// A few large bodies are worth a chunk as they are in their record.
     pub(super) body_bytes: usize,
+    /// Whether clients purge the queue now and then.
+    pub(super) purges: bool,
     pub(super) steps_per_fault: u32,
     /// A bit for each fault that happens. What takes several of a few kinds is rare where all kinds get in between.
     pub(super) faults: u32,
@@ -87,6 +89,7 @@ impl Plan {
             is_long: random.random_ratio(1, 5),
             window: *[512, 4 << 10, 1 << 20].choose(random).unwrap(),
             body_bytes: *[0, 0, 6_000].choose(random).unwrap(),
+            purges: kind != Kind::Stream && random.random_ratio(1, 4),
             steps_per_fault: random.random_range(3..12),
             diligence: random.random_range(0.1..1.0),
             faults: (0..random.random_range(0..3)).fold(!0, |all, _| all & random.random::<u32>()),

@@ -24,6 +24,8 @@ pub(super) struct User {
     consumer: Option<ConsumerId>,
     /// Whether it waits for an answer, and so asks nothing else.
     has_asked: bool,
+    /// Whether that is the answer to a purge.
+    is_purging: bool,
 }
 
 impl Run {
@@ -51,6 +53,7 @@ impl Run {
         let is_diligent = self.world.random.random_bool(self.plan.diligence);
         let is_stream = self.plan.kind == Kind::Stream;
         let how = match self.world.random.random_range(0..100) {
+            0..3 if self.plan.purges => return self.with(at, |user, _, _| user.purge()),
             0..45 => return self.with(at, User::publish),
             45..55 => return self.with(at, |user, _, _| user.consume()),
             55..58 if !is_stream => return self.with(at, |user, _, _| user.get()),
@@ -119,8 +122,8 @@ impl Run {
 impl User {
     fn new(client: Client, queue: QueueId, prefetch: u16) -> Self {
         let who = (client.channel, client.now.0);
-        let (published, unacked, consumer, has_asked) = Default::default();
-        Self { client, who, queue, prefetch, published, unacked, consumer, has_asked }
+        let (published, unacked, consumer, has_asked, is_purging) = Default::default();
+        Self { client, who, queue, prefetch, published, unacked, consumer, has_asked, is_purging }
     }
 
     fn publish(&mut self, ledger: &mut Ledger, world: &mut World) {
@@ -152,6 +155,20 @@ impl User {
         }
     }
 
+    fn purge(&mut self) {
+        if !std::mem::replace(&mut self.has_asked, true) {
+            self.is_purging = true;
+            self.client.call(Call::Purge { queue: self.queue });
+        }
+    }
+
+    /// A purge that it has asked for is done by now, or never.
+    pub(super) fn end_purge(&mut self, ledger: &mut Ledger) {
+        if std::mem::take(&mut self.is_purging) {
+            ledger.purged();
+        }
+    }
+
     fn cancel(&mut self) {
         if let Some(consumer) = self.consumer.take_if(|_| !self.has_asked) {
             self.has_asked = true;
@@ -175,6 +192,7 @@ impl User {
         let mut came = self.client.take();
         while self.client.has_answer() {
             assert!(std::mem::take(&mut self.has_asked), "O4: an answer to nothing");
+            self.end_purge(ledger);
             match self.client.answer() {
                 Answer::Consuming(Err(_)) => self.consumer = None,
                 Answer::Got(Ok(Some((delivery, _)))) => came.push(delivery),
