@@ -75,7 +75,7 @@ pub struct ChunkMeta {
 }
 
 impl ChunkMeta {
-    /// No restart brings back anything of it, unless the checkpoint names it: its queue has got mirrors since.
+    /// No restart brings back anything of it, unless its queue has got mirrors since.
     pub const TRANSIENT: u8 = 1;
 }
 

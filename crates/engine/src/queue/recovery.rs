@@ -28,6 +28,8 @@ pub struct Recovery {
     /// The highest number of an op that was seen.
     last: OpIndex,
     has_checkpoint: bool,
+    /// Whether chunks count that were written as transient.
+    keeps_transient: bool,
     /// Deduplication headers that were remembered.
     seen: Vec<SeenKey>,
     /// What was delivered before, if that is known.
@@ -85,6 +87,12 @@ impl Recovery {
         Ok(())
     }
 
+    /// Takes in that the checkpoint is of a queue with other copies, all of whose messages last. It may be [another
+    /// copy's](Queue::state_for_copy), and then does not name the chunks that were written here as transient.
+    pub fn keep_transient(&mut self) {
+        self.keeps_transient = true;
+    }
+
     /// Takes in what [`Queue::delivered_before`] said in the end, after which nothing was delivered.
     pub fn delivered(&mut self, ranges: Vec<SeqRange>) {
         self.delivered = Some(ranges);
@@ -92,12 +100,13 @@ impl Recovery {
 
     /// Takes in that there is a chunk.
     pub fn chunk(&mut self, id: ChunkId, meta: &ChunkMeta) {
-        let has_checkpoint = self.has_checkpoint;
+        let Self { has_checkpoint, keeps_transient, .. } = *self;
         let recovered = self.level(id.first.level());
         let (first, end) = (id.first.index(), meta.end);
         let entry = recovered.entries.binary_search_by_key(&first, |entry| entry.first).ok();
         let entry = entry.map(|at| &recovered.entries[at]);
-        let slot = chunk_slot(id, meta, entry);
+        let lasts = meta.flags & ChunkMeta::TRANSIENT == 0 || entry.is_some() || keeps_transient;
+        let slot = chunk_slot(id, meta, entry).filter(|_| lasts);
         let known = !has_checkpoint || recovered.next >= end;
         if let Some(slot) = slot.filter(|_| known)
             && recovered.level.restore_chunk(slot)
@@ -215,8 +224,7 @@ fn part_of(block: &Arc<Block>, all: &Range<u64>, part: Range<u64>) -> Arc<Block>
 fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Slot> {
     let (first, end) = (id.first.index(), meta.end);
     let n = u32::try_from(end.checked_sub(first)?).ok().filter(|n| *n > 0)?;
-    let as_transient = meta.flags & ChunkMeta::TRANSIENT != 0;
-    if as_transient && entry.is_none() || end >> Seq::INDEX_BITS != 0 {
+    if end >> Seq::INDEX_BITS != 0 {
         return None;
     }
     let mut slot = Slot {
@@ -234,7 +242,7 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
             nominal: nominal(meta.bytes, n, meta.n),
             min_expiry: meta.min_expiry,
             transient: Box::default(),
-            as_transient,
+            as_transient: meta.flags & ChunkMeta::TRANSIENT != 0,
             loading: false,
             leaving: false,
         })),

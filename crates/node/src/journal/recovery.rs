@@ -231,6 +231,9 @@ pub(crate) fn take_stock(
         {
             stock.unreadable.push(format!("the checkpoint of slot {slot}: {error}"));
         }
+        if copy.is_some() {
+            recovery.keep_transient();
+        }
         let copy = copy.map(FoundCopy::with_head);
         let (entries, began, logged) = Default::default();
         stock.queues.insert(slot, FoundQueue { cell, recovery, copy, entries, began, logged });
