@@ -57,6 +57,8 @@ pub(crate) struct Replicas {
     lease_until: AtomicU64,
     /// The number of the next group to be written.
     next_group: AtomicU64,
+    /// The highest ticket of the copies that have ended.
+    last_ticket: AtomicU64,
     /// Queues that are to be made again from the store, once a group is written.
     again: Mutex<IdMap<QueueId, (Arc<QueueCell>, u64)>>,
     /// Queues of which parts are wanted.

@@ -259,6 +259,8 @@ pub struct Part {
     pub epoch: Epoch,
     /// The leader.
     pub leader: NodeId,
+    /// The record of the queue that it knows.
+    pub cfg: Cfg,
     /// The state of the queue after this entry.
     pub at: Position,
     /// The number of the part, from 0 on.

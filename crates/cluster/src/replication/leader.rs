@@ -234,8 +234,8 @@ impl Replica {
     }
 
     fn voice(&self) -> Voice {
-        let epoch = self.leads().unwrap_or_default();
-        Voice { queue: self.queue, epoch, leader: self.node, commit: self.commit }
+        let (epoch, cfg) = (self.leads().unwrap_or_default(), self.cfg().unwrap_or_default());
+        Voice { queue: self.queue, epoch, leader: self.node, cfg, commit: self.commit }
     }
 
     /// Whether a mirror gets only what is new.

@@ -283,6 +283,11 @@ impl OpLog {
         *self = Self { base, tickets: self.tickets, ..Self::default() };
     }
 
+    /// Its writes have tickets behind this one.
+    pub(super) fn skip_tickets(&mut self, upto: Ticket) {
+        self.tickets = self.tickets.max(upto.0);
+    }
+
     /// A write that makes the log durable up to its present end.
     pub fn begin_write(&mut self) -> Ticket {
         self.tickets += 1;

@@ -4,7 +4,7 @@ use super::bugs::Bug;
 use super::effects::{
     Append, Conflict, Effects, Fatal, Happened, Message, Part, PartAck, Stale, WriteWhat,
 };
-use super::ids::{Epoch, NodeId, Position, ReplicaId};
+use super::ids::{Cfg, Epoch, NodeId, Position, ReplicaId};
 use super::log::Entry;
 use super::replica::{Replica, Role};
 use super::sessions::Sessions;
@@ -19,6 +19,8 @@ pub(super) struct Mirror {
     pub(super) matched: OpIndex,
     /// A copy on its way: of which state, and its next part.
     incoming: Option<(Position, u32)>,
+    /// The record by which its leader has last sent it a copy. One that is no later says nothing of what it has now.
+    pub(super) copied_by: Cfg,
 }
 
 impl Replica {
@@ -135,7 +137,7 @@ impl Replica {
         let incoming = mirror.incoming.filter(|(of, next)| *of == at && goes_on(*next));
         let next = incoming.map_or(0, |(_, next)| next);
         if part.part == next {
-            mirror.incoming = Some((at, next + 1));
+            (mirror.incoming, mirror.copied_by) = (Some((at, next + 1)), part.cfg);
             let last = part.last.then(|| part.sessions.clone());
             fx.happened.push(Happened::Received(part));
             if let Some(sessions) = last {

@@ -3,7 +3,7 @@
 use super::effects::{
     Ack, Append, Conflict, Effects, Follows, Has, Message, Part, PartAck, Supply,
 };
-use super::ids::{Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId};
+use super::ids::{Cfg, Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId};
 use super::log::OpLog;
 use leveret_engine::{OpIndex, QueueId, Timestamp};
 use std::collections::VecDeque;
@@ -95,6 +95,7 @@ pub(super) struct Voice {
     pub(super) queue: QueueId,
     pub(super) epoch: Epoch,
     pub(super) leader: NodeId,
+    pub(super) cfg: Cfg,
     pub(super) commit: OpIndex,
 }
 
@@ -187,7 +188,7 @@ impl Peer {
             entries.retain(|entry| entry.byte_len() <= APPEND_BYTES_MAX);
         }
         let n = entries.len() as u64;
-        let Voice { queue, epoch, leader, commit } = voice;
+        let Voice { queue, epoch, leader, commit, .. } = voice;
         let rid = self.rid;
         self.sent_at = now;
         let append = Append { queue, rid, epoch, leader, prev: before, entries, commit };
@@ -304,11 +305,12 @@ impl Peer {
         copied.under_way += state.len();
         // What has to be in the others is known when the first has arrived.
         copied.goes_on = part > 0 && follows == Follows::AtOnce;
-        let Voice { queue, epoch, leader, .. } = voice;
+        let Voice { queue, epoch, leader, cfg, .. } = voice;
         let (rid, last) = (self.rid, follows == Follows::Nothing);
         // Of later publishes the entries tell, which follow.
         let sessions = if last { copied.sessions.clone() } else { Vec::new() };
-        let part = Part { queue, rid, epoch, leader, at, part, last, natural, sessions, state };
+        let part =
+            Part { queue, rid, epoch, leader, cfg, at, part, last, natural, sessions, state };
         fx.sends.push((self.node, Message::Part(part)));
         self.want_next(fx);
     }
@@ -374,7 +376,7 @@ mod tests {
     fn a_large_part_of_a_copy_is_given_the_time_that_it_needs() {
         let (now, at) = (Timestamp(1_000), Position::default());
         let (queue, epoch, leader) = (QueueId(1), Epoch(1), NodeId(1));
-        let voice = Voice { queue, epoch, leader, commit: OpIndex(0) };
+        let voice = Voice { queue, epoch, leader, cfg: Cfg(1), commit: OpIndex(0) };
         let mut peer = Peer::new(NodeId(2), ReplicaId(2), OpIndex(0), now);
         peer.begin_copy(at, Vec::new(), now);
         let state = vec![0; 8 << 20].into();
@@ -393,7 +395,7 @@ mod tests {
     fn parts_of_a_copy_follow_each_other_until_enough_is_on_its_way() {
         let (now, at, has) = (Timestamp(1_000), Position::default(), vec![(0, 7)]);
         let (queue, node, rid, epoch) = (QueueId(1), NodeId(2), ReplicaId(2), Epoch(1));
-        let voice = Voice { queue, epoch, leader: NodeId(1), commit: OpIndex(0) };
+        let voice = Voice { queue, epoch, leader: NodeId(1), cfg: Cfg(1), commit: OpIndex(0) };
         let mut peer = Peer::new(node, rid, OpIndex(0), now);
         peer.begin_copy(at, Vec::new(), now);
         let mut fx = Effects::default();
@@ -442,7 +444,12 @@ mod tests {
                 Ack { queue, node, incarnation, rid, epoch, received, durable, lacks_upto, commit };
             assert!(peer.acked(&ack, &log, now));
             let (mut fx, leader) = (Effects::default(), NodeId(1));
-            assert!(peer.send(Voice { queue, epoch, leader, commit }, &log, now, &mut fx));
+            assert!(peer.send(
+                Voice { queue, epoch, leader, cfg: Cfg(1), commit },
+                &log,
+                now,
+                &mut fx
+            ));
             fx.sends.len()
         };
         assert_eq!([0, 0, 1, 4].map(&mut sent_after), [4, 0, 1, 3]);

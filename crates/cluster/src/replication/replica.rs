@@ -98,6 +98,13 @@ impl Replica {
         }
     }
 
+    /// The same with tickets behind one that an earlier copy of the queue may have had: the disk may still tell of its writes.
+    #[must_use]
+    pub fn writing_after(mut self, ticket: Ticket) -> Self {
+        self.log.skip_tickets(ticket);
+        self
+    }
+
     /// Its log.
     #[must_use]
     pub fn log(&self) -> &OpLog {
@@ -177,7 +184,7 @@ impl Replica {
             self.begin_again(mine.rid, record.lineage, fx);
         }
         self.lineage = record.lineage;
-        if mine.is_in_sync() {
+        if mine.is_in_sync() && !self.is_ahead_of(record) {
             self.lacks_upto = OpIndex(0);
         }
         if self.leads().is_some_and(|epoch| epoch < record.epoch) {
@@ -204,6 +211,12 @@ impl Replica {
             // Its leader may have heard of it first, and what that has sent was not taken in.
             self.ack_to(leader.node, OpIndex(0), fx);
         }
+    }
+
+    /// Whether a leader has acted on a later record than this one: its word may come long before that of the agreement.
+    fn is_ahead_of(&self, record: &QueueRecord) -> bool {
+        record.epoch < self.promised
+            || matches!(&self.role, Role::Mirror(mirror) if record.cfg <= mirror.copied_by)
     }
 
     /// Notes for how long earlier leaders may deliver, if somebody else leads now.

@@ -1,12 +1,14 @@
 //! What is agreed on of queues, as their copies on this node act on it: a copy begins, is given up, or is the only one again.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leveret_cluster::replication::stored::{FoundCopy, Kept};
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::Ask;
 use leveret_cluster::replication::{
     self, Changes, Epoch, Incarnation, Position, QueueRecord, Recovered, Replica, ReplicaRecord,
+    Ticket,
 };
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::ops::OpIndex;
@@ -131,7 +133,17 @@ impl Node {
     }
 
     fn new_replica(&self, queue: QueueId, me: Membership, recovered: Recovered) -> Replica {
-        Replica::new(queue, me.node, me.incarnation, recovered)
+        let last = Ticket(self.replicas.last_ticket.load(Ordering::Relaxed));
+        Replica::new(queue, me.node, me.incarnation, recovered).writing_after(last)
+    }
+
+    /// Takes the copy of a queue away, if there is one.
+    fn take_copy(&self, cell: &QueueCell, place: &mut Option<Box<Copy>>) -> Option<Box<Copy>> {
+        let copy = place.take()?;
+        cell.copy.note_here(false);
+        let (_, Ticket(last)) = copy.written_upto();
+        self.replicas.last_ticket.fetch_max(last, Ordering::Relaxed);
+        Some(copy)
     }
 
     /// The queue has other copies from now on: the log goes on behind what the queue has done so far, if this node had it,
@@ -171,8 +183,7 @@ impl Node {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let Some(copy) = place.take() else { return };
-        cell.copy.note_here(false);
+        let Some(copy) = self.take_copy(cell, place) else { return };
         let (reign, sessions) = copy.known_sessions();
         self.remote.take_log_over(cell.id, reign, sessions);
         self.journal.keep(cell, vec![CopyWrite::Kept(Kept::Ends)], copy.written_upto());
@@ -193,8 +204,7 @@ impl Node {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let had = place.take().is_some() || queue.last_op().is_some_and(|last| last > OpIndex(0));
-        cell.copy.note_here(false);
+        let had = self.take_copy(cell, place).is_some() || queue.last_op() > Some(OpIndex(0));
         queue.stand_down(fx);
         if had {
             cell.copy.count_making();

@@ -8,8 +8,9 @@ mod streams;
 
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::replication::{ClusterCommand, SyncMode};
-use leveret_cluster::replication::{Epoch, Message, NodeId, Part, Position, ReplicaId};
+use leveret_cluster::replication::{
+    Cfg, ClusterCommand, Epoch, Message, NodeId, Part, Position, ReplicaId, SyncMode,
+};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Settlement, Table, Value};
 use leveret_protocol::{Answer, Call};
@@ -66,6 +67,7 @@ fn what_a_mirror_lacks_comes_in_several_frames_if_it_is_much() {
     let part = |part, bytes: usize| {
         let state = vec![0; bytes].into();
         Message::Part(Part {
+            cfg: Cfg(1),
             queue: QueueId(1),
             rid: ReplicaId(1),
             epoch: Epoch(1),
@@ -203,6 +205,26 @@ fn a_queue_with_one_copy_gets_others_while_it_runs_and_loses_them_again() {
     world.start(leader);
     led_again(&mut world, queue);
     assert_eq!(drain(&mut world, queue), (50..300).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_queue_that_loses_its_mirrors_and_gets_others_at_once_confirms_only_what_is_on_its_disk() {
+    let (mut world, queue) = mirrored(65);
+    publish(&mut world, queue, 0..10);
+    world.run_for(100);
+    world.slow_disk(0, 300);
+    world.change_policy("main", &[("max-length", ParameterValue::Integer(99))]);
+    world.run_for(50);
+    world.change_policy("main", &[("ha-mode", text("all"))]);
+    world.run_for(50);
+    // The sync that tells of the end of the first log ends before this one.
+    world.slow_disk(0, 1_000);
+    let mut publisher = Publisher::connect(&world, 0, queue);
+    publisher.publish(&mut world, [10]);
+    world.run_for(500);
+    assert_eq!(publisher.answers(), []);
+    world.run_for(2_000);
+    assert_eq!(publisher.answers(), [(10, true)]);
 }
 
 #[test]

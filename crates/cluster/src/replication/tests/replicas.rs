@@ -63,6 +63,14 @@ impl Cluster {
         cluster
     }
 
+    /// Two copies, of which the mirror is synchronised by hand.
+    fn by_hand() -> Self {
+        let manual = [("ha-mode", "all".into()), ("ha-sync-mode", "manual".into())];
+        let mut cluster = Self::new(2, &manual);
+        cluster.settle();
+        cluster
+    }
+
     fn open(&mut self, node: u64, recovered: Recovered) {
         let incarnation = self.agreed.metadata.node(NodeId(node)).unwrap().incarnation;
         let copy = Replica::new(self.queue.id, NodeId(node), incarnation, recovered);
@@ -107,6 +115,15 @@ impl Cluster {
         for node in self.reachable() {
             let registered = self.agreed.metadata.node(NodeId(node)).unwrap().incarnation;
             self.run(node, |copy, now, fx| copy.learn(&record, registered, now, fx));
+        }
+    }
+
+    /// What is on its way to a node arrives.
+    fn deliver(&mut self, node: u64) {
+        let (its, others): (VecDeque<_>, _) = self.net.drain(..).partition(|(to, _)| to.0 == node);
+        self.net = others;
+        for (_, message) in its {
+            self.run(node, |copy, now, fx| copy.receive(message, now, fx));
         }
     }
 
@@ -433,9 +450,7 @@ fn while_a_copy_is_under_way_the_log_behind_it_stays() {
 /// A mirror that is synchronised by hand and back after it was away, while its leader has retired what it lacks: the
 /// entries up to the one returned.
 fn back_by_hand() -> (Cluster, OpIndex) {
-    let manual = [("ha-mode", "all".into()), ("ha-sync-mode", "manual".into())];
-    let mut cluster = Cluster::new(2, &manual);
-    cluster.settle();
+    let mut cluster = Cluster::by_hand();
     cluster.cut = vec![2];
     cluster.publish(1, 1, 3).unwrap();
     cluster.wait(3_000);
@@ -463,19 +478,10 @@ fn a_mirror_that_gets_only_what_is_new_is_in_sync_when_what_is_older_is_consumed
 
 #[test]
 fn a_mirror_whose_acks_are_late_keeps_what_they_speak_of() {
-    let manual = [("ha-mode", "all".into()), ("ha-sync-mode", "manual".into())];
-    let mut cluster = Cluster::new(2, &manual);
-    cluster.settle();
+    let mut cluster = Cluster::by_hand();
     cluster.run(1, |copy, now, fx| copy.evict(NodeId(2), now, fx));
     cluster.publish(1, 1, 3).unwrap();
-    let deliver = |cluster: &mut Cluster, node| {
-        let (its, others) = cluster.net.drain(..).partition(|(to, _)| to.0 == node);
-        cluster.net = others;
-        for (_, message) in VecDeque::into_iter(its) {
-            cluster.run(node, |copy, now, fx| copy.receive(message, now, fx));
-        }
-    };
-    deliver(&mut cluster, 2);
+    cluster.deliver(2);
     for (node, ticket) in std::mem::take(&mut cluster.writing) {
         cluster.run(node, |copy, now, fx| copy.written(ticket, now, fx));
     }
@@ -484,9 +490,24 @@ fn a_mirror_whose_acks_are_late_keeps_what_they_speak_of() {
     cluster.run(1, |copy, _, _| copy.retire(OpIndex(u64::MAX), usize::MAX));
     cluster.run(1, |copy, now, fx| copy.reconnected(NodeId(2), now, fx));
     assert!(cluster.net.iter().any(|(_, it)| matches!(it, Message::Part(part) if part.natural)));
-    deliver(&mut cluster, 2);
+    cluster.deliver(2);
     cluster.wait(3_000);
     assert_eq!((cluster.in_sync(), cluster.publishes(2)), (vec![1, 2], vec![1, 2, 3]));
+}
+
+#[test]
+fn such_a_mirror_does_not_believe_an_older_record_that_has_it_in_sync() {
+    let mut cluster = Cluster::by_hand();
+    let older = Arc::clone(cluster.copies[&2].record().unwrap());
+    cluster.cut = vec![2];
+    cluster.publish(1, 1, 3).unwrap();
+    cluster.wait(3_000);
+    let commit = cluster.run(1, |copy, _, _| copy.retire(OpIndex(u64::MAX), usize::MAX));
+    cluster.run(1, |copy, now, fx| copy.reconnected(NodeId(2), now, fx));
+    cluster.deliver(2);
+    let registered = cluster.agreed.metadata.node(NodeId(2)).unwrap().incarnation;
+    cluster.run(2, |copy, now, fx| copy.learn(&older, registered, now, fx));
+    assert_eq!(cluster.copies[&2].lacks_upto(), commit);
 }
 
 #[test]

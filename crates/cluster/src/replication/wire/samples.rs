@@ -61,6 +61,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Conflict(Conflict { queue, node, rid, epoch, prev: at, end: at }),
         Message::Stale(Stale { queue, promised: epoch }),
         Message::Part(Part {
+            cfg: Cfg(3),
             queue,
             rid,
             epoch,

@@ -145,15 +145,15 @@ fn transient_messages_that_had_left_memory_are_copied_and_outlast_a_restart() {
         // It is sent what it lacks, with a state that knows nothing of its own chunks.
         world.crash(0, 0);
         led_again(&mut world, queue);
-        publish(&mut world, queue, 402..410);
+        publish(&mut world, queue, 402..450);
         world.start(0);
         whole(&mut world, queue);
         for at in [1, 2, 0] {
             world.move_leader(queue, at);
             assert_eq!(led_again(&mut world, queue), at);
             let cell = world.node(at).unwrap().queues.get(queue).unwrap();
-            assert_eq!(cell.queue.lock().counts().ready, 408, "machine {at}");
+            assert_eq!(cell.queue.lock().counts().ready, 448, "machine {at}");
         }
-        assert_eq!(drain(&mut world, queue), Vec::from_iter(2..410));
+        assert_eq!(drain(&mut world, queue), Vec::from_iter(2..450));
     }
 }
