@@ -463,7 +463,7 @@ fn hand_over_publishes(
     }
     let now = scope.now;
     let early = std::mem::take(&mut batch.early);
-    if node.is_far(batch.cell.id, Some(publisher)) {
+    if node.is_far(&batch.cell, Some(publisher)) {
         let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();
         settle_far_or_here(node, scope, &batch.cell, &settles);
         let (queue, incoming) = (batch.cell.id, batch.take_incoming());

@@ -53,6 +53,7 @@ use crate::connections::Handle;
 use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::peers::{Leads, Membership};
+use crate::queues::QueueCell;
 
 pub(crate) use consumer::{Consumer, row};
 use known::Spread;
@@ -206,10 +207,11 @@ impl Node {
     }
 
     /// Whether what somebody publishes to a queue is handed to its leader by session: if another node leads it, and if it has
-    /// several copies. So it is as long as anything of his is under way like that: nothing overtakes it.
+    /// several copies or still has their log. So it is as long as anything of his is under way like that: nothing overtakes it.
     #[inline]
-    pub(crate) fn is_far(&self, queue: QueueId, publisher: Option<&Arc<Handle>>) -> bool {
-        self.membership().is_some_and(|me| self.is_far_in_cluster(queue, me, publisher))
+    pub(crate) fn is_far(&self, cell: &QueueCell, publisher: Option<&Arc<Handle>>) -> bool {
+        self.membership()
+            .is_some_and(|me| cell.copy.is_here() || self.is_far_in_cluster(cell.id, me, publisher))
     }
 
     fn is_far_in_cluster(

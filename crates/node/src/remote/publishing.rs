@@ -64,7 +64,7 @@ impl Node {
         incoming: Incoming,
         scope: &mut Scope<'_>,
     ) {
-        if self.is_far(cell.id, publisher) {
+        if self.is_far(cell, publisher) {
             return self.publish_far(cell.id, publisher, incoming, scope);
         }
         let now = scope.now;
