@@ -106,6 +106,20 @@ fn each_node_shows_queues_connections_and_counts_of_all() {
 }
 
 #[test]
+fn a_queue_is_declared_on_the_node_that_the_request_names() {
+    let Some(nodes) = cluster() else { return };
+    eventually("the nodes have met", PATIENCE, || {
+        (nodes[0].http().request("GET", "/api/health/checks/is-in-service", "").0 == 200)
+            .then_some(())
+    });
+    for durable in [true, false] {
+        let path = format!("/api/queues/%2f/{durable}");
+        put(&nodes[0], &path, &format!(r#"{{"durable":{durable},"node":"rabbit@n2"}}"#));
+        shows("it is there", &nodes[2], &path, |queue| queue["node"] == "rabbit@n2");
+    }
+}
+
+#[test]
 fn who_does_not_answer_is_missing_and_the_rest_is_there() {
     let Some(mut nodes) = cluster() else { return };
     put(&nodes[0], "/api/policies/%2f/ha", ALL);

@@ -328,6 +328,7 @@ pub(super) fn spec(
 pub(super) async fn put(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
+    asked: Asked,
     caller: Caller,
     fields: Fields,
 ) -> Answer {
@@ -342,6 +343,10 @@ pub(super) async fn put(
         topology.authorise_queue_declare(caller.user(), &declare).map(drop).map_err(ApiError::from)
     })?;
     check_node(&app, &fields)?;
+    // rabbitmq: it is declared on the node that is named
+    if let Some(node) = fields.text("node")?.filter(|node| *node != app.node.name()) {
+        return app.pass_on(node, &caller, &asked, fields.to_bytes()).await;
+    }
     app.put(&caller, Command::DeclareQueue(declare)).await
 }
 
