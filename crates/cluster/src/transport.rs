@@ -234,13 +234,16 @@ impl Transport {
 
     /// The process has registered: frames are exchanged from now on.
     pub fn exchange(self: &Arc<Self>, incarnation: Incarnation, frames: Arc<dyn Frames>) {
+        // Locked first: a node that is reached meanwhile would be sent to twice, and each connection would end the other.
+        let mut peers = self.peers.lock();
         let _ = self.incarnation.set(incarnation);
         if self.frames.set(Arc::clone(&frames)).is_err() {
             return;
         }
-        for (node, peer) in &mut *self.peers.lock() {
+        for (node, peer) in &mut *peers {
             peer.exchange(self, *node);
         }
+        drop(peers);
         let task = self.runtime.spawn(frames::distribute(Arc::downgrade(self), frames));
         self.tasks.lock().push(task);
     }

@@ -12,7 +12,7 @@ use super::calls::{self, ASKS_MAX, Ask};
 use super::frames::{self, Outbox};
 use super::greet::{self, Class, GreetError};
 use super::{Frames, Transport};
-use crate::replication::NodeId;
+use crate::replication::{Incarnation, NodeId};
 
 /// How long a node is left alone after it was not reached, at first and at most.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -199,6 +199,8 @@ impl Caller {
         loop {
             match self.connect(Class::Frames).await {
                 None => return,
+                // It has not registered, and may do so before it looks at this connection.
+                Some(Ok(greeted)) if greeted.theirs.incarnation == Incarnation::default() => {}
                 Some(Ok(greeted)) => {
                     let incarnation = greeted.theirs.incarnation;
                     outbox.open();

@@ -98,6 +98,11 @@ impl Frames for Mailbox {
 }
 
 impl Mailbox {
+    fn new() -> (Arc<Self>, mpsc::Receiver<Told>) {
+        let (tell, told) = mpsc::channel(TOLD_MAX);
+        (Arc::new(Self { told: tell, to_send: Mutex::default(), waker: Mutex::default() }), told)
+    }
+
     fn send(&self, to: u64, number: u64) {
         self.to_send.lock().push((NodeId(to), beat(number)));
         if let Some(waker) = self.waker.lock().take() {
@@ -146,9 +151,7 @@ async fn start_at(identity: Identity, address: &str) -> Node {
     let address = listener.local_addr().unwrap().to_string();
     transport.listen(listener);
     transport.answer_with(Arc::new(Echo));
-    let (tell, told) = mpsc::channel(TOLD_MAX);
-    let frames =
-        Arc::new(Mailbox { told: tell, to_send: Mutex::default(), waker: Mutex::default() });
+    let (frames, told) = Mailbox::new();
     let node = transport.identity().node.0;
     transport.exchange(Incarnation(10 * node), Arc::clone(&frames) as _);
     Node { transport, address, frames, told }
@@ -206,6 +209,24 @@ async fn frames_come_in_order_after_a_node_is_up_and_it_is_down_when_the_other_e
     assert_eq!(a.told().await, Told::Up(NodeId(2), Incarnation(20)));
     a.frames.send(2, 7);
     assert_eq!(again.told().await, Told::Frame(NodeId(1), beat(7)));
+}
+
+#[tokio::test]
+async fn a_node_that_is_reached_just_as_frames_begin_gets_them_over_one_connection() {
+    const NODES: u64 = 20;
+    for _ in 0..1_000 {
+        let (transport, (frames, _)) = (Transport::new(identity(1)), Mailbox::new());
+        std::thread::scope(|threads| {
+            threads
+                .spawn(|| (2..2 + NODES).for_each(|node| transport.reach(NodeId(node), "nowhere")));
+            while transport.peers.lock().is_empty() {
+                std::thread::yield_now();
+            }
+            transport.exchange(Incarnation(1), Arc::clone(&frames) as _);
+        });
+        // This test, the transport, who distributes them, and one sender for each node.
+        assert_eq!(Arc::strong_count(&frames) as u64, 3 + NODES);
+    }
 }
 
 /// What node 3, which is not as it should be, is told by node 1.
