@@ -107,6 +107,12 @@ impl Replica {
         {
             peer.not_before = Some(now.plus(ASK_AGAIN_MS));
         }
+        // One that is out of sync with all that there is may be gone: it is asked before the agreement is.
+        for peer in leader.peers.iter_mut().filter(|peer| !record.is_in_sync(peer.node)) {
+            if peer.is_level_with(&self.log, self.commit) {
+                peer.rewind();
+            }
+        }
         // Whoever is to get only what is new gets no more of an older copy.
         for peer in leader.peers.iter_mut().filter(|peer| peer.copied_at().is_some()) {
             if is_natural(record, peer.node) {
@@ -454,7 +460,7 @@ impl Replica {
         let whole = peer.lacks_upto == OpIndex(0)
             || leader.oldest_live > peer.lacks_upto
             || Bug::JoinsIncomplete.is_planted();
-        peer.incarnation.is_some() && peer.durable >= least && whole && peer.copied_at().is_none()
+        peer.incarnation.is_some() && peer.durable >= least && whole && peer.is_streaming()
     }
 
     /// Moves what is visible and what is committed on, and asks to add mirrors that have caught up.

@@ -133,11 +133,15 @@ impl Peer {
         *self = Self::new(self.node, self.rid, OpIndex(0), now);
     }
 
-    /// Whether it has everything on disk and knows what is committed, and has said so since it is connected: it may be
-    /// another process by now, or one that has lost its disk.
+    /// Whether it is sent entries, since it has said how far it is: otherwise it may be another process by now, or one that
+    /// has lost its disk.
+    pub(super) fn is_streaming(&self) -> bool {
+        matches!(self.flow, Flow::Stream { .. })
+    }
+
+    /// Whether it has everything on disk and knows what is committed, and has said so since it is connected.
     pub(super) fn is_level_with(&self, log: &OpLog, commit: OpIndex) -> bool {
-        let streams = matches!(self.flow, Flow::Stream { .. });
-        streams && self.durable >= log.end().index && self.commit >= commit
+        self.is_streaming() && self.durable >= log.end().index && self.commit >= commit
     }
 
     /// Sends what there is to send. False: what it would have to be sent is not in the log any more, so that it needs a

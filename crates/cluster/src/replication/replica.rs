@@ -197,15 +197,15 @@ impl Replica {
             }
         }
         self.note_epoch(record, now);
-        let is_new = self.known.replace(record.clone()).is_none();
+        let before = self.known.replace(record.clone());
         let me = LeaderRef { node: self.node, incarnation: self.incarnation };
         let elected = record.leader == Some(me) && self.promised <= record.epoch;
         if elected && self.leads() != Some(record.epoch) {
             self.lead(record, now, fx);
-        } else if self.leads().is_some() {
+        } else if self.leads().is_some() && before.as_ref() != Some(record) {
             self.follow_record(record, now, fx);
         } else if let Some(leader) = record.leader.filter(|leader| leader.node != self.node)
-            && is_new
+            && before.is_none()
             && self.log.end() == Position::default()
         {
             // Its leader may have heard of it first, and what that has sent was not taken in.

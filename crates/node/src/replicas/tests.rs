@@ -129,6 +129,18 @@ fn confirms_wait_for_a_mirror_that_does_not_answer_until_it_is_out_of_sync() {
 }
 
 #[test]
+fn an_idle_queue_leaves_the_agreement_alone_while_a_mirror_is_down() {
+    let (mut world, queue) = mirrored(66);
+    world.run_for(1_000);
+    world.crash(1, 0);
+    world.run_for(20_000);
+    assert_eq!(world.in_sync(queue), [0, 2]);
+    assert!(!world.history.iter().any(|line| line.contains("Alter")), "{:?}", world.history);
+    world.start(1);
+    whole(&mut world, queue);
+}
+
+#[test]
 fn a_message_of_a_mirrored_queue_can_be_got_right_after_its_publish_on_every_node() {
     let (mut world, queue) = mirrored(4);
     for on in 0..3 {
