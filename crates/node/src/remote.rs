@@ -259,6 +259,13 @@ impl Node {
         self.membership().is_none() || self.leader_of(queue) == Leads::Here
     }
 
+    /// A queue for somebody who is about to ask its leader: when another one leads, he begins again.
+    fn far_to_ask(&self, queue: QueueId) -> Arc<Far> {
+        let far = self.remote.far_or_new(queue);
+        far.state.lock().followed.get_or_insert_with(|| self.reign_of(queue));
+        far
+    }
+
     fn ask(&self, leader: NodeId, ask: Ask) {
         self.send_frame(leader, Frame::Ask(self.epoch_of(asked::queue_of(&ask)), ask));
     }

@@ -40,11 +40,10 @@ impl Node {
         let (channel, id) = (spec.channel, spec.id);
         let name = self.queue_meta(queue).map(|meta| Arc::clone(&meta.name)).unwrap_or_default();
         let consumer = Arc::new(Consumer::new((queue, name), spec, Arc::clone(handle)));
-        let far = self.remote.far_or_new(queue);
+        let far = self.far_to_ask(queue);
         {
             let mut state = far.state.lock();
             state.leads.get_or_insert_with(|| self.leader_of(queue));
-            state.followed.get_or_insert_with(|| self.reign_of(queue));
             state.consumers.insert(id, Arc::clone(&consumer));
         }
         let wanted = Wanted::Consuming { consumer, channel };

@@ -118,6 +118,8 @@ impl Node {
             let known = moved.into_iter().map(|consumer| (consumer.spec.id, consumer));
             let mut state = far.state.lock();
             state.leads = Some(Leads::Here);
+            // Whoever comes meanwhile must not make it look as if they had followed.
+            state.followed = Some((Leads::Here, Epoch::default()));
             state.consumers.extend(known);
             taken.iter().for_each(|range| state.earlier.insert(range));
         }

@@ -81,11 +81,10 @@ impl Node {
     ) {
         let Some(me) = self.membership() else { return };
         let connection = session_connection(me, publisher);
-        let far = self.remote.far_or_new(queue);
+        let far = self.far_to_ask(queue);
         let refused = {
             let mut state = far.state.lock();
             let state = &mut *state;
-            state.followed.get_or_insert_with(|| self.reign_of(queue));
             let session = SessionId { incarnation: me.incarnation, channel: connection.0 };
             let known = state.publishers.entry(connection).or_insert_with(|| {
                 if let Some(handle) = publisher {

@@ -184,8 +184,7 @@ impl Node {
     /// Asks the leader of a queue, now or when there is a connection to it.
     pub(crate) fn question(&self, question: Question, now: Timestamp) {
         let queue = question.queue;
-        // So that a change of leader is noticed.
-        let far = self.remote.far_or_new(queue);
+        let far = self.far_to_ask(queue);
         let number = self.remote.requests.open(question);
         let mut scope = Scope::new(now);
         // It may be this node by now.
