@@ -169,10 +169,11 @@ impl Scene {
         in_sync(&self.nodes);
     }
 
-    /// The disk has no room left: the node holds publishers back, ends with the first thing that it cannot keep, and goes on
-    /// when there is room again.
+    /// The disk has no room left: the node ends with the first thing that it cannot keep, and goes on when there is room again.
     fn fill_disk(&mut self) {
         let leader = in_sync(&self.nodes);
+        // An alarm that came first would hold back whatever could end it.
+        assert!(self.nodes[leader].ctl(&["set_disk_free_limit", "0"]).status.success());
         let disk = self.nodes[leader].disk();
         disk.fill();
         self.load.down(leader);
