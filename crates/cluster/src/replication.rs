@@ -45,9 +45,9 @@ pub use ids::{Cfg, Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId, S
 pub use lease::{LEASE_MS, LEASE_OVER_MS, Lease};
 pub use log::{Entry, OpBytes, OpLog, Origin, Payload, Ticket};
 pub use metadata::{
-    Changes, ClusterCommand, Dated, Handover, LeaderRef, Metadata, NODES_MAX, NodeRecord, NodeRole,
-    NodeState, Notice, QueueRecord, REPLICAS_MAX, Refusal, ReplicaRecord, ReplicaRole, Reply,
-    SyncMode,
+    Changes, ClusterCommand, Dated, FeatureLevel, Handover, LeaderRef, Metadata, NODES_MAX,
+    NodeRecord, NodeRole, NodeState, Notice, QueueRecord, REPLICAS_MAX, Refusal, ReplicaRecord,
+    ReplicaRole, Reply, SyncMode,
 };
 pub use peer::{APPEND_BYTES_MAX, RESEND_AFTER_MS, WINDOW_ENTRIES_MAX};
 pub use placement::{HaMode, Locator, Placement, Promote, sync_batch_size};

@@ -3,11 +3,12 @@
 //! A node that is alone has no membership; nothing in here costs it more than a look at that.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Waker;
 
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::{
-    Changes, ClusterCommand, Incarnation, Metadata, NodeId, Refusal, Reply,
+    Changes, ClusterCommand, FeatureLevel, Incarnation, Metadata, NodeId, Refusal, Reply,
 };
 use leveret_engine::command::Change;
 use leveret_engine::{QueueId, Timestamp, Topology};
@@ -40,6 +41,8 @@ pub(crate) struct Peers {
     membership: Option<Membership>,
     /// Nodes and copies as they were agreed on. Written with the topology locked, read without.
     metadata: RwLock<Metadata>,
+    /// The feature level of `metadata`, readable without its lock.
+    feature_level: AtomicU8,
     outbox: Mutex<Outbox>,
 }
 
@@ -54,7 +57,13 @@ struct Outbox {
 
 impl Peers {
     pub(crate) fn new(membership: Option<Membership>, metadata: Metadata) -> Self {
-        Self { membership, metadata: RwLock::new(metadata), outbox: Mutex::default() }
+        let feature_level = AtomicU8::new(metadata.feature_level().0);
+        Self {
+            membership,
+            metadata: RwLock::new(metadata),
+            feature_level,
+            outbox: Mutex::default(),
+        }
     }
 
     /// Who this node is in its cluster; none if it is alone.
@@ -82,6 +91,7 @@ impl Peers {
         touched.sort_unstable();
         touched.dedup();
         metadata.clone_from(by);
+        self.feature_level.store(by.feature_level().0, Ordering::Release);
         Changes { touched, ..Changes::default() }
     }
 
@@ -92,7 +102,9 @@ impl Peers {
         topology: &Topology,
     ) -> (Result<Reply, Refusal>, Changes) {
         let mut changes = Changes::default();
-        let reply = self.metadata.write().decide(command, topology, &mut changes);
+        let mut metadata = self.metadata.write();
+        let reply = metadata.decide(command, topology, &mut changes);
+        self.feature_level.store(metadata.feature_level().0, Ordering::Release);
         (reply, changes)
     }
 }
@@ -101,6 +113,15 @@ impl Node {
     /// Who this node is in its cluster; none if it is alone.
     pub fn membership(&self) -> Option<Membership> {
         self.peers.membership()
+    }
+
+    /// The cluster feature level that this node has applied; always `V0` on a standalone broker. It takes no lock.
+    ///
+    /// The level can rise while the node runs, and other nodes may learn of it earlier or later. It therefore limits what a
+    /// node writes and sends, never what it accepts.
+    #[inline]
+    pub fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel(self.peers.feature_level.load(Ordering::Acquire))
     }
 
     /// Shows nodes and copies as they were agreed on.

@@ -11,6 +11,7 @@
 
 mod command;
 mod elections;
+mod level;
 mod nodes;
 mod records;
 mod replicas;
@@ -24,6 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use command::{Changes, ClusterCommand, Dated, Notice, Refusal, Reply};
+pub use level::FeatureLevel;
 pub use records::{
     Handover, LeaderRef, NodeRecord, NodeRole, NodeState, QueueRecord, ReplicaRecord, ReplicaRole,
     SyncMode,
@@ -44,6 +46,9 @@ pub struct Metadata {
     last_node: NodeId,
     last_incarnation: Incarnation,
     last_replica: ReplicaId,
+    /// The serialised form of this type is that of 0.1.0; a snapshot stores the level separately.
+    #[serde(skip)]
+    feature_level: FeatureLevel,
 }
 
 impl Metadata {
@@ -122,6 +127,7 @@ impl Metadata {
             C::PromoteStale { queue, node } => self.promote_stale(*queue, *node, changes),
             C::Damaged { queue, node, rid } => self.damaged(*queue, *node, *rid, changes),
             C::NoteLog { .. } => Ok(Reply::Done),
+            C::RaiseFeatureLevel { level, members } => self.raise_feature_level(*level, members),
         }
     }
 

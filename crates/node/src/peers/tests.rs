@@ -110,3 +110,16 @@ fn frames_for_nodes_that_are_not_connected_are_dropped() {
     let frames = node.take_frames(waker);
     assert_eq!(frames, [(NodeId(2), heard(2)), (NodeId(2), heard(4))]);
 }
+
+#[test]
+fn every_node_follows_the_feature_level_and_keeps_it_over_a_restart() {
+    let mut world = crate::testing::World::at_v0(2, 1);
+    assert_eq!(world.node(0).unwrap().feature_level(), FeatureLevel::V0);
+    world.raise_feature_level();
+    world.run_for(50);
+    world.crash(1, 0);
+    world.start(1);
+    for of in 0..2 {
+        assert_eq!(world.node(of).unwrap().feature_level(), FeatureLevel::V1);
+    }
+}

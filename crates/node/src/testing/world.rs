@@ -11,8 +11,8 @@ use std::task::Waker;
 use leveret_cluster::Agreed;
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::{
-    ClusterCommand, Controller, Incarnation, LEASE_MS, Message, Metadata, NodeId, NodeRole, Reply,
-    StoreMark,
+    ClusterCommand, Controller, FeatureLevel, Incarnation, LEASE_MS, Message, Metadata, NodeId,
+    NodeRole, Reply, StoreMark,
 };
 use leveret_engine::command::{ApplyTo, PolicySpec, QueueDeclare};
 use leveret_engine::parameter::ParameterValue;
@@ -200,6 +200,21 @@ impl World {
 
     /// The same with a role for each.
     pub(crate) fn of(roles: &[NodeRole], seed: u64) -> Self {
+        Self::at_level(roles, seed, FeatureLevel::SUPPORTED)
+    }
+
+    /// `n` nodes at feature level 0, as during a rolling upgrade from 0.1.0.
+    pub(crate) fn at_v0(n: usize, seed: u64) -> Self {
+        Self::at_level(&vec![NodeRole::Data; n], seed, FeatureLevel::V0)
+    }
+
+    /// Raises the feature level to the highest one; each node learns of it after its own delay.
+    pub(crate) fn raise_feature_level(&mut self) {
+        let (level, members) = (FeatureLevel::SUPPORTED, self.metadata().incarnations());
+        self.command(ClusterCommand::RaiseFeatureLevel { level, members });
+    }
+
+    fn at_level(roles: &[NodeRole], seed: u64, level: FeatureLevel) -> Self {
         let mut world = Self {
             now: Self::BEGINS,
             random: StdRng::seed_from_u64(seed),
@@ -232,6 +247,11 @@ impl World {
                 slow_until: 0,
                 backup: None,
             });
+        }
+        if level > FeatureLevel::V0 {
+            let members = world.metadata().incarnations();
+            let raise = ClusterCommand::RaiseFeatureLevel { level, members };
+            world.list.decide(raise, world.time()).unwrap();
         }
         for at in 0..roles.len() {
             world.start(at);

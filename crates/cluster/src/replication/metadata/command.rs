@@ -1,6 +1,6 @@
 //! The commands that change what is agreed on of nodes and copies, and what comes of them.
 
-use super::{NodeRole, QueueRecord, ReplicaRole, SyncMode};
+use super::{FeatureLevel, NodeRole, QueueRecord, ReplicaRole, SyncMode};
 use crate::replication::effects::Alteration;
 use crate::replication::ids::{Epoch, Incarnation, NodeId, ReplicaId, StoreMark};
 use leveret_engine::{QueueId, Timestamp};
@@ -126,6 +126,13 @@ pub enum ClusterCommand {
         node: NodeId,
         /// The life of the copy.
         rid: ReplicaId,
+    },
+    /// Raises the cluster feature level. 0.1.0 cannot decode this command or any variant after it.
+    RaiseFeatureLevel {
+        /// The new level.
+        level: FeatureLevel,
+        /// Every member, with the incarnation that reported support for the level.
+        members: Vec<(NodeId, Incarnation)>,
     },
 }
 
