@@ -57,6 +57,19 @@ impl QueueCell {
         }
     }
 
+    /// A cell that is in no table, for stored messages whose queue is not in the topology.
+    pub(crate) fn detached(queue: Queue) -> Self {
+        Self {
+            id: queue.id(),
+            queue: Mutex::new(queue),
+            armed: AtomicU64::new(u64::MAX),
+            leaving: AtomicBool::new(false),
+            keep: None,
+            place: Place::default(),
+            copy: CopyPlace::default(),
+        }
+    }
+
     /// What a `basic.get` finds in the queue, whose lock the caller holds, unless it is to be tried again. Not when the queue
     /// was deleted: nothing comes any more. It waits for what was published before it: up to which op that was.
     // rabbitmq: a message can be got as soon as it was published

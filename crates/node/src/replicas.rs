@@ -15,6 +15,7 @@ mod damage;
 mod incoming;
 mod pace;
 mod parts;
+mod readable;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -31,14 +32,16 @@ use leveret_cluster::replication::{
 use leveret_engine::queue::Queue;
 use leveret_engine::queue::ops::encode::decode_ops;
 use leveret_engine::queue::ops::{Op, OpIndex};
-use leveret_engine::{Effects, QueueId, Timestamp};
+use leveret_engine::{Damaged, Effects, QueueId, Timestamp};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use crate::effects::Scope;
 use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::QueueCell;
 use pace::Pace;
+use readable::Suspended;
 
 pub(crate) use copy::CopyPlace;
 pub use parts::CopiesError;
@@ -67,6 +70,8 @@ pub(crate) struct Replicas {
     pace: Mutex<Pace>,
     /// Bytes of parts that are on their way to mirrors.
     under_way: Arc<AtomicUsize>,
+    /// Followers that were sent something they cannot decode.
+    suspended: Suspended,
     /// Why this node must not go on.
     fatal: Mutex<Option<Fatal>>,
 }
@@ -76,15 +81,13 @@ fn begins_copy(happened: &Happened) -> bool {
     matches!(happened, Happened::Received(part) if part.part == 0)
 }
 
-/// The ops of an entry; a form that is not known ends them.
-pub(crate) fn ops_of(entry: &Entry) -> impl Iterator<Item = (OpIndex, Op)> + '_ {
+/// Decodes the ops of a log entry.
+pub(crate) fn ops_of(entry: &Entry) -> Result<SmallVec<[(OpIndex, Op); 1]>, Damaged> {
     let bytes: &[u8] = match &entry.payload {
         Payload::Op(op) => &op.bytes,
         Payload::EpochStart | Payload::SessionEnd(_) => &[],
     };
-    decode_ops(bytes).map_while(|op| {
-        op.inspect_err(|error| tracing::error!(%error, "an op of a copy cannot be read")).ok()
-    })
+    decode_ops(bytes).collect()
 }
 
 impl Replicas {
@@ -142,11 +145,13 @@ impl Node {
     }
 
     /// What copies on another node tell those on this one.
-    pub(crate) fn copies(&self, _from: NodeId, messages: Vec<Message>, now: Timestamp) {
+    pub(crate) fn copies(&self, from: NodeId, messages: Vec<Message>, now: Timestamp) {
         let mut scope = Scope::new(now);
         for message in messages {
             // One that is not here, or not any more: its leader asks again.
-            if let Some(cell) = self.queues.get(message.queue()) {
+            if let Some(cell) = self.queues.get(message.queue())
+                && self.replicas.suspended.admits(&cell, from, &message, now)
+            {
                 self.with_copy(&cell, &mut scope, |replica, now, fx| {
                     replica.receive(message, now, fx);
                 });
@@ -310,8 +315,7 @@ impl Node {
         let replication::Effects { writes, mut sends, alterations, supplies, happened, fatal } =
             wanted;
         if let Some(fatal) = fatal {
-            self.replicas.fatal.lock().get_or_insert(fatal);
-            return self.journal.want();
+            return self.stop_for(fatal);
         }
         if happened.iter().any(|it| matches!(it, Happened::Quarantined { .. })) {
             self.journal.set_aside(cell);
@@ -343,6 +347,9 @@ impl Node {
             }
             copy.note(queue, happened, now, fx);
         }
+        if copy.has_unreadable_entry {
+            return self.stop_for(Fatal::UnreadableEntry { queue: cell.id });
+        }
         copy.deliver(queue, self.replicas.lease_until(), now, fx);
         if committed && copy.sending.as_ref().is_some_and(|sending| sending.waits_for_commit()) {
             self.journal.want_checkpoints();
@@ -363,6 +370,12 @@ impl Node {
         if committed && let Some(wanted) = copy.note_oldest(queue, now) {
             self.do_for_copy(cell, copy, queue, wanted, now, fx);
         }
+    }
+
+    /// Makes the store's writer end the process.
+    fn stop_for(&self, fatal: Fatal) {
+        self.replicas.fatal.lock().get_or_insert(fatal);
+        self.journal.want();
     }
 
     /// A checkpoint of a queue with all that it holds is wanted, for a copy that is sent or one that comes.

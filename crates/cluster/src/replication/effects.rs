@@ -161,6 +161,12 @@ pub enum Fatal {
         /// The entry.
         index: OpIndex,
     },
+    /// An entry of the replica's log cannot be decoded, although every entry is checked on arrival and at recovery.
+    #[error("queue {queue}: an entry of its replication log cannot be decoded")]
+    UnreadableEntry {
+        /// The queue.
+        queue: QueueId,
+    },
 }
 
 /// What copies of a queue tell each other.

@@ -108,7 +108,7 @@ pub struct PartChunk {
 
 /// Bytes that are none of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("what is kept of a copy makes no sense")]
+#[error("the replica data is corrupt or has an unknown format")]
 pub struct Unreadable;
 
 /// Ops of so many bytes are told by [`write_kept`]: smaller ones are not worth it.
@@ -199,7 +199,10 @@ impl PartState {
     /// # Errors
     /// [`Unreadable`].
     pub fn read(bytes: &[u8]) -> Result<Self, Unreadable> {
-        postcard::from_bytes(bytes).map_err(|_| Unreadable)
+        match postcard::take_from_bytes(bytes) {
+            Ok((state, [])) => Ok(state),
+            _ => Err(Unreadable),
+        }
     }
 }
 

@@ -20,7 +20,7 @@
 //! copy of the queue, whose chunks are others, has no entries, but all positions that are gone.
 
 use super::Queue;
-pub use super::filed::cut_chunk;
+pub use super::filed::{check_chunk, cut_chunk};
 use super::level::Level;
 use super::ops::encode::{WholeBlock, read_death, read_seen, reason_to_u8, write_seen};
 use super::ops::{DropReason, OpIndex, Returns};
@@ -175,6 +175,17 @@ impl Queue {
         if let Some(level) = self.level_index(first.level()) {
             self.levels[level].logged(first.index(), *n, InRecord { gcn, at, len, bodies });
         }
+    }
+
+    /// Forgets which commit log records hold whole blocks, because those records are about to be retired.
+    pub fn forget_records(&mut self) {
+        self.levels.iter_mut().for_each(Level::forget_records);
+    }
+
+    /// Whether the queue is waiting for this chunk to be loaded.
+    #[must_use]
+    pub fn awaits_chunk(&self, id: ChunkId) -> bool {
+        self.level_index(id.first.level()).is_some_and(|at| self.levels[at].waits_for(id).is_some())
     }
 
     /// The state of a checkpoint that was just made and has everything, for another copy of this queue: whatever its chunks
@@ -351,6 +362,15 @@ pub(super) struct State {
     pub(super) last: OpIndex,
     pub(super) levels: Vec<LevelState>,
     pub(super) seen: Vec<SeenKey>,
+}
+
+/// Checks that this build can decode the state of a checkpoint.
+///
+/// # Errors
+///
+/// If the state is corrupt or has an unknown version.
+pub fn check_state(state: &[u8]) -> Result<(), Damaged> {
+    read_state(state).map(drop)
 }
 
 /// Reads a checkpoint.

@@ -268,6 +268,17 @@ fn read_chunk_start(reader: &mut Reader<'_>) -> Result<(u8, u64), Damaged> {
     Ok((reader.byte()?, reader.varint()?))
 }
 
+/// Checks that this build can decode a chunk. It costs as much as loading the chunk.
+///
+/// # Errors
+///
+/// If the chunk is corrupt or has an unknown format.
+pub fn check_chunk(data: &[u8]) -> Result<(), Damaged> {
+    let mut reader = Reader::new(data);
+    read_chunk(&mut reader, None)?;
+    if reader.is_at_end() { Ok(()) } else { Err(reader.damaged("too many bytes")) }
+}
+
 /// What a chunk has from a position on, as a chunk of its own: what is known of it, and its bytes. `None` if nothing of that is
 /// left.
 ///

@@ -114,7 +114,7 @@ impl Queue {
         self.copied = copied;
         if copied {
             // The records of a copy are another matter.
-            self.levels.iter_mut().for_each(Level::forget_records);
+            self.forget_records();
             self.levels.iter_mut().for_each(Level::make_persistent);
         }
         let shown = if copied || self.is_stream() { Shown::WhenVisible } else { Shown::AtOnce };

@@ -61,8 +61,7 @@ impl Recovery {
     ///
     /// # Errors
     ///
-    /// If it is damaged. The recovery can go on without it: then messages may come back
-    /// that were done, but none is missing.
+    /// If it is corrupt or has an unknown version.
     pub fn checkpoint(&mut self, state: &[u8]) -> Result<(), Damaged> {
         let State { last, levels, seen } = read_state(state)?;
         self.seen = seen;

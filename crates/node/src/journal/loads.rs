@@ -6,7 +6,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use leveret_cluster::replication::NodeId;
-use leveret_engine::queue::checkpoint::ChunkId;
+use leveret_engine::queue::checkpoint::{ChunkId, check_chunk};
 use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::{ChannelKey, QueueId, Timestamp};
 use leveret_store::ChunkKey;
@@ -31,6 +31,13 @@ pub struct Load {
 impl Load {
     pub(crate) fn queue(&self) -> QueueId {
         self.cell.id
+    }
+
+    /// Whether a replicated queue needs the chunk and it is missing or cannot be decoded. Other replicas may still have it.
+    fn is_unusable(&self, bytes: Option<&Bytes>) -> bool {
+        self.cell.copy.is_here()
+            && bytes.is_none_or(|bytes| check_chunk(bytes).is_err())
+            && self.cell.queue.lock().awaits_chunk(self.id)
     }
 
     /// Whether it belongs to the copy that is here now.
@@ -160,7 +167,12 @@ impl Node {
         if !load.is_wanted() {
             return true;
         }
-        let Load { cell, id, .. } = load;
+        let key = load.key;
+        let load = if load.is_unusable(bytes) { self.mend(load, now) } else { Some(load) };
+        let Some(Load { cell, id, .. }) = load else {
+            tracing::error!(chunk = %key, "a chunk is missing or cannot be decoded; an in-sync replica takes over");
+            return true;
+        };
         let mut scope = Scope::new(now);
         let sound =
             self.with_queue(&cell, &mut scope, |queue, fx| queue.loaded(id, bytes, now, fx));

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, read_kept};
 use leveret_cluster::replication::{Entry, Ticket};
 use leveret_engine::queue::checkpoint::{ChunkId, ChunkMeta};
-use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::queue::ops::encode::{ReadRecord, WholeBlock, decode_ops_of};
+use leveret_engine::queue::ops::{Op, OpIndex};
 use leveret_engine::queue::recovery::Recovery;
 use leveret_engine::{QueueId, Seq, SeqRange, Timestamp};
 use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
@@ -54,18 +54,16 @@ fn head_of(version: u8, queue: QueueId) -> Vec<u8> {
     head
 }
 
-/// Whose a checkpoint is, its copy if there are others, and the state.
-fn read_head(bytes: &[u8]) -> Option<(QueueId, Option<Head>, &[u8])> {
-    let (head, state) = bytes.split_first_chunk::<HEAD>()?;
-    let (version, id) = head.split_first()?;
-    let id = QueueId(u64::from_le_bytes(*id.first_chunk()?));
-    match *version {
-        VERSION => Some((id, None, state)),
-        VERSION_COPY => {
-            let (copy, state) = Head::read(state).ok()?;
-            Some((id, Some(copy), state))
+/// Splits a checkpoint into its version, its queue and the rest. An unknown version is an error, since even the queue is then
+/// uncertain.
+fn split_head(bytes: &[u8]) -> Result<(u8, QueueId, &[u8]), String> {
+    let (&[version, id @ ..], rest) =
+        bytes.split_first_chunk::<HEAD>().ok_or("its header is cut short")?;
+    match version {
+        VERSION | VERSION_COPY | VERSION_INCOMING => {
+            Ok((version, QueueId(u64::from_le_bytes(id)), rest))
         }
-        _ => None,
+        _ => Err(format!("its header has the unknown version {version}")),
     }
 }
 
@@ -83,8 +81,7 @@ pub struct Recovered {
     pub records: u64,
     /// Queues on disk that no longer exist: what is left of them goes.
     pub forgotten: usize,
-    /// Checkpoints and ops that could not be read although their checksums are right: another version wrote them,
-    /// or there is a defect. Messages may come back that were done.
+    /// Always empty: data that cannot be decoded ends the recovery with a [`RecoveryError`].
     pub unreadable: Vec<String>,
 }
 
@@ -95,14 +92,38 @@ pub enum RecoveryError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A record has a form that this version does not know.
-    #[error("group commit {gcn} cannot be read by this version of leveret: {what}")]
+    #[error("group commit {gcn} cannot be read by this version of leveret: {what}. {ADVICE}")]
     Record {
         /// Which.
         gcn: Gcn,
         /// What is wrong with it.
         what: String,
     },
+    /// A checkpoint has a format that this version does not know.
+    #[error(
+        "the checkpoint of slot {slot} cannot be read by this version of leveret: {what}. {ADVICE}"
+    )]
+    Checkpoint {
+        /// The slot that it belongs to.
+        slot: Slot,
+        /// What is wrong with it.
+        what: String,
+    },
+    /// An entry of a replication log has a format that this version does not know.
+    #[error(
+        "the replication log of queue {queue} cannot be read by this version of leveret: {what}. {ADVICE}"
+    )]
+    Entry {
+        /// The queue that it belongs to.
+        queue: QueueId,
+        /// What is wrong with it.
+        what: String,
+    },
 }
+
+/// What an operator can do about data that this version cannot decode.
+const ADVICE: &str =
+    "No message was removed; start the version that wrote this data directory, or a later one";
 
 /// A queue as the store has it.
 pub(crate) struct FoundQueue {
@@ -122,33 +143,49 @@ pub(crate) struct FoundQueue {
 pub(crate) type CopyUpto = Option<(FoundCopy, OpIndex)>;
 
 impl FoundQueue {
+    /// Decodes a checkpoint, given the `version` of its header and the `bytes` after the queue id.
+    fn from_checkpoint(cell: Arc<QueueCell>, version: u8, bytes: &[u8]) -> Result<Self, String> {
+        let (mut recovery, mut copy, mut state) = (Recovery::default(), None, bytes);
+        if version == VERSION_COPY {
+            let (head, rest) = Head::read(bytes).map_err(|error| error.to_string())?;
+            recovery.keep_transient();
+            (copy, state) = (Some(FoundCopy::with_head(head)), rest);
+        }
+        if !state.is_empty() {
+            recovery.checkpoint(state).map_err(|error| error.to_string())?;
+        }
+        let (entries, began, logged) = Default::default();
+        Ok(Self { cell, recovery, copy, entries, began, logged })
+    }
+
     /// What makes the queue again. Of a copy only what is known to be committed is in that, what its checkpoint includes; if
     /// this node is `alone`, all of its log.
-    pub(crate) fn finish(mut self, alone: bool) -> (Recovery, CopyUpto) {
-        let Some(copy) = self.copy.take() else { return (self.recovery, None) };
-        if alone {
-            self.replay_log(&copy, OpIndex(u64::MAX));
-            return (self.recovery, None);
+    pub(crate) fn finish(mut self, alone: bool) -> Result<(Recovery, CopyUpto), RecoveryError> {
+        let Some(copy) = self.copy.take() else { return Ok((self.recovery, None)) };
+        let applied = match alone {
+            true => OpIndex(u64::MAX),
+            false => self.recovery.included().max(copy.base().index).max(self.began),
+        };
+        for (index, entry) in copy.entries() {
+            // Later entries are decoded too: the replica would acknowledge them, and apply them once it is promoted.
+            let read = match index <= applied {
+                true => self.replay_entry(index, entry),
+                false => decode_entry(index, entry).map(drop),
+            };
+            read.map_err(|what| RecoveryError::Entry { queue: self.cell.id, what })?;
         }
-        let applied = self.recovery.included().max(copy.base().index).max(self.began);
-        self.replay_log(&copy, applied);
-        (self.recovery, Some((copy, applied)))
+        Ok((self.recovery, (!alone).then_some((copy, applied))))
     }
 
-    fn replay_log(&mut self, copy: &FoundCopy, upto: OpIndex) {
-        for (index, entry) in copy.entries().take_while(|(index, _)| *index <= upto) {
-            self.replay_entry(index, entry);
-        }
-    }
-
-    fn replay_entry(&mut self, index: OpIndex, entry: &Entry) {
+    fn replay_entry(&mut self, index: OpIndex, entry: &Entry) -> Result<(), String> {
         self.recovery.saw(index);
-        for (index, op) in ops_of(entry) {
+        for (index, op) in decode_entry(index, entry)? {
             self.recovery.replay(index, op);
         }
+        Ok(())
     }
 
-    fn take(&mut self, kept: Kept) {
+    fn take(&mut self, kept: Kept) -> Result<(), String> {
         match &kept {
             Kept::Begins { .. } => self.entries.clear(),
             Kept::Append { first, entries } => {
@@ -165,7 +202,7 @@ impl FoundQueue {
             Kept::Ends => {
                 self.copy = None;
                 for (index, entry) in std::mem::take(&mut self.entries) {
-                    self.replay_entry(index, &entry);
+                    self.replay_entry(index, &entry)?;
                 }
             }
             kept => {
@@ -174,6 +211,7 @@ impl FoundQueue {
                 }
             }
         }
+        Ok(())
     }
 
     /// Takes in an entry of a record, whose bytes begin `at` that place; says up to which op it goes.
@@ -199,19 +237,46 @@ impl FoundQueue {
             if is_note(&kept) {
                 self.cell.place.count_note();
             }
-            self.take(kept);
+            self.take(kept)?;
         }
         Ok(last)
     }
+}
+
+fn decode_entry(
+    index: OpIndex,
+    entry: &Entry,
+) -> Result<impl Iterator<Item = (OpIndex, Op)> + use<>, String> {
+    ops_of(entry)
+        .map(IntoIterator::into_iter)
+        .map_err(|error| format!("entry {}: {error}", index.0))
 }
 
 /// The queues that a store has.
 #[derive(Default)]
 pub(crate) struct Stock {
     pub(crate) queues: IdMap<Slot, FoundQueue>,
-    /// Slots of queues that are not there any more.
-    dropped: Vec<Slot>,
-    unreadable: Vec<String>,
+    /// Slots that no queue claims, with the queue that their checkpoint names; none for an unfinished snapshot.
+    unclaimed: Vec<(Slot, Option<QueueId>)>,
+}
+
+impl Stock {
+    fn add_checkpoint(
+        &mut self,
+        slot: Slot,
+        bytes: &[u8],
+        find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
+    ) -> Result<(), String> {
+        let (version, id, rest) = split_head(bytes)?;
+        let id = (version != VERSION_INCOMING).then_some(id);
+        match id.and_then(|id| find(slot, id)) {
+            Some(cell) => {
+                self.queues.insert(slot, FoundQueue::from_checkpoint(cell, version, rest)?);
+            }
+            None => self.unclaimed.push((slot, id)),
+        }
+        Ok(())
+    }
 }
 
 /// Reads what a store has of the queues that `find` knows. Each record is told, with what it has of them.
@@ -220,31 +285,21 @@ pub(crate) fn take_stock(
     find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
     each_record: &mut dyn FnMut(Gcn, u64, Vec<Ops>),
 ) -> Result<Stock, RecoveryError> {
-    let mut stock = Stock::default();
+    let (mut stock, mut failed) = (Stock::default(), None);
     store.checkpoints(&mut |slot, bytes| {
-        let found =
-            read_head(bytes).and_then(|(id, copy, state)| Some((find(slot, id)?, copy, state)));
-        let Some((cell, copy, state)) = found else { return stock.dropped.push(slot) };
-        let mut recovery = Recovery::default();
-        if !state.is_empty()
-            && let Err(error) = recovery.checkpoint(state)
-        {
-            stock.unreadable.push(format!("the checkpoint of slot {slot}: {error}"));
+        if let Err(what) = stock.add_checkpoint(slot, bytes, find) {
+            failed.get_or_insert(RecoveryError::Checkpoint { slot, what });
         }
-        if copy.is_some() {
-            recovery.keep_transient();
-        }
-        let copy = copy.map(FoundCopy::with_head);
-        let (entries, began, logged) = Default::default();
-        stock.queues.insert(slot, FoundQueue { cell, recovery, copy, entries, began, logged });
     })?;
+    if let Some(failed) = failed {
+        return Err(failed);
+    }
     for (slot, one) in &mut stock.queues {
         store.chunk_indexes(*slot, &mut |key, index| {
             let (id, meta) = chunk(key, index);
             one.recovery.chunk(id, &meta);
         })?;
     }
-    let mut failed = None;
     store.records(&mut |gcn, record| match replay_record(gcn, record, &mut stock.queues) {
         Ok(queues) => each_record(gcn, record.len() as u64, queues),
         Err(what) => {
@@ -291,15 +346,19 @@ impl Node {
             report.records += 1;
             self.journal.window.lock().add(gcn, bytes, queues);
         })?;
-        report.unreadable = stock.unreadable;
-        report.forgotten = stock.dropped.len();
-        self.journal.drop_slots(stock.dropped);
+        for &(slot, id) in &stock.unclaimed {
+            match id.filter(|id| self.topology.read().is_to_come(*id)) {
+                Some(id) => self.journal.set_aside_undeclared(slot, id),
+                None => report.forgotten += 1,
+            }
+        }
+        self.journal.drop_slots(stock.unclaimed.iter().map(|(slot, _)| *slot).collect());
         report.queues = stock.queues.len();
         let mut scope = Scope::new(now);
         for found in stock.queues.into_values() {
             let of_queue =
                 delivered.as_mut().map(|all| all.remove(&found.cell.id).unwrap_or_default());
-            report.messages += self.come_back(found, of_queue, &mut scope);
+            report.messages += self.come_back(found, of_queue, &mut scope)?;
         }
         // Only now: what has expired may be dead-lettered into any of the others.
         self.finish(&mut scope);
@@ -314,14 +373,14 @@ impl Node {
         mut found: FoundQueue,
         delivered: Option<Vec<SeqRange>>,
         scope: &mut Scope<'_>,
-    ) -> u64 {
+    ) -> Result<u64, RecoveryError> {
         let (cell, now) = (Arc::clone(&found.cell), scope.now);
         let was_copy = found.copy.is_some();
         let logged = std::mem::take(&mut found.logged);
-        let (mut recovery, copy) = found.finish(self.membership().is_none());
+        let (mut recovery, copy) = found.finish(self.membership().is_none())?;
         if let Some(copy) = copy {
             // Another node may have led the queue since, and delivered.
-            return self.copy_found(&cell, recovery, copy, scope);
+            return Ok(self.copy_found(&cell, recovery, copy, scope));
         }
         if let Some(delivered) = delivered {
             recovery.delivered(delivered);
@@ -331,13 +390,13 @@ impl Node {
             let end = (OpIndex(recovery.next_op().0 - 1), Ticket::default());
             self.journal.keep(&cell, vec![CopyWrite::Kept(Kept::Ends)], end);
         }
-        self.with_queue(&cell, scope, |queue, fx| {
+        Ok(self.with_queue(&cell, scope, |queue, fx| {
             queue.recover(recovery, log, now, fx);
             if !was_copy {
                 logged.iter().for_each(|(block, gcn)| queue.logged(block, gcn.0));
             }
             queue.counts().ready
-        })
+        }))
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leveret_engine::queue::ops::Log;
 use leveret_engine::settings::QueueSettings;
 use leveret_engine::view::HandGot;
-use leveret_engine::{Effects, Queue, Timestamp};
+use leveret_engine::{Effects, Queue, QueueId, Timestamp};
 use leveret_store::{MessageStore, ReadError, Slot, StoreError};
 
 use super::recovery::FoundQueue;
@@ -32,6 +32,15 @@ impl Journal {
     pub(crate) fn set_aside(&self, cell: &Arc<QueueCell>) {
         self.open.lock().set_aside.extend(cell.place.slot().map(|slot| (slot, Arc::clone(cell))));
     }
+
+    /// Sets aside the messages of a queue that the topology has never declared, before their slot is dropped. The topology is
+    /// then older than the message store, as after a repair or a restore, and will give the id to another queue.
+    pub(super) fn set_aside_undeclared(&self, slot: Slot, id: QueueId) {
+        tracing::warn!(queue = %id, %slot, "the message store has a queue that the metadata does not know; its messages are set aside");
+        let name = format!("unknown-queue-{id}").into();
+        let queue = Queue::new(id, "/".into(), name, QueueSettings::default(), BEFORE_ALL);
+        self.open.lock().set_aside.insert(slot, Arc::new(QueueCell::detached(queue)));
+    }
 }
 
 impl Sealed {
@@ -49,22 +58,28 @@ impl Sealed {
         let find = |slot, _| self.set_aside.get(&slot).cloned();
         let found = take_stock(store, &find, &mut |_, _, _| {})?.queues.into_iter();
         let copies = found.map(|(slot, found)| OldCopy::new(store, slot, found));
-        Ok(copies.filter(|copy| copy.queue.counts().ready > 0).collect())
+        let mut copies = copies.collect::<Result<Vec<_>, _>>()?;
+        copies.retain(|copy| copy.queue.counts().ready > 0);
+        Ok(copies)
     }
 }
 
 impl<'a> OldCopy<'a> {
-    fn new(store: &'a dyn MessageStore, slot: Slot, found: FoundQueue) -> Self {
+    fn new(
+        store: &'a dyn MessageStore,
+        slot: Slot,
+        found: FoundQueue,
+    ) -> Result<Self, RecoveryError> {
         let mut queue = {
             let live = found.cell.queue.lock();
             let (vhost, name) = (Arc::clone(live.vhost()), Arc::clone(live.name()));
             Queue::new(live.id(), vhost, name, QueueSettings::default(), BEFORE_ALL)
         };
-        let (mut recovery, _) = found.finish(true);
+        let (mut recovery, _) = found.finish(true)?;
         recovery.hold_nothing();
         let mut fx = Effects::default();
         queue.recover(recovery, Log::Memory, BEFORE_ALL, &mut fx);
-        Self { slot, store, queue, fx }
+        Ok(Self { slot, store, queue, fx })
     }
 
     /// The vhost and the name of its queue.

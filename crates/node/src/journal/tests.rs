@@ -1,5 +1,7 @@
 //! The journal between a node and a store that can crash.
 
+mod unreadable;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
@@ -19,7 +21,7 @@ use leveret_engine::{
 use leveret_protocol::{Event, Peer};
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 
-use super::{GROUP_BYTES, Sealed};
+use super::{GROUP_BYTES, RecoveryError, Sealed};
 use crate::effects::Scope;
 use crate::mailbox::Mail;
 use crate::node::{Node, NodeConfig};
@@ -43,6 +45,10 @@ impl Bench {
 
     /// A node that starts on what is in `store`.
     fn with(store: MemoryStore) -> Self {
+        Self::try_with(store).unwrap()
+    }
+
+    fn try_with(store: MemoryStore) -> Result<Self, RecoveryError> {
         let limits = TopologyLimits::default();
         let config = TopologyConfig { limits, loopback_users: Vec::new(), boot: 1 };
         let mut topology = Topology::new(config);
@@ -77,9 +83,9 @@ impl Bench {
             keeps_messages: true,
         };
         let node = Node::new(config, NOW);
-        node.recover(&store, None, NOW).unwrap();
+        node.recover(&store, None, NOW)?;
         let [main, dead] = [main, dead].map(|id| node.queues.get(id).unwrap());
-        Self { node, store, main, dead }
+        Ok(Self { node, store, main, dead })
     }
 
     /// A new node on what a crash leaves of the store.

@@ -58,6 +58,8 @@ pub(crate) struct Copy {
     delivers: bool,
     /// Whether that has changed, so that calls of `basic.get` that wait are to be tried again.
     pub(super) turned: bool,
+    /// Whether applying stopped at an entry that cannot be decoded. The node must then end.
+    pub(super) has_unreadable_entry: bool,
     lease_until: Timestamp,
     /// When that was last looked at.
     looked_at: Timestamp,
@@ -194,6 +196,7 @@ impl Copy {
             deposed: None,
             delivers: false,
             turned: false,
+            has_unreadable_entry: false,
             lease_until: Timestamp(0),
             looked_at: Timestamp(0),
             life,
@@ -534,6 +537,9 @@ impl Copy {
         self.to_lead = None;
         let last = OpIndex(next.0 - 1);
         self.apply_upto(queue, last);
+        if self.has_unreadable_entry {
+            return;
+        }
         queue.lead(last, now, fx);
         // Even a copy in sync may lack what was delivered: it had received that, and crashed before it was on its disk.
         queue.leads_after(self.reign.before());
@@ -574,7 +580,11 @@ impl Copy {
         while *applied < upto {
             let index = OpIndex(applied.0 + 1);
             let Some(entry) = replica.log().get(index) else { break };
-            for (index, op) in ops_of(entry) {
+            let Ok(ops) = ops_of(entry) else {
+                self.has_unreadable_entry = true;
+                return;
+            };
+            for (index, op) in ops {
                 queue.apply(index, op);
             }
             queue.skip_op(index);

@@ -86,7 +86,11 @@ impl Incoming {
                 None
             }
             // All of it is done, or the mirror begins without what is older.
-            Ok(PartState::Gone | PartState::Begins) | Err(_) => None,
+            Ok(PartState::Gone | PartState::Begins) => None,
+            Err(_) => {
+                debug_assert!(part.natural, "unreadable parts are refused on arrival");
+                None
+            }
         }
     }
 

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use leveret_cluster::replication::stored::{PartChunk, PartState};
 use leveret_cluster::replication::{
-    Follows, Message, NodeId, Position, Replica, Supply, sync_batch_size,
+    Fatal, Follows, Message, NodeId, Position, Replica, Supply, sync_batch_size,
 };
-use leveret_engine::queue::checkpoint::{ChunkMeta, cut_chunk};
+use leveret_engine::queue::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
 use leveret_engine::queue::ops::OpIndex;
-use leveret_engine::{Queue, Timestamp};
+use leveret_engine::{Damaged, Queue, Timestamp};
 use leveret_store::{Batch, ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError};
 
 use super::copy::Copy;
@@ -114,7 +114,7 @@ pub enum CopiesError {
     Store(#[from] RecoveryError),
     /// Going on would lose what was confirmed.
     #[error(transparent)]
-    Fatal(#[from] leveret_cluster::replication::Fatal),
+    Fatal(#[from] Fatal),
 }
 
 impl From<StoreError> for CopiesError {
@@ -275,7 +275,7 @@ impl Node {
         let stock = take_stock(store, &find, &mut |_, _, _| {})?;
         for found in stock.queues.into_values() {
             let cell = Arc::clone(&found.cell);
-            let (recovery, copy) = found.finish(false);
+            let (recovery, copy) = found.finish(false)?;
             let Some((_, applied)) = copy else { continue };
             let mut scope = Scope::new(now);
             let leads = self.with_queue(&cell, &mut scope, |queue, fx| {
@@ -286,6 +286,9 @@ impl Node {
                 queue.begin_again(kept(cell.keep, OpIndex(1)), now, fx);
                 refill(&cell, queue, recovery, applied, now, fx);
                 copy.made(queue, applied, now, fx);
+                if copy.has_unreadable_entry {
+                    self.stop_for(Fatal::UnreadableEntry { queue: cell.id });
+                }
                 if copy.wants_snapshot() {
                     self.want_snapshot(&cell);
                 }
@@ -403,19 +406,16 @@ impl Node {
             }
         };
         let state = match found {
-            Ok((key, index)) => match store.read_chunk(&key) {
-                Ok(data) => part_from(&data, &key, index, has(supply, key.priority)),
-                Err(ReadError::Store(error)) => return Err(error.into()),
-                Err(damage @ ReadError::Damaged { .. })
-                    if let Some(command) = self.way_around_damage(cell.id) =>
-                {
+            Ok((key, index)) => match read_part(store, &key, index, has(supply, key.priority))? {
+                Ok(state) => state,
+                Err(damage) if let Some(command) = self.way_around_damage(cell.id) => {
                     tracing::error!(%damage, "a part of a queue cannot be copied; a mirror takes over. Look at the disk");
                     // The part is asked for again for as long as this node leads.
                     self.decide(command, now, Box::new(|_| {}));
                     return Ok(true);
                 }
                 // What is damaged is lost here too, and the queue says so when it comes to it.
-                Err(ReadError::Missing { .. } | ReadError::Damaged { .. }) => PartState::Gone,
+                Err(_) => PartState::Gone,
             },
             Err(state) => PartState::State(state),
         };
@@ -448,17 +448,36 @@ fn has(supply: &Supply, priority: u8) -> u64 {
     supply.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
 }
 
+/// Reads a chunk from position `from` on. The inner error describes a chunk that is corrupt or cannot be decoded.
+fn read_part(
+    store: &dyn MessageStore,
+    key: &ChunkKey,
+    index: ChunkIndex,
+    from: u64,
+) -> Result<Result<PartState, String>, StoreError> {
+    Ok(match store.read_chunk(key) {
+        Ok(data) => part_from(&data, key, index, from).map_err(|error| format!("{key}: {error}")),
+        Err(ReadError::Missing { .. }) => Ok(PartState::Gone),
+        Err(damage @ ReadError::Damaged { .. }) => Err(damage.to_string()),
+        Err(ReadError::Store(error)) => return Err(error),
+    })
+}
+
 /// What a chunk has from a position on.
-fn part_from(data: &Bytes, key: &ChunkKey, index: ChunkIndex, from: u64) -> PartState {
+fn part_from(
+    data: &Bytes,
+    key: &ChunkKey,
+    index: ChunkIndex,
+    from: u64,
+) -> Result<PartState, Damaged> {
     let ChunkIndex { n, end_seq: end, bytes, min_expiry, first_at, flags } = index;
     let meta = ChunkMeta { n, end, bytes, min_expiry, first_at, flags };
     if key.first_seq >= from {
-        return part(key.priority, key.first_seq, meta, data);
+        check_chunk(data)?;
+        return Ok(part(key.priority, key.first_seq, meta, data));
     }
-    match cut_chunk(data, &meta, from) {
-        Ok(Some((meta, rest))) => part(key.priority, from, meta, &rest),
-        Ok(None) | Err(_) => PartState::Gone,
-    }
+    let rest = cut_chunk(data, &meta, from)?;
+    Ok(rest.map_or(PartState::Gone, |(meta, rest)| part(key.priority, from, meta, &rest)))
 }
 
 fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> PartState {

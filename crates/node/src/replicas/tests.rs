@@ -5,6 +5,7 @@ mod losses;
 mod resent;
 mod simulation;
 mod streams;
+mod unreadable;
 
 use std::sync::atomic::Ordering;
 

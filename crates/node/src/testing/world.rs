@@ -33,6 +33,9 @@ const BEAT_MS: u64 = 500;
 /// How long it takes at most until a machine is connected to another one, in milliseconds.
 pub(crate) const CONNECT_MS: u64 = 300;
 
+/// Changes a replication message in transit.
+pub(crate) type Rewrite = fn(&mut Message);
+
 /// A world of nodes. They are numbered from 0.
 pub(crate) struct World {
     pub(crate) now: u64,
@@ -55,6 +58,8 @@ pub(crate) struct World {
     pub(crate) copied: usize,
     /// How long the messages of publishers are, at least.
     pub(crate) body_bytes: usize,
+    /// Rewrites the replication messages that are sent to one machine.
+    pub(crate) rewrite: Option<(usize, Rewrite)>,
 }
 
 struct Machine {
@@ -230,6 +235,7 @@ impl World {
             window: None,
             copied: 0,
             body_bytes: 0,
+            rewrite: None,
         };
         for (at, &role) in roles.iter().enumerate() {
             let name = format!("rabbit@{at}").into();
@@ -290,6 +296,11 @@ impl World {
     /// Bytes that the store of a machine has written so far.
     pub(crate) fn written_bytes(&self, of: usize) -> u64 {
         self.machines[of].store.figures().written_bytes
+    }
+
+    /// The message store of a machine.
+    pub(crate) fn store(&self, of: usize) -> &MemoryStore {
+        &self.machines[of].store
     }
 
     /// How many slots the store of a machine has: one for each copy, and for each that is on its way.
@@ -685,10 +696,15 @@ impl World {
 
     fn send(&mut self, of: usize) {
         let Some(node) = self.node(of) else { return };
-        for (to, frame) in node.take_frames(Waker::noop()) {
+        for (to, mut frame) in node.take_frames(Waker::noop()) {
             let Some(to) = self.machines.iter().position(|machine| machine.id == to) else {
                 continue;
             };
+            if let (Some((_, rewrite)), Frame::Copies(messages)) =
+                (self.rewrite.filter(|(of, _)| *of == to), &mut frame)
+            {
+                messages.iter_mut().for_each(rewrite);
+            }
             let mut bytes = Vec::new();
             frame.encode(0, &mut bytes).unwrap();
             self.digest.write(&bytes);

@@ -10,7 +10,7 @@ use leveret_node::{Node, Recovered};
 use leveret_store::{MessageStore as _, RocksOptions, RocksStore, StoreId, failpoint};
 use std::sync::Arc;
 use std::time::Duration;
-use tracing::{info, warn};
+use tracing::info;
 
 /// The directory of it in the data directory.
 pub(crate) const FOLDER: &str = "messages";
@@ -75,15 +75,12 @@ fn options(id: StoreId) -> RocksOptions {
 }
 
 fn tell(recovered: &Recovered, took: Duration) {
-    let Recovered { queues, messages, records, forgotten, unreadable } = recovered;
+    let Recovered { queues, messages, records, forgotten, .. } = recovered;
     if *messages > 0 || took > SLOW {
         let took = format!("{} ms", took.as_millis());
         info!(queues, messages, records, took, "messages are back");
     }
     if *forgotten > 0 {
         info!(queues = forgotten, "what was left of deleted queues is removed");
-    }
-    for what in unreadable {
-        warn!(%what, "cannot be understood although it is whole: messages may come back that were done");
     }
 }

@@ -37,7 +37,7 @@ pub(super) fn save(data_dir: &Path, copy: OldCopy<'_>) -> Result<(), NotSetAside
     let messages = write().map_err(|source| NotSetAside { file: file.clone(), source })?;
     warn!(
         %vhost, %queue, messages, file = %file.display(),
-        "a mirror that lacked messages has taken this queue over, so what was here is set aside: \
+        "a mirror that lacked messages has taken this queue over, or the metadata does not know the queue, so what was here is set aside: \
          `leveret ctl publish_file QUEUE FILE` publishes it again, also what was consumed since"
     );
     Ok(())

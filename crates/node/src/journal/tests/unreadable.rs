@@ -1,0 +1,96 @@
+//! Stored data that this build cannot decode stops the start and is never deleted.
+
+use leveret_cluster::replication::stored::{Head, Kept, write_kept};
+use leveret_cluster::replication::{Entry, Epoch, OpBytes, Payload};
+use leveret_engine::QueueId;
+use leveret_engine::queue::ops::OpIndex;
+use leveret_store::{Batch, MemoryStore, MessageStore, Slot};
+
+use super::{Bench, drained, numbers};
+use crate::journal::recovery::{copy_head, head, incoming_head};
+use crate::journal::seal::{COPY, ENTRY_HEAD, end_entry};
+
+/// Ten stored messages, and the slot of their queue.
+fn stored() -> (Bench, Slot) {
+    let bench = Bench::new();
+    bench.publish(numbers(0..10), true);
+    bench.commit();
+    let slot = bench.main.place.slot().unwrap();
+    (bench, slot)
+}
+
+fn with_batch(bench: &Bench, batch: Batch) -> MemoryStore {
+    let store = bench.store.crash(0);
+    store.write(batch).unwrap();
+    store.sync().unwrap();
+    store
+}
+
+fn checkpoint(slot: Slot, bytes: Vec<u8>) -> Batch {
+    Batch { checkpoints: vec![(slot, bytes)], ..Batch::default() }
+}
+
+fn record(slot: Slot, entry: &[u8]) -> Vec<u8> {
+    let mut record = [&[0; ENTRY_HEAD], entry].concat();
+    end_entry(&mut record, 0, slot);
+    record
+}
+
+fn refusal(store: MemoryStore) -> String {
+    Bench::try_with(store).err().expect("the start is refused").to_string()
+}
+
+#[test]
+fn an_unreadable_checkpoint_stops_the_start() {
+    let (bench, slot) = stored();
+    let plain = head(bench.main.id);
+    let replica = copy_head(bench.main.id, &Head::default());
+    let cases = [
+        ("unknown version 99", [&[99], &plain[1..]].concat()),
+        ("cut short", plain[..5].to_vec()),
+        ("unknown format", replica[..plain.len() + 1].to_vec()),
+        ("damaged at offset", [&plain[..], &[99, 0, 0]].concat()),
+        ("damaged at offset", [&replica[..], &[99, 0, 0]].concat()),
+    ];
+    for (reason, bytes) in cases {
+        let text = refusal(with_batch(&bench, checkpoint(slot, bytes)));
+        assert!(text.contains(&format!("checkpoint of slot {slot}")), "{text}");
+        assert!(text.contains(reason), "{text}");
+    }
+}
+
+#[test]
+fn an_unreadable_op_or_log_write_stops_the_start() {
+    let (bench, slot) = stored();
+    let unknown_op = [1, 200, 1];
+    let op = OpBytes { origin: None, bytes: unknown_op.into() };
+    let entries = vec![Entry { epoch: Epoch(1), payload: Payload::Op(op) }];
+    let mut log = vec![COPY];
+    write_kept(&[Kept::Append { first: OpIndex(1), entries }], &mut log);
+    let replica = copy_head(bench.main.id, &Head::default());
+    for entry in [&unknown_op[..], &[COPY, 1, 99], &log] {
+        let batch = Batch { record: record(slot, entry), ..checkpoint(slot, replica.clone()) };
+        let text = refusal(with_batch(&bench, batch));
+        assert!(text.contains("cannot be read by this version"), "{text}");
+    }
+}
+
+#[test]
+fn messages_of_a_queue_that_was_never_declared_are_set_aside() {
+    let (bench, slot) = stored();
+    let after = Bench::with(with_batch(&bench, checkpoint(slot, head(QueueId(77)))));
+    let group = after.seal().expect("the slot is dropped");
+    let saved = group.old_copies(&after.store).unwrap().into_iter().flatten();
+    let saved: Vec<_> = saved.map(|message| message.unwrap().body).collect();
+    assert_eq!(saved, Vec::from_iter(numbers(0..10)));
+    assert_eq!(group.batch.dropped_slots, [slot]);
+}
+
+#[test]
+fn an_unfinished_snapshot_is_dropped_and_does_not_stop_the_start() {
+    let (bench, _) = stored();
+    let slot = bench.store.allocate_slot().unwrap();
+    let after = Bench::with(with_batch(&bench, checkpoint(slot, incoming_head())));
+    assert_eq!(after.seal().expect("the slot is dropped").batch.dropped_slots, [slot]);
+    assert_eq!(drained(&after), Vec::from_iter(0..10));
+}
