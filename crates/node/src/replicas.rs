@@ -367,6 +367,7 @@ impl Node {
         if copy.count_under_way() && !self.replicas.parts.lock().is_empty() {
             self.journal.want();
         }
+        copy.repeat_window(queue, fx);
         if committed && let Some(wanted) = copy.note_oldest(queue, now) {
             self.do_for_copy(cell, copy, queue, wanted, now, fx);
         }

@@ -346,6 +346,16 @@ impl Replica {
         self.advance(now, fx);
     }
 
+    /// For each follower with manual sync, the op up to which it lacks the queue's history. Empty unless this replica leads.
+    pub fn manual_sync_starts(&self) -> impl Iterator<Item = OpIndex> + '_ {
+        let peers = match &self.role {
+            Role::Leader(leader) => &*leader.peers,
+            Role::Mirror(_) => &[],
+        };
+        let manual = peers.iter().filter(|peer| self.is_natural(peer.node));
+        manual.map(|peer| peer.lacks_upto).filter(|upto| *upto > OpIndex(0))
+    }
+
     /// Looks after mirrors that do not answer. Due at [`Replica::next_deadline`].
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };

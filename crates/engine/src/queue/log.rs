@@ -15,9 +15,9 @@ use std::sync::Arc;
 /// What a queue remembers while somebody keeps its ops.
 #[derive(Debug)]
 pub(super) struct LogState {
-    next: OpIndex,
+    pub(super) next: OpIndex,
     /// The ops up to this one survive.
-    durable: OpIndex,
+    pub(super) durable: OpIndex,
     keep: Keep,
     shown: Shown,
     /// How many batches of messages went to the disk.
@@ -254,6 +254,9 @@ impl Queue {
             log.next = log.next.max(OpIndex(index.0 + 1));
             log.hide(index, &op);
         }
+        if let Some(seen) = &mut self.seen {
+            seen.note_replicated(&op);
+        }
         self.carry_out(index, op);
     }
 
@@ -339,7 +342,7 @@ impl Queue {
             Op::Remember(keys) => {
                 trace = Trace::Log;
                 if let Some(seen) = &mut self.seen {
-                    keys.iter().for_each(|key| seen.remember(key));
+                    seen.remember_all(index, &keys);
                 }
             }
             Op::Purge(ranges) => {

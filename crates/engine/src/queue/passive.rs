@@ -86,6 +86,7 @@ impl Queue {
             self.levels.iter_mut().for_each(Level::mark_all_redelivered);
         }
         self.last_used = now;
+        self.remember_last_replicated(fx);
         self.truncate(now, fx);
         self.drop_excess(fx);
     }

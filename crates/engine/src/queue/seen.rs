@@ -16,7 +16,11 @@ use foldhash::{HashMap, HashSet};
 use leveret_codec::Properties;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Range, RangeBounds};
+use std::sync::Arc;
+
+/// Headers in one op that repeats the window: about 200 KiB, which fits one replication message.
+const REPEATED_KEYS_MAX: usize = if cfg!(test) { 2 } else { 8192 };
 
 /// A header that is remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,11 +42,67 @@ pub(super) struct SeenKeys {
     order: BTreeMap<Seq, Key>,
     /// The op that remembered last.
     last: OpIndex,
+    /// The ops from this one on contain the whole window; 0 if only all ops do.
+    complete_from: OpIndex,
+    repeating: Option<Repeating>,
+    /// A follower's last applied op, if it is a publish: its position, time and block. The op with its headers comes next.
+    unremembered: Option<(Seq, Timestamp, Arc<Block>)>,
+}
+
+/// Progress of writing the window to the log again.
+#[derive(Debug)]
+struct Repeating {
+    first_op: OpIndex,
+    last_op: OpIndex,
+    /// The positions whose headers are still to be written.
+    left: Range<Seq>,
 }
 
 impl SeenKeys {
     pub(super) fn new(window: Deduplication) -> Self {
-        Self { window, keys: HashMap::default(), order: BTreeMap::new(), last: OpIndex::default() }
+        let (keys, order, last, complete_from, repeating, unremembered) = Default::default();
+        Self { window, keys, order, last, complete_from, repeating, unremembered }
+    }
+
+    /// Applies op `index`, which remembers these headers.
+    pub(super) fn remember_all(&mut self, index: OpIndex, keys: &[SeenKey]) {
+        keys.iter().for_each(|key| self.remember(key));
+        self.last = index;
+    }
+
+    /// Notes an op that a follower is about to apply.
+    pub(super) fn note_replicated(&mut self, op: &Op) {
+        self.unremembered = match op {
+            Op::Publish { first, at, block } => Some((*first, *at, Arc::clone(block))),
+            _ => None,
+        };
+    }
+
+    /// Whether a follower needs more than the queue's messages to have the same headers.
+    fn has_window(&self) -> bool {
+        self.outlives_messages() && !self.order.is_empty()
+    }
+
+    /// The headers for op `next` in repeating the window after op `after`. Empty when that is done, and while the previous
+    /// step is not `durable`.
+    fn next_repeated(&mut self, after: OpIndex, next: OpIndex, durable: OpIndex) -> Vec<SeenKey> {
+        let Some((end, _)) = self.order.last_key_value().filter(|_| self.complete_from <= after)
+        else {
+            return Vec::new();
+        };
+        let (first_op, left) = match self.repeating.as_ref().filter(|it| it.first_op > after) {
+            Some(it) if it.last_op > durable => return Vec::new(),
+            Some(it) => (it.first_op, it.left.clone()),
+            None => (next, Seq(0)..end.plus(1)),
+        };
+        let mut keys: Vec<_> = self.within(left.clone()).take(REPEATED_KEYS_MAX + 1).collect();
+        let rest = keys.get(REPEATED_KEYS_MAX).map(|key| key.at..left.end);
+        keys.truncate(REPEATED_KEYS_MAX);
+        self.repeating = rest.map(|left| Repeating { first_op, last_op: next, left });
+        if self.repeating.is_none() {
+            self.complete_from = first_op;
+        }
+        keys
     }
 
     /// Whether headers are remembered longer than their messages are there.
@@ -54,7 +114,7 @@ impl SeenKeys {
         self.keys.get(key).is_some_and(|(_, until)| *until > now)
     }
 
-    pub(super) fn remember(&mut self, seen: &SeenKey) {
+    fn remember(&mut self, seen: &SeenKey) {
         if let Some((before, _)) = self.keys.insert(seen.key, (seen.at, seen.until)) {
             self.order.remove(&before);
         }
@@ -91,7 +151,11 @@ impl SeenKeys {
 
     /// All that is remembered.
     pub(super) fn all(&self) -> impl Iterator<Item = SeenKey> + '_ {
-        self.order.iter().filter_map(|(at, key)| {
+        self.within(..)
+    }
+
+    fn within(&self, positions: impl RangeBounds<Seq>) -> impl Iterator<Item = SeenKey> {
+        self.order.range(positions).filter_map(|(at, key)| {
             let (_, until) = self.keys.get(key)?;
             Some(SeenKey { at: *at, key: *key, until: *until })
         })
@@ -169,10 +233,34 @@ impl Queue {
         let keys: Box<[SeenKey]> = keys.into_iter().map(one).collect();
         if !keys.is_empty() {
             self.emit(Op::Remember(keys), fx);
-            let last = self.last_op().unwrap_or_default();
-            if let Some(seen) = &mut self.seen {
-                seen.last = last;
-            }
+        }
+    }
+
+    /// Remembers the headers of a publish with which the previous leader's log ends.
+    pub(super) fn remember_last_replicated(&mut self, fx: &mut Effects) {
+        if let Some((first, at, block)) =
+            self.seen.as_mut().and_then(|seen| seen.unremembered.take())
+        {
+            self.remember(first, self.keys_in(&block), at, fx);
+        }
+    }
+
+    /// The ops from this one on contain the whole deduplication window. `None` if no header outlives its message.
+    #[must_use]
+    pub fn window_complete_from(&self) -> Option<OpIndex> {
+        self.seen.as_ref().filter(|seen| seen.has_window()).map(|seen| seen.complete_from)
+    }
+
+    /// Writes the deduplication window to the log again, for a follower that has only the ops after `after`. Each call emits
+    /// at most one op, and none until the previous one is durable. It is done when [`Self::window_complete_from`] exceeds `after`.
+    pub fn repeat_window(&mut self, after: OpIndex, fx: &mut Effects) {
+        let (Some(seen), Some(log), true) = (&mut self.seen, &self.log, self.leads) else { return };
+        if !seen.has_window() {
+            return;
+        }
+        let keys = seen.next_repeated(after, log.next, log.durable);
+        if !keys.is_empty() {
+            self.emit(Op::Remember(keys.into()), fx);
         }
     }
 

@@ -615,11 +615,27 @@ impl Copy {
             return None;
         }
         let (commit, last) = (self.commit(), queue.last_op().unwrap_or_default());
-        self.oldest.get_or_insert_with(|| Box::new((queue.oldest_op(), last)));
-        let (oldest, _) = *self.oldest.take_if(|found| found.1 <= commit)?;
+        let earlier = self.oldest.take_if(|found| found.1 <= commit);
+        self.oldest.get_or_insert_with(|| {
+            let window = queue.window_complete_from().unwrap_or(OpIndex(u64::MAX));
+            Box::new((queue.oldest_op().min(window), last))
+        });
+        let (oldest, _) = *self.oldest.take_if(|found| found.1 <= commit).or(earlier)?;
         let mut wanted = replication::Effects::default();
         self.replica_mut()?.set_oldest_live(oldest, now, &mut wanted);
         Some(wanted)
+    }
+
+    /// Sends the deduplication window through the log to followers with manual sync, once it is all that they lack.
+    pub(super) fn repeat_window(&self, queue: &mut Queue, fx: &mut Effects) {
+        let (Some(complete_from), Some(replica)) = (queue.window_complete_from(), self.replica())
+        else {
+            return;
+        };
+        let lacking = replica.manual_sync_starts().filter(|start| *start >= complete_from);
+        if let Some(after) = lacking.filter(|start| *start < queue.oldest_op()).max() {
+            queue.repeat_window(after, fx);
+        }
     }
 
     /// Lets the queue deliver, or forbids it. Rule R14.

@@ -1,6 +1,7 @@
 //! Queues with copies on several nodes: what was confirmed is there whatever happens to the node that confirmed it.
 
 mod clients;
+mod deduplication;
 mod losses;
 mod resent;
 mod simulation;

@@ -27,6 +27,8 @@ pub(crate) struct Publisher {
     queue: QueueId,
     last_tag: u64,
     waiting: BTreeMap<u64, u32>,
+    /// Whether each message has its number as its deduplication header.
+    deduplicated: bool,
 }
 
 impl Publisher {
@@ -39,7 +41,22 @@ impl Publisher {
         let handle = node.connections.all().into_iter().max_by_key(|handle| handle.id).unwrap();
         let channel = ChannelKey { connection: handle.id, number: 1, incarnation: 1 };
         let waiting = BTreeMap::new();
-        Self { node, _session: session, handle, channel, queue, last_tag: 0, waiting }
+        Self {
+            node,
+            _session: session,
+            handle,
+            channel,
+            queue,
+            last_tag: 0,
+            waiting,
+            deduplicated: false,
+        }
+    }
+
+    /// The same publisher, whose messages have their numbers as deduplication headers.
+    pub(crate) fn deduplicated(mut self) -> Self {
+        self.deduplicated = true;
+        self
     }
 
     /// Publishes some numbers as one batch.
@@ -61,7 +78,7 @@ impl Publisher {
             self.waiting.insert(self.last_tag, number);
             block.push(&NewRecord {
                 address: b"\x00\x04main",
-                properties: &[0, 0],
+                properties: &properties(self.deduplicated.then_some(number)),
                 persistent,
                 priority: 0,
                 expires_at: None,
@@ -97,6 +114,13 @@ impl Publisher {
     pub(crate) fn n_waiting(&self) -> usize {
         self.waiting.len()
     }
+}
+
+/// Encoded properties: none, or a header table with `x-deduplication-header` as a long string.
+fn properties(header: Option<u32>) -> Vec<u8> {
+    let Some(header) = header else { return vec![0, 0] };
+    let field = format!("\x16x-deduplication-headerS\0\0\0\x08{header:08x}");
+    [&[0x20, 0][..], &(field.len() as u32).to_be_bytes(), field.as_bytes()].concat()
 }
 
 /// A number, and zeros behind it.

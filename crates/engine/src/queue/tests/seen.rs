@@ -1,5 +1,7 @@
 //! Deduplication in a queue: while the message is there, within a window, over a crash.
 
+mod replicated;
+
 use super::disk::Disk;
 use super::support::{Bench, spec};
 use crate::queue::effects::{ConfirmRun, Effects, Incoming, Outcome};

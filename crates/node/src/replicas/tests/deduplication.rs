@@ -1,0 +1,67 @@
+//! The deduplication window of a queue survives failover to any follower that is in sync.
+
+use std::ops::Range;
+
+use leveret_engine::{QueueId, Table, Value};
+
+use super::{led_again, text, whole};
+use crate::testing::{Publisher, World, drain};
+
+fn declare(world: &mut World) -> QueueId {
+    let arguments =
+        [("x-message-deduplication", Value::from(true)), ("x-cache-size", 1_000.into())];
+    let arguments = arguments.into_iter().map(|(key, value)| (key.into(), value));
+    world.declare_as(0, "main", Table(arguments.collect()))
+}
+
+/// Publishes numbers that are their own deduplication headers, and waits for the confirms.
+fn publish(world: &mut World, on: usize, queue: QueueId, numbers: Range<u32>) {
+    let mut publisher = Publisher::connect(world, on, queue).deduplicated();
+    publisher.publish(world, numbers);
+    world.run_until("all confirmed", |_| {
+        assert!(publisher.answers().iter().all(|(_, taken)| *taken));
+        publisher.n_waiting() == 0
+    });
+}
+
+#[test]
+fn a_new_follower_that_is_in_sync_has_the_window() {
+    for (mode, consumed_first) in [("manual", true), ("manual", false), ("automatic", true)] {
+        for mut world in [World::new(3, 90), World::at_v0(3, 91)] {
+            let queue = declare(&mut world);
+            publish(&mut world, 1, queue, 0..20);
+            let mut consumed = if consumed_first { drain(&mut world, queue) } else { Vec::new() };
+            world.set_policy("main", &[("ha-mode", text("all")), ("ha-sync-mode", text(mode))]);
+            world.run_for(1_000);
+            consumed.extend(drain(&mut world, queue));
+            assert_eq!(consumed.len(), 20);
+            whole(&mut world, queue);
+            world.crash(0, 0);
+            led_again(&mut world, queue);
+            publish(&mut world, 1, queue, 0..21);
+            assert_eq!(drain(&mut world, queue), [20], "{mode}");
+        }
+    }
+}
+
+#[test]
+fn the_header_of_a_publish_that_was_never_committed_does_not_swallow_the_retry() {
+    let mut world = World::new(3, 92);
+    world.set_policy("main", &[("ha-mode", text("all"))]);
+    let queue = declare(&mut world);
+    world.run_for(1_000);
+    world.set_away(0, true);
+    (1..3).for_each(|other| world.cut(0, other));
+    Publisher::connect(&world, 0, queue).deduplicated().publish(&mut world, [1]);
+    world.run_for(100);
+    world.crash(0, 0);
+    led_again(&mut world, queue);
+    world.set_away(0, false);
+    (1..3).for_each(|other| world.mend(0, other));
+    world.start(0);
+    whole(&mut world, queue);
+    world.move_leader(queue, 0);
+    assert_eq!(led_again(&mut world, queue), 0);
+    publish(&mut world, 0, queue, 1..2);
+    assert_eq!(drain(&mut world, queue), [1]);
+}
