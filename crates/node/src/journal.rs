@@ -19,6 +19,7 @@ mod copies;
 mod held;
 mod loads;
 mod recovery;
+mod relocate;
 mod retire;
 mod seal;
 mod set_aside;

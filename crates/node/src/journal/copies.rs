@@ -27,6 +27,8 @@ pub(crate) enum CopyWrite {
     Replace { head: Head, state: Arc<[u8]>, from: Destination },
     /// No more comes of the copy that was on its way: its chunks go.
     Abandon,
+    /// The preceding writes repeat the whole log, so older records are no longer needed for it.
+    Relocated,
 }
 
 /// Where the chunks of a copy that is on its way here are.
@@ -39,12 +41,16 @@ pub(crate) enum Destination {
 }
 
 impl CopyWrite {
+    pub(super) fn as_kept(&self) -> Option<&Kept> {
+        if let Self::Kept(kept) = self { Some(kept) } else { None }
+    }
+
     fn size(&self) -> usize {
         match self {
             Self::Kept(Kept::Append { entries, .. }) => {
                 entries.iter().map(|entry| entry.byte_len()).sum()
             }
-            Self::Kept(_) | Self::Abandon => OP_BYTES,
+            Self::Kept(_) | Self::Abandon | Self::Relocated => OP_BYTES,
             Self::Chunk { chunk, .. } => chunk.data.len(),
             Self::Replace { state, .. } => state.len(),
         }
@@ -163,6 +169,7 @@ pub(super) fn encode(
                 };
                 batch.chunks.push(put(own, chunk));
             }
+            CopyWrite::Relocated => {}
             CopyWrite::Abandon => batch.dropped_slots.extend(place.take_incoming()),
             CopyWrite::Replace { head, state, from } => {
                 let own = match (from, place.slot()) {

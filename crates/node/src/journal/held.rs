@@ -39,6 +39,20 @@ enum Now {
     Forget,
 }
 
+impl Holding {
+    /// Changes the checkpoint that is held back for a queue, if there is one.
+    pub(super) fn change<R>(
+        &self,
+        cell: &QueueCell,
+        change: impl FnOnce(Option<&mut Checkpoint>) -> R,
+    ) -> R {
+        let mut held = self.held.lock();
+        change(
+            held.iter_mut().find(|held| held.cell.id == cell.id).map(|held| &mut held.checkpoint),
+        )
+    }
+}
+
 impl Node {
     /// Makes a checkpoint of a queue, if there is one to make, and adds it to the batch, now or when it is committed. One
     /// that has none on disk yet, of which one is held, or that goes on in a later group, is left.

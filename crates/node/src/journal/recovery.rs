@@ -14,6 +14,7 @@ use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
 
 use super::CopyWrite;
 use super::copies::is_note;
+use super::relocate::Relocation;
 use super::retire::Ops;
 use super::seal::{COPY, ENTRY_HEAD};
 use crate::effects::Scope;
@@ -220,7 +221,7 @@ impl FoundQueue {
         record: &mut ReadRecord<'_>,
         at: usize,
         bytes: &[u8],
-    ) -> Result<OpIndex, String> {
+    ) -> Result<(OpIndex, Relocation), String> {
         let mut last = OpIndex::default();
         let Some(kept) = bytes.strip_prefix(&[COPY]) else {
             for op in decode_ops_of(record, at..at + bytes.len()) {
@@ -228,9 +229,11 @@ impl FoundQueue {
                 last = index;
                 self.recovery.replay(index, op);
             }
-            return Ok(last);
+            return Ok((last, Relocation::Impossible));
         };
-        for kept in read_kept(kept).map_err(|error| error.to_string())? {
+        let kept = read_kept(kept).map_err(|error| error.to_string())?;
+        let relocation = Relocation::of(kept.iter());
+        for kept in kept {
             if let Kept::Append { first, entries } = &kept {
                 last = last.max(OpIndex(first.0 + entries.len() as u64 - 1));
             }
@@ -239,7 +242,7 @@ impl FoundQueue {
             }
             self.take(kept)?;
         }
-        Ok(last)
+        Ok((last, relocation))
     }
 }
 
@@ -413,11 +416,11 @@ fn replay_record(
         // The queue was deleted since.
         let Some(found) = queues.get_mut(&slot) else { continue };
         let last = found.replay(&mut read, record.len() - rest.len() - ops.len(), ops);
-        let last = last.map_err(|error| format!("slot {slot}: {error}"))?;
+        let (last, relocation) = last.map_err(|error| format!("slot {slot}: {error}"))?;
         found.logged.extend(read.take_whole().into_iter().map(|block| (block, gcn)));
         let place = &found.cell.place;
         let (life, notes) = (place.life(), place.notes());
-        all.push(Ops { cell: Arc::clone(&found.cell), life, last, notes });
+        all.push(Ops { cell: Arc::clone(&found.cell), life, last, notes, relocation });
     }
     Ok(all)
 }

@@ -16,6 +16,7 @@ use leveret_store::{
 };
 
 use super::Journal;
+use super::relocate::Relocation;
 use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::QueueCell;
@@ -27,16 +28,18 @@ const WINDOW_BYTES: u64 = 64 * 1024 * 1024;
 /// Which part of the window is retired in one group, 4 MiB: a group that rewrites more keeps its publishers waiting. After as
 /// many bytes it is looked whether the oldest records can go before the window is full, and at most twice as many are
 /// rewritten for that.
-const STEP: u64 = 16;
+pub(super) const STEP: u64 = 16;
 
 /// The records that are not retired, oldest first.
 pub(super) struct Window {
-    records: VecDeque<Record>,
-    bytes: u64,
+    pub(super) records: VecDeque<Record>,
+    pub(super) bytes: u64,
     /// How many bytes it may have.
-    limit: u64,
+    pub(super) limit: u64,
     /// How many it had after the last look at what is left of the oldest.
     looked_at: u64,
+    /// Its size at the last search for logs to relocate, plus the logs that were found.
+    pub(super) searched_at: u64,
     /// Whether the newest checkpoints left no chunk in a record: consumers keep up, or messages are too small for that.
     pub(super) leaves_none: bool,
 }
@@ -48,16 +51,17 @@ impl Default for Window {
             bytes: 0,
             limit: WINDOW_BYTES,
             looked_at: 0,
+            searched_at: 0,
             leaves_none: true,
         }
     }
 }
 
-struct Record {
+pub(super) struct Record {
     gcn: Gcn,
-    bytes: u64,
+    pub(super) bytes: u64,
     /// The queues with ops in it.
-    queues: Box<[Ops]>,
+    pub(super) queues: Box<[Ops]>,
 }
 
 /// The ops of a queue in a record.
@@ -70,13 +74,17 @@ pub(crate) struct Ops {
     pub(super) last: OpIndex,
     /// What was written until then that is no op.
     pub(super) notes: u64,
+    pub(super) relocation: Relocation,
 }
 
 impl Ops {
     /// Whether nothing needs them any more.
-    fn is_retired(&self) -> bool {
+    pub(super) fn is_retired(&self) -> bool {
         let place = &self.cell.place;
-        place.is_gone()
+        // Without a slot nothing was written: its messages were consumed before their group was sealed.
+        place.slot().is_none()
+            || self.relocation == Relocation::Done
+            || place.is_gone()
             || place.life() != self.life
             || (place.retired() >= self.last && place.has_retired_notes(self.notes))
     }
@@ -155,6 +163,9 @@ impl Window {
             self.records.pop_front();
         }
         self.looked_at = self.looked_at.min(self.bytes);
+        if upto.is_some() {
+            self.searched_at = self.searched_at.min(self.bytes);
+        }
         upto
     }
 }
@@ -227,6 +238,7 @@ impl Node {
             self.checkpoint(batch, &mut written, cell, |queue| Some(queue.checkpoint(upto)));
         }
         batch.retire_upto = window.retire();
+        self.relocate_pinned(&mut window);
         if !written.is_empty() {
             let stays = |chunk: &ChunkPut| matches!(chunk.data, ChunkData::InRecord(_));
             window.leaves_none = !batch.chunks.iter().any(stays);

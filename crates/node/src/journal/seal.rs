@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
+use foldhash::HashSet;
 use leveret_cluster::replication::{Position, Ticket};
 use leveret_engine::Timestamp;
 use leveret_engine::queue::ops::encode::{WholeBlock, WrittenBodies, encode_ops_to};
 use leveret_engine::queue::ops::{LoggedOp, OpIndex};
 use leveret_store::{Batch, Gcn, Slot, StoreError};
 
+use super::relocate::Relocation;
 use super::retire::{Ops, Written};
-use super::{Closed, Content, Entry, Journal, Open, PATIENCE, Place, copies};
+use super::{Closed, Content, CopyWrite, Entry, Journal, Open, PATIENCE, Place, copies};
 use crate::effects::Scope;
 use crate::id_map::IdMap;
 use crate::node::Node;
@@ -59,12 +61,15 @@ pub(super) struct InGroup {
     whole: Vec<WholeBlock>,
     /// The same of a copy, with the entries that they are in.
     copied: Vec<(Position, WholeBlock)>,
+    relocation: Relocation,
+    /// Whether the group repeats the queue's whole replication log.
+    has_whole_log: bool,
 }
 
 impl InGroup {
     fn ops(&self) -> Ops {
         let (cell, notes) = (Arc::clone(&self.cell), self.notes);
-        Ops { cell, life: self.life, last: self.last, notes }
+        Ops { cell, life: self.life, last: self.last, notes, relocation: self.relocation }
     }
 }
 
@@ -177,7 +182,11 @@ impl Node {
     /// The batch of a group has been written as number `gcn`.
     pub fn written(&self, sealed: &mut Sealed, gcn: Gcn) {
         sealed.gcn = gcn;
-        for InGroup { cell, life, whole, copied, .. } in &mut sealed.queues {
+        let mut relocated = HashSet::default();
+        for InGroup { cell, life, whole, copied, has_whole_log, .. } in &mut sealed.queues {
+            if *has_whole_log && self.refer_to_relocated(cell, *life, copied, gcn) {
+                relocated.insert(cell.id);
+            }
             if whole.is_empty() && copied.is_empty() {
                 continue;
             }
@@ -198,7 +207,9 @@ impl Node {
         self.replicas.group_written(sealed.number);
         if sealed.record_bytes > 0 {
             let ops = sealed.queues.iter().map(InGroup::ops);
-            self.journal.window.lock().add(gcn, sealed.record_bytes, ops);
+            let mut window = self.journal.window.lock();
+            window.add(gcn, sealed.record_bytes, ops);
+            window.supersede(relocated);
         }
     }
 
@@ -233,7 +244,8 @@ impl Sealed {
         if cell.place.given_up.load(Ordering::Relaxed) != given_up {
             return Ok(());
         }
-        let mut copied = Vec::new();
+        let (mut copied, mut relocation, mut has_whole_log) =
+            (Vec::new(), Relocation::Impossible, false);
         let (last, ticket, whole) = match content {
             Content::Ops(ops) => {
                 let Some(last) = ops.last().map(|logged| logged.index) else { return Ok(()) };
@@ -246,6 +258,8 @@ impl Sealed {
                 if cell.place.is_gone() {
                     return Ok(());
                 }
+                relocation = Relocation::of(writes.iter().filter_map(CopyWrite::as_kept));
+                has_whole_log = writes.iter().any(|write| matches!(write, CopyWrite::Relocated));
                 copied = copies::encode(&mut self.batch, &cell, writes, slot)?;
                 (last, Some(ticket), Vec::new())
             }
@@ -254,7 +268,17 @@ impl Sealed {
         let chunks = alone.chain(copied.iter().map(|(_, block)| block));
         self.batch.record_parts.extend(chunks.map(|block| block.bytes.clone()));
         let (life, notes) = (cell.place.life(), cell.place.notes());
-        self.queues.push(InGroup { cell, life, last, notes, ticket, whole, copied });
+        self.queues.push(InGroup {
+            cell,
+            life,
+            last,
+            notes,
+            ticket,
+            whole,
+            copied,
+            relocation,
+            has_whole_log,
+        });
         Ok(())
     }
 

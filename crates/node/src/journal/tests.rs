@@ -1,5 +1,6 @@
 //! The journal between a node and a store that can crash.
 
+mod pinned;
 mod unreadable;
 
 use std::sync::Arc;

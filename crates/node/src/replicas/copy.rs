@@ -218,7 +218,7 @@ impl Copy {
         }
     }
 
-    pub(super) fn replica(&self) -> Option<&Replica> {
+    pub(crate) fn replica(&self) -> Option<&Replica> {
         if let Log::Live(replica) = &self.log { Some(replica) } else { None }
     }
 
@@ -248,7 +248,7 @@ impl Copy {
     }
 
     /// Its life.
-    pub(super) fn life(&self) -> Life {
+    pub(crate) fn life(&self) -> Life {
         self.life
     }
 
@@ -339,7 +339,10 @@ impl Copy {
                 self.applied.is_some_and(|applied| *first <= applied)
             }
             CopyWrite::Replace { .. } => true,
-            CopyWrite::Kept(_) | CopyWrite::Chunk { .. } | CopyWrite::Abandon => false,
+            CopyWrite::Kept(_)
+            | CopyWrite::Chunk { .. }
+            | CopyWrite::Abandon
+            | CopyWrite::Relocated => false,
         });
         // What the queue has done and may be undone is no part of a copy.
         let begins =
@@ -359,7 +362,7 @@ impl Copy {
     }
 
     /// The last entry of the log, and the ticket of the last write.
-    pub(super) fn written_upto(&self) -> (OpIndex, Ticket) {
+    pub(crate) fn written_upto(&self) -> (OpIndex, Ticket) {
         let end = self.replica().map(|replica| replica.log().end().index);
         (end.unwrap_or_default(), self.ticket)
     }
@@ -573,6 +576,12 @@ impl Copy {
                 queue.logged(&block, gcn);
             }
         }
+    }
+
+    /// Forgets which records hold blocks of the log whole, because those records are about to be retired.
+    pub(crate) fn forget_records(&mut self, queue: &mut Queue) {
+        self.logged.clear();
+        queue.forget_records();
     }
 
     fn apply_upto(&mut self, queue: &mut Queue, upto: OpIndex) {

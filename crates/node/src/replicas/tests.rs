@@ -5,6 +5,7 @@ mod deduplication;
 mod losses;
 mod resent;
 mod simulation;
+mod stalled;
 mod streams;
 mod unreadable;
 

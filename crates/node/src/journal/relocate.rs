@@ -1,0 +1,173 @@
+//! Moves replication logs that pin the oldest commit log records to the newest record.
+//!
+//! Records retire in order, once checkpoints cover them. No checkpoint covers uncommitted entries, so a replica that cannot
+//! commit (a leader without a majority, a follower without a leader) would keep every later record on disk. Its in-memory log
+//! is therefore written again as `Begins`, `Life`, `Truncate` and `Append`, which replay to the same log whichever of the older
+//! records remain. 0.1.0 reads these too.
+//!
+//! *Invariant:* the in-memory log starts at or before the base of the newest checkpoint, so it has every entry that recovery needs.
+
+use std::sync::Arc;
+
+use foldhash::HashSet;
+use leveret_cluster::replication::stored::Kept;
+use leveret_cluster::replication::{OpLog, Position};
+use leveret_engine::QueueId;
+use leveret_engine::queue::checkpoint::{Checkpoint, ChunkBytes};
+use leveret_engine::queue::ops::OpIndex;
+use leveret_engine::queue::ops::encode::WholeBlock;
+use leveret_store::Gcn;
+
+use super::CopyWrite;
+use super::retire::{STEP, Window};
+use crate::id_map::IdMap;
+use crate::node::Node;
+use crate::queues::QueueCell;
+
+/// The largest log that is relocated, in bytes: it goes into one record, and the store takes none of 4 GiB. A larger one stays
+/// where it is and pins the window until its queue commits again.
+const RELOCATED_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
+
+/// Whether a queue's part of a record can be replaced by writing its replication log again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relocation {
+    /// It holds ops of an unreplicated queue or ends a log; only a checkpoint replaces it and the parts before it.
+    Impossible,
+    /// It holds only writes of a replication log.
+    Possible,
+    /// A later record has the log.
+    Done,
+}
+
+impl Relocation {
+    pub(super) fn of<'a>(mut writes: impl Iterator<Item = &'a Kept>) -> Self {
+        if writes.any(|kept| matches!(kept, Kept::Ends)) {
+            Self::Impossible
+        } else {
+            Self::Possible
+        }
+    }
+}
+
+impl Window {
+    /// The queues whose logs pin the records beyond the limit, and how many bytes of records relocating them frees.
+    fn pinning_logs(&self) -> (Vec<Arc<QueueCell>>, u64) {
+        let (mut cells, mut freed) = (IdMap::default(), 0);
+        for record in &self.records {
+            let pins = || record.queues.iter().filter(|ops| !ops.is_retired());
+            if self.bytes - freed <= self.limit
+                || pins().any(|ops| ops.relocation == Relocation::Impossible)
+            {
+                break;
+            }
+            cells.extend(pins().map(|ops| (ops.cell.id, Arc::clone(&ops.cell))));
+            freed += record.bytes;
+        }
+        let mut cells: Vec<_> = cells.into_values().collect();
+        cells.sort_unstable_by_key(|cell| cell.id);
+        (cells, freed)
+    }
+
+    /// The newest record has the whole logs of these queues: older records are no longer needed for them.
+    pub(super) fn supersede(&mut self, mut queues: HashSet<QueueId>) {
+        for (age, record) in self.records.iter_mut().rev().enumerate() {
+            if queues.is_empty() {
+                break;
+            }
+            for ops in record.queues.iter_mut().rev() {
+                if ops.relocation != Relocation::Possible {
+                    queues.remove(&ops.cell.id);
+                } else if age > 0 && queues.contains(&ops.cell.id) {
+                    ops.relocation = Relocation::Done;
+                }
+            }
+        }
+    }
+}
+
+impl Node {
+    /// Adds the logs that pin the window to the open group, if that frees at least twice their size. The window thus stays
+    /// within about its limit plus twice those logs, and relocation at most doubles what is written.
+    pub(super) fn relocate_pinned(&self, window: &mut Window) {
+        let step = window.limit / STEP;
+        if window.bytes <= window.limit.max(window.searched_at) + step {
+            return;
+        }
+        window.searched_at = window.bytes;
+        let (cells, freed) = window.pinning_logs();
+        let cost = cells.iter().map(|cell| relocated_bytes(cell)).sum::<Option<u64>>();
+        if let Some(cost) = cost.filter(|cost| 2 * cost <= freed) {
+            window.searched_at += cost;
+            cells.iter().for_each(|cell| self.relocate(cell));
+        }
+    }
+
+    fn relocate(&self, cell: &Arc<QueueCell>) {
+        let _queue = cell.queue.lock();
+        let place = cell.copy.lock();
+        // The log may have ended since it was measured; a checkpoint then retires its records.
+        let Some((copy, replica)) = place.as_ref().and_then(|copy| Some((copy, copy.replica()?)))
+        else {
+            return;
+        };
+        let (life, log) = (copy.life(), replica.log());
+        let (base, first) = (log.base(), OpIndex(log.base().index.0 + 1));
+        let entries: Vec<_> = log.entries().map(|(_, entry)| entry.clone()).collect();
+        let append = (!entries.is_empty()).then_some(Kept::Append { first, entries });
+        let kept = [Kept::Begins { life, base }, Kept::Life(life), Kept::Truncate { first }];
+        let writes = kept.into_iter().chain(append).map(CopyWrite::Kept);
+        self.journal.keep(
+            cell,
+            writes.chain([CopyWrite::Relocated]).collect(),
+            copy.written_upto(),
+        );
+    }
+
+    /// Record `gcn` has a queue's whole log, with the large `blocks` stored as chunks. Removes every reference of the queue to
+    /// chunks in older records; false if that is not possible, and those records must stay.
+    pub(super) fn refer_to_relocated(
+        &self,
+        cell: &QueueCell,
+        life: u64,
+        blocks: &[(Position, WholeBlock)],
+        gcn: Gcn,
+    ) -> bool {
+        self.journal.holding.change(cell, |held| {
+            let mut queue = cell.queue.lock();
+            let mut place = cell.copy.lock();
+            let Some(copy) = place.as_mut().filter(|_| cell.place.life() == life) else {
+                return false;
+            };
+            copy.forget_records(&mut queue);
+            let Some(replica) = copy.replica() else { return false };
+            held.is_none_or(|held| refer_to_record(held, replica.log(), blocks, gcn))
+        })
+    }
+}
+
+/// The size of a queue's log; `None` if it cannot be relocated.
+fn relocated_bytes(cell: &QueueCell) -> Option<u64> {
+    let _queue = cell.queue.lock();
+    let bytes = cell.copy.lock().as_ref()?.replica()?.log().byte_len();
+    (bytes <= RELOCATED_BYTES_MAX).then_some(bytes as u64)
+}
+
+/// Points the chunks of a pending checkpoint that are parts of records at record `gcn`; false if it lacks one of them.
+fn refer_to_record(
+    checkpoint: &mut Checkpoint,
+    log: &OpLog,
+    blocks: &[(Position, WholeBlock)],
+    gcn: Gcn,
+) -> bool {
+    let current = blocks.iter().filter(|(position, _)| log.has(*position));
+    let by_first: IdMap<_, _> = current.map(|(_, block)| (block.first, &block.bytes)).collect();
+    checkpoint.chunks.iter_mut().all(|chunk| {
+        let ChunkBytes::InRecord(place) = &mut chunk.data else { return true };
+        let bytes = by_first.get(&chunk.first).filter(|bytes| bytes.len() == place.len as usize);
+        let Some(at) = bytes.and_then(|bytes| u32::try_from(bytes.start).ok()) else {
+            return false;
+        };
+        (place.gcn, place.at) = (gcn.0, at);
+        true
+    })
+}
