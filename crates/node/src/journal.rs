@@ -18,6 +18,7 @@
 mod copies;
 mod held;
 mod loads;
+mod producers;
 mod recovery;
 mod relocate;
 mod retire;
@@ -32,7 +33,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
-use leveret_cluster::replication::Ticket;
+use leveret_cluster::replication::stored::Producers;
+use leveret_cluster::replication::{Numbers, SessionId, Ticket};
+use leveret_engine::QueueId;
 use leveret_engine::queue::ops::{LoggedOp, Op, OpIndex, Trace};
 use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
@@ -124,6 +127,8 @@ struct Open {
     number: u64,
     entries: Vec<Entry>,
     bytes: usize,
+    /// Producer positions whose ops are about to be appended.
+    staged: Vec<(QueueId, SessionId, Numbers)>,
     /// Slots of queues that are gone.
     dropped: Vec<Slot>,
     /// Slots that are to be read out before they go.
@@ -153,6 +158,8 @@ struct Entry {
     /// How often its copy here had been given up before.
     given_up: u64,
     content: Content,
+    /// Changed producer positions; only beside [`Content::Ops`].
+    producers: Producers,
 }
 
 enum Content {
@@ -232,6 +239,9 @@ impl Journal {
                 Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, ops),
                 Some(Content::Ops(known)) => known.append(ops),
                 Some(Content::Copy { .. }) | None => {}
+            }
+            if !open.staged.is_empty() {
+                open.take_staged(cell.id, entry);
             }
             open.bytes += bytes;
             self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -364,7 +374,12 @@ impl Open {
         } else {
             Content::Ops(Vec::new())
         };
-        self.entries.push(Entry { cell: Arc::clone(cell), given_up, content });
+        self.entries.push(Entry {
+            cell: Arc::clone(cell),
+            given_up,
+            content,
+            producers: Producers::default(),
+        });
         place.group.store(self.number + 1, Ordering::Relaxed);
         place.entry.store(at, Ordering::Relaxed);
         at

@@ -9,6 +9,10 @@
 //! A checkpoint is the state of the queue after some op that is committed. The log goes on from its `base`, which may lie
 //! before that op: what lies between is in the state already, but for messages that only the log has.
 
+mod producers;
+
+pub use producers::Producers;
+
 use super::ids::{Position, ReplicaId, SessionId};
 use super::log::{Entry, Payload};
 use super::replica::Recovered;

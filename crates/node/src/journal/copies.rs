@@ -13,7 +13,7 @@ use leveret_engine::queue::ops::encode::{WholeBlock, chunk_of};
 use leveret_store::{Batch, ChunkIndex, ChunkPut, Slot, StoreError};
 
 use super::recovery::{copy_head, incoming_head};
-use super::seal::{COPY, ENTRY_HEAD, end_entry};
+use super::seal::{COPY, ENTRY_HEAD, end_entry, slot_of};
 use super::{Content, Journal, OP_BYTES, Place, wake};
 use crate::queues::QueueCell;
 
@@ -198,15 +198,7 @@ pub(super) fn encode(
     if kept.iter().any(is_note) {
         place.count_note();
     }
-    let own = match place.slot() {
-        Some(own) => own,
-        None => {
-            let own = slot()?;
-            place.set_slot(own);
-            batch.checkpoints.push((own, super::recovery::head(cell.id)));
-            own
-        }
-    };
+    let own = slot_of(batch, cell, slot)?;
     let record = &mut batch.record;
     let start = record.len();
     record.extend_from_slice(&[0; ENTRY_HEAD]);

@@ -11,7 +11,7 @@ use leveret_engine::queue::ops::OpIndex;
 use leveret_store::Batch;
 use parking_lot::Mutex;
 
-use super::recovery::{copy_head, head};
+use super::recovery::{copy_head, head_with};
 use super::retire::{Written, put};
 use crate::node::Node;
 use crate::queues::QueueCell;
@@ -77,20 +77,20 @@ impl Node {
             (checkpoint, queue.last_op().unwrap_or_default(), cell.copy.made())
         };
         let it = Held { cell: Arc::clone(cell), checkpoint, last, made };
-        held.extend(release(it, batch, written));
+        held.extend(release(self, it, batch, written));
     }
 
     /// Adds what was held back and is committed by now.
     pub(super) fn release_held(&self, batch: &mut Batch, written: &mut Vec<Written>) {
         let mut held = self.journal.holding.held.lock();
         let before = std::mem::take(&mut *held);
-        held.extend(before.into_iter().filter_map(|it| release(it, batch, written)));
+        held.extend(before.into_iter().filter_map(|it| release(self, it, batch, written)));
     }
 }
 
 /// Adds it to the batch if it is time; gives it back if it is not.
-fn release(it: Held, batch: &mut Batch, written: &mut Vec<Written>) -> Option<Held> {
-    match it.now() {
+fn release(node: &Node, it: Held, batch: &mut Batch, written: &mut Vec<Written>) -> Option<Held> {
+    match it.now(node) {
         Now::Write(state, retires) => {
             let Held { cell, mut checkpoint, .. } = it;
             checkpoint.retires = retires;
@@ -104,7 +104,7 @@ fn release(it: Held, batch: &mut Batch, written: &mut Vec<Written>) -> Option<He
 }
 
 impl Held {
-    fn now(&self) -> Now {
+    fn now(&self, node: &Node) -> Now {
         let Self { cell, checkpoint, last, made } = self;
         let _queue = cell.queue.lock();
         if cell.place.is_gone() || cell.copy.made() != *made {
@@ -112,7 +112,12 @@ impl Held {
         }
         let place = cell.copy.lock();
         let Some(copy) = place.as_ref() else {
-            return Now::Write(head(cell.id), checkpoint.retires);
+            let producers = node.stored_positions(cell.id);
+            // The positions are those of now, and must not reach the disk before their publishes.
+            if !producers.0.is_empty() && node.journal.has_later_ops(&cell.place) {
+                return Now::Wait;
+            }
+            return Now::Write(head_with(cell.id, &producers), checkpoint.retires);
         };
         if copy.checkpoints_upto() < *last && !Bug::CheckpointsEarly.is_planted() {
             return Now::Wait;

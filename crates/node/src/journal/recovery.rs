@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, read_kept};
+use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, Producers, read_kept};
 use leveret_cluster::replication::{Entry, Ticket};
 use leveret_engine::queue::checkpoint::{ChunkId, ChunkMeta};
 use leveret_engine::queue::ops::encode::{ReadRecord, WholeBlock, decode_ops_of};
@@ -14,6 +14,7 @@ use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
 
 use super::CopyWrite;
 use super::copies::is_note;
+use super::producers::PRODUCERS;
 use super::relocate::Relocation;
 use super::retire::Ops;
 use super::seal::{COPY, ENTRY_HEAD};
@@ -30,10 +31,22 @@ const VERSION: u8 = 1;
 const VERSION_COPY: u8 = 2;
 /// A copy that is on its way here; after a crash it is sent again.
 const VERSION_INCOMING: u8 = 3;
+/// An unreplicated queue whose producer positions come before its state. 0.1.0 cannot read it.
+const VERSION_PRODUCERS: u8 = 4;
 
 /// The start of a checkpoint: whose it is.
 pub(super) fn head(queue: QueueId) -> Vec<u8> {
     head_of(VERSION, queue)
+}
+
+/// The start of the checkpoint of an unreplicated queue; that of 0.1.0 if no producer position is stored.
+pub(super) fn head_with(queue: QueueId, producers: &Producers) -> Vec<u8> {
+    if producers.0.is_empty() {
+        return head(queue);
+    }
+    let mut head = head_of(VERSION_PRODUCERS, queue);
+    producers.write(&mut head);
+    head
 }
 
 /// The start of the checkpoint of a copy.
@@ -61,7 +74,7 @@ fn split_head(bytes: &[u8]) -> Result<(u8, QueueId, &[u8]), String> {
     let (&[version, id @ ..], rest) =
         bytes.split_first_chunk::<HEAD>().ok_or("its header is cut short")?;
     match version {
-        VERSION | VERSION_COPY | VERSION_INCOMING => {
+        VERSION | VERSION_COPY | VERSION_INCOMING | VERSION_PRODUCERS => {
             Ok((version, QueueId(u64::from_le_bytes(id)), rest))
         }
         _ => Err(format!("its header has the unknown version {version}")),
@@ -138,6 +151,8 @@ pub(crate) struct FoundQueue {
     began: OpIndex,
     /// What records have as chunks of it, and which.
     logged: Vec<(WholeBlock, Gcn)>,
+    /// Producer positions from the time in which it had no replication log.
+    producers: Producers,
 }
 
 /// A copy as the store has it, and the op up to which its queue has been made again.
@@ -152,11 +167,15 @@ impl FoundQueue {
             recovery.keep_transient();
             (copy, state) = (Some(FoundCopy::with_head(head)), rest);
         }
+        let mut producers = Producers::default();
+        if version == VERSION_PRODUCERS {
+            (producers, state) = Producers::read(bytes).map_err(|error| error.to_string())?;
+        }
         if !state.is_empty() {
             recovery.checkpoint(state).map_err(|error| error.to_string())?;
         }
         let (entries, began, logged) = Default::default();
-        Ok(Self { cell, recovery, copy, entries, began, logged })
+        Ok(Self { cell, recovery, copy, entries, began, logged, producers })
     }
 
     /// What makes the queue again. Of a copy only what is known to be committed is in that, what its checkpoint includes; if
@@ -198,7 +217,10 @@ impl FoundQueue {
         match kept {
             Kept::Begins { life, base } if self.copy.is_none() => {
                 self.began = base.index;
-                self.copy = Some(FoundCopy::beginning(life, base));
+                let producers = std::mem::take(&mut self.producers).0;
+                let sessions =
+                    producers.iter().flat_map(|(id, numbers)| numbers.written(*id)).collect();
+                self.copy = Some(FoundCopy::with_head(Head { life, base, sessions }));
             }
             Kept::Ends => {
                 self.copy = None;
@@ -223,6 +245,14 @@ impl FoundQueue {
         bytes: &[u8],
     ) -> Result<(OpIndex, Relocation), String> {
         let mut last = OpIndex::default();
+        if let Some(update) = bytes.strip_prefix(&[PRODUCERS]) {
+            let Ok((update, [])) = Producers::read(update) else {
+                return Err("the producer positions are corrupt or have an unknown format".into());
+            };
+            self.producers.update(update);
+            self.cell.place.count_note();
+            return Ok((last, Relocation::Impossible));
+        }
         let Some(kept) = bytes.strip_prefix(&[COPY]) else {
             for op in decode_ops_of(record, at..at + bytes.len()) {
                 let (index, op) = op.map_err(|error| error.to_string())?;
@@ -358,10 +388,12 @@ impl Node {
         self.journal.drop_slots(stock.unclaimed.iter().map(|(slot, _)| *slot).collect());
         report.queues = stock.queues.len();
         let mut scope = Scope::new(now);
-        for found in stock.queues.into_values() {
+        for mut found in stock.queues.into_values() {
+            let (cell, producers) = (Arc::clone(&found.cell), std::mem::take(&mut found.producers));
             let of_queue =
                 delivered.as_mut().map(|all| all.remove(&found.cell.id).unwrap_or_default());
             report.messages += self.come_back(found, of_queue, &mut scope)?;
+            self.restore_positions(&cell, producers);
         }
         // Only now: what has expired may be dead-lettered into any of the others.
         self.finish(&mut scope);

@@ -240,7 +240,7 @@ impl Sealed {
         bodies: &mut WrittenBodies,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
-        let Entry { cell, given_up, content } = entry;
+        let Entry { cell, given_up, content, producers } = entry;
         if cell.place.given_up.load(Ordering::Relaxed) != given_up {
             return Ok(());
         }
@@ -248,8 +248,11 @@ impl Sealed {
             (Vec::new(), Relocation::Impossible, false);
         let (last, ticket, whole) = match content {
             Content::Ops(ops) => {
-                let Some(last) = ops.last().map(|logged| logged.index) else { return Ok(()) };
+                let last = ops.last().map(|logged| logged.index).unwrap_or_default();
                 let is_gone = cell.place.is_gone();
+                if !is_gone && !producers.0.is_empty() {
+                    super::producers::encode(&mut self.batch, &cell, &producers, slot)?;
+                }
                 let whole =
                     if is_gone { Vec::new() } else { self.encode(&cell, &ops, bodies, slot)? };
                 (last, None, whole)
@@ -299,18 +302,25 @@ impl Sealed {
             record.truncate(start);
             return Ok(whole);
         }
-        let own = match cell.place.slot() {
-            Some(own) => own,
-            None => {
-                let own = slot()?;
-                cell.place.set_slot(own);
-                self.batch.checkpoints.push((own, super::recovery::head(cell.id)));
-                own
-            }
-        };
-        end_entry(record, start, own);
+        let own = slot_of(&mut self.batch, cell, slot)?;
+        end_entry(&mut self.batch.record, start, own);
         Ok(whole)
     }
+}
+
+/// The slot of a queue. A queue without one gets it in this batch, with a checkpoint that names the queue.
+pub(super) fn slot_of(
+    batch: &mut Batch,
+    cell: &QueueCell,
+    allocate: &mut dyn FnMut() -> Result<Slot, StoreError>,
+) -> Result<Slot, StoreError> {
+    if let Some(own) = cell.place.slot() {
+        return Ok(own);
+    }
+    let own = allocate()?;
+    cell.place.set_slot(own);
+    batch.checkpoints.push((own, super::recovery::head(cell.id)));
+    Ok(own)
 }
 
 /// Fills in the head of the entry that began at `start` and is complete.

@@ -194,6 +194,7 @@ impl Node {
                         let part = part_of(&mut block, first, &numbers);
                         publish_numbered(queue, &cell, (session, numbers.start), part, now, fx);
                     }
+                    self.store_position(&cell, session, fx);
                     Taken::In(answers)
                 }
                 Err(Missing) => Taken::Missing,
@@ -313,7 +314,7 @@ impl Node {
 
     /// A session will not publish to a queue any more that this node leads: nothing of it is remembered.
     pub(super) fn end_session(&self, queue: QueueId, session: SessionId, scope: &mut Scope<'_>) {
-        self.remote.serving.end_session((queue, session));
+        self.forget_position(queue, session);
         if let Some(cell) = self.queues.get(queue) {
             self.end_logged_session(&cell, session, scope);
         }

@@ -1,6 +1,9 @@
 //! What this node, as the leader of a queue, knows of publishers and consumers of other nodes, and of its own publishers
 //! to queues with several copies.
 
+mod positions;
+
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -22,7 +25,7 @@ pub(crate) const ROOM_BYTES: u64 = 1024 * 1024;
 /// What this node does for others.
 #[derive(Default)]
 pub(crate) struct Serving {
-    sessions: Mutex<IdMap<(QueueId, SessionId), Session>>,
+    sessions: Mutex<BTreeMap<(QueueId, SessionId), Session>>,
     takers: Mutex<IdMap<ConsumerId, Taker>>,
     /// What other nodes got by `basic.get` and have not settled.
     gets: Mutex<IdMap<(NodeId, QueueId), RangeSet>>,
@@ -43,6 +46,8 @@ struct Session {
     open: RangeSet,
     /// Those that it has refused and that the publisher may not know of.
     refused: RangeSet,
+    /// Whether the journal has its position.
+    is_stored: bool,
 }
 
 /// The epoch in which this node leads a queue; 0 while there is no other copy.
@@ -89,7 +94,7 @@ impl Session {
             at = final_until;
         }
         let (last, missing) = (logged.last(), logged.missing().clone());
-        *self = Self { reign, last, missing, open, refused: RangeSet::new() };
+        *self = Self { reign, last, missing, open, ..Self::default() };
     }
 
     /// The longest stretch from the start of a range of which the same is known.
@@ -237,10 +242,6 @@ impl Serving {
             at = until;
         }
         fresh
-    }
-
-    pub(crate) fn end_session(&self, key: (QueueId, SessionId)) {
-        self.sessions.lock().remove(&key);
     }
 
     /// A queue is led by another node, or was for a while. Its publishers and consumers may have heard of that long ago, and

@@ -186,6 +186,7 @@ impl Node {
         let Some(copy) = self.take_copy(cell, place) else { return };
         let (reign, sessions) = copy.known_sessions();
         self.remote.take_log_over(cell.id, reign, sessions);
+        self.store_all_positions(cell);
         self.journal.keep(cell, vec![CopyWrite::Kept(Kept::Ends)], copy.written_upto());
         queue.set_copied(false, now, fx);
         match self.leads(cell.id) {

@@ -3,6 +3,7 @@
 mod clients;
 mod deduplication;
 mod losses;
+mod positions;
 mod resent;
 mod simulation;
 mod stalled;

@@ -221,6 +221,7 @@ impl Run {
         });
         self.sync_all();
         self.check_copies_are_alike();
+        self.ledger.came_to_rest();
     }
 
     /// After a power cut a new client reads a stream from its start.

@@ -30,6 +30,8 @@ struct Message {
     answer: Option<SettleOutcome>,
     /// Whether a process ended before it was confirmed. It may have been delivered, lost and published again.
     is_in_doubt: bool,
+    /// Whether it may therefore come from a second position.
+    may_move: bool,
     came_first: bool,
     /// Where its queue had it when it came.
     position: Option<Seq>,
@@ -45,9 +47,17 @@ impl Ledger {
     /// The number of a new message.
     pub(super) fn publish(&mut self, publisher: Who, is_persistent: bool) -> usize {
         let lasts = is_persistent || self.plan.keeps_transient();
-        let (answer, is_in_doubt, came_first, position, settled) = Default::default();
-        let message =
-            Message { publisher, lasts, answer, is_in_doubt, came_first, position, settled };
+        let (answer, is_in_doubt, may_move, came_first, position, settled) = Default::default();
+        let message = Message {
+            publisher,
+            lasts,
+            answer,
+            is_in_doubt,
+            may_move,
+            came_first,
+            position,
+            settled,
+        };
         self.messages.push(message);
         self.messages.len() - 1
     }
@@ -81,7 +91,7 @@ impl Ledger {
     pub(super) fn came_from(&mut self, body: &str, position: Seq) {
         let number = self.number(body);
         let message = &mut self.messages[number];
-        let is_sure = !message.is_in_doubt && !self.is_unclean;
+        let is_sure = !message.may_move && !self.is_unclean;
         let before = message.position.replace(position).filter(|_| is_sure);
         assert!(before.is_none_or(|it| it == position), "D2: {number} is in its queue twice");
     }
@@ -121,7 +131,17 @@ impl Ledger {
     }
 
     pub(super) fn crashed(&mut self) {
-        self.messages.iter_mut().for_each(|message| message.is_in_doubt |= !message.is_confirmed());
+        for message in self.messages.iter_mut().filter(|message| !message.is_confirmed()) {
+            (message.is_in_doubt, message.may_move) = (true, true);
+        }
+    }
+
+    /// Every publish is answered and every delivery from before the last crash has arrived. A crash excuses a second position
+    /// only if it lost the first, so from now on each message has one.
+    pub(super) fn came_to_rest(&mut self) {
+        for message in self.messages.iter_mut().filter(|message| message.may_move) {
+            (message.may_move, message.position) = (false, None);
+        }
     }
 
     pub(super) fn history_was_given_up(&mut self) {
