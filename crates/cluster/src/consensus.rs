@@ -14,7 +14,8 @@ use crate::replication::{ClusterCommand, Metadata, NodeId, Refusal, Reply};
 pub use agreed::{Agreed, AgreedState, Answer, State};
 pub use local::LocalConsensus;
 pub use raft::{
-    Join, JoinError, Joined, Member, OpenError, Opened, Opening, RaftConsensus, Standing, join,
+    Join, JoinError, Joined, LevelBlocker, Member, OpenError, Opened, Opening, RaftConsensus,
+    Standing, join,
 };
 
 /// What a proposal came to.

@@ -15,7 +15,7 @@ pub mod replication;
 pub mod transport;
 
 pub use consensus::{
-    Agreed, AgreedState, Answer, Decided, DecidedDone, Done, Join, JoinError, Joined,
+    Agreed, AgreedState, Answer, Decided, DecidedDone, Done, Join, JoinError, Joined, LevelBlocker,
     LocalConsensus, Member, MetaConsensus, NotDecided, OpenError, Opened, Opening, Proposed,
     RaftConsensus, Settled, Standing, State, StateMachine, join,
 };

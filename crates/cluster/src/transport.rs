@@ -36,7 +36,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::greet::{Class, Unwanted};
 use self::peer::{Peer, Reached};
-use crate::replication::wire::{ClusterId, Frame, Hello, Nonce, Refused, VERSION};
+use crate::replication::wire::{ClusterId, Frame, Hello, Nonce, Refused, VERSION, VERSION_MAX};
 use crate::replication::{Incarnation, NodeId};
 
 pub use calls::CallError;
@@ -73,7 +73,7 @@ impl Identity {
     fn hello(&self, incarnation: Incarnation, log: u64) -> Hello {
         Hello {
             oldest: VERSION,
-            newest: VERSION,
+            newest: VERSION_MAX,
             cluster: self.cluster,
             node: self.node,
             incarnation,
@@ -92,6 +92,16 @@ pub trait Calls: Send + Sync {
 
     /// Answers a call of a node; of node 0, which belongs to no cluster yet, with the right secret.
     fn call(&self, from: NodeId, frame: Frame) -> BoxFuture<Option<Frame>>;
+
+    /// Like [`Calls::call`], with the protocol version of the caller's connection.
+    fn call_in_version(
+        &self,
+        from: NodeId,
+        _version: u16,
+        frame: Frame,
+    ) -> BoxFuture<Option<Frame>> {
+        self.call(from, frame)
+    }
 }
 
 /// Who sends frames to other nodes, and takes theirs.
@@ -147,6 +157,8 @@ pub struct Transport {
     frames: OnceLock<Arc<dyn Frames>>,
     streams: OnceLock<Arc<dyn Streams>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// The newest protocol version that is offered.
+    version_max: u16,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     incoming: Mutex<listen::Incoming>,
 }
@@ -155,8 +167,14 @@ impl Transport {
     /// Connections on the runtime in which this is called; nobody is called or answered yet.
     #[must_use]
     pub fn new(identity: Identity) -> Arc<Self> {
+        Self::offering(identity, VERSION_MAX)
+    }
+
+    /// Like [`Transport::new`], but offers no protocol version above `version_max`, as an older release does.
+    pub(crate) fn offering(identity: Identity, version_max: u16) -> Arc<Self> {
         Arc::new(Self {
             identity,
+            version_max,
             runtime: Handle::current(),
             incarnation: OnceLock::new(),
             log: OnceLock::new(),
@@ -306,7 +324,8 @@ impl Transport {
 
     fn hello(&self) -> Hello {
         let log = self.log.get().map_or(0, |last| last.load(Ordering::Acquire));
-        self.identity.hello(self.incarnation.get().copied().unwrap_or_default(), log)
+        let incarnation = self.incarnation.get().copied().unwrap_or_default();
+        Hello { newest: self.version_max, ..self.identity.hello(incarnation, log) }
     }
 }
 

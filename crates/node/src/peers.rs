@@ -57,12 +57,22 @@ struct Outbox {
 
 impl Peers {
     pub(crate) fn new(membership: Option<Membership>, metadata: Metadata) -> Self {
-        let feature_level = AtomicU8::new(metadata.feature_level().0);
+        // A standalone broker whose data directory came from a cluster has that cluster's level in its metadata.
+        let level = membership.map_or(FeatureLevel::V0, |_| metadata.feature_level());
+        let feature_level = AtomicU8::new(level.0);
         Self {
             membership,
             metadata: RwLock::new(metadata),
             feature_level,
             outbox: Mutex::default(),
+        }
+    }
+
+    fn note_feature_level(&self, metadata: &Metadata) {
+        if self.membership.is_some() {
+            let level = metadata.feature_level();
+            let before = self.feature_level.swap(level.0, Ordering::AcqRel);
+            assert!(before <= level.0, "the feature level fell from {before} to {level}");
         }
     }
 
@@ -91,7 +101,7 @@ impl Peers {
         touched.sort_unstable();
         touched.dedup();
         metadata.clone_from(by);
-        self.feature_level.store(by.feature_level().0, Ordering::Release);
+        self.note_feature_level(by);
         Changes { touched, ..Changes::default() }
     }
 
@@ -104,7 +114,7 @@ impl Peers {
         let mut changes = Changes::default();
         let mut metadata = self.metadata.write();
         let reply = metadata.decide(command, topology, &mut changes);
-        self.feature_level.store(metadata.feature_level().0, Ordering::Release);
+        self.note_feature_level(&metadata);
         (reply, changes)
     }
 }

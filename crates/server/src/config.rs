@@ -365,6 +365,9 @@ pub struct Cluster {
     /// `data` (default), or `witness`: a node that votes and holds no messages, so that two data nodes
     /// survive the loss of one.
     pub role: ClusterRole,
+    /// Highest feature level that this node lets the cluster rise to. Default 255: no limit. Set it to 0 on any one node
+    /// during an upgrade to keep a rollback to 0.1.0 possible. It never lowers the level.
+    pub feature_level_max: u8,
     /// Encrypts what nodes send each other.
     pub tls: ClusterTls,
 }
@@ -379,6 +382,7 @@ impl Default for Cluster {
             seeds: Vec::new(),
             seed_nodes: 3,
             role: ClusterRole::default(),
+            feature_level_max: u8::MAX,
             tls: ClusterTls::default(),
         }
     }

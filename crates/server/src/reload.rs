@@ -14,7 +14,7 @@ use toml::{Table, Value};
 use tracing::{info, warn};
 
 /// The keys that take effect at once, or their sections. What is set for connections holds for those that come.
-const LIVE: [&str; 14] = [
+const LIVE: [&str; 15] = [
     "log.level",
     "tls",
     "resources",
@@ -28,6 +28,7 @@ const LIVE: [&str; 14] = [
     "amqp.heartbeat",
     "amqp.max_message_size",
     "auth.login_failures_max",
+    "cluster.feature_level_max",
     "cluster_name",
 ];
 
@@ -117,6 +118,7 @@ fn apply(
     }
     server.node().set_connection_config(connection_config(&new));
     server.node().set_login_failures_max(login_failures_max(&new));
+    server.set_feature_level_max(new.cluster.feature_level_max);
     server.live.view.set_thresholds(Thresholds::new(&new, resources::memory_total()));
     server.live.config.send_replace(Arc::new(new));
     Ok(changes)

@@ -172,6 +172,11 @@ impl Server {
         &self.node
     }
 
+    /// Puts `cluster.feature_level_max` in force.
+    pub(crate) fn set_feature_level_max(&self, max: u8) {
+        self.meta.consensus.set_feature_level_max(leveret_cluster::replication::FeatureLevel(max));
+    }
+
     /// Waits until the broker is to start again, as a node of a cluster or alone.
     pub async fn restart_wanted(&self) {
         self.restart.notified().await;

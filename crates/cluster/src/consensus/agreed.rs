@@ -55,6 +55,17 @@ pub struct State {
     pub metadata: Metadata,
 }
 
+/// A command of a snapshot that this build refuses. Going on without it would drop a queue and then its messages.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "command {number} of the Raft snapshot is refused ({reason}); run the release of leveret that wrote the snapshot"
+)]
+pub(super) struct SnapshotRefused {
+    /// Its position, from 1. The command itself may contain a password hash.
+    number: usize,
+    reason: String,
+}
+
 /// Both halves of the state, for whoever has both.
 #[derive(Debug)]
 pub struct AgreedState {
@@ -70,13 +81,14 @@ impl AgreedState {
     }
 
     /// The state that was kept.
-    pub(super) fn restored(config: TopologyConfig, state: &State) -> Self {
+    pub(super) fn restored(config: TopologyConfig, state: &State) -> Result<Self, SnapshotRefused> {
         let mut topology = Topology::new(config);
-        for command in &state.commands {
-            // What was kept was applied before; what is refused now was so then.
-            let _ = topology.apply_agreed(command, Timestamp(0));
+        for (number, command) in (1..).zip(&state.commands) {
+            let refused =
+                |error: BrokerError| SnapshotRefused { number, reason: error.to_string() };
+            topology.apply_agreed(command, Timestamp(0)).map_err(refused)?;
         }
-        Self { topology, metadata: state.metadata.clone() }
+        Ok(Self { topology, metadata: state.metadata.clone() })
     }
 
     /// Applies a change. What it changed of queues is followed before the next.

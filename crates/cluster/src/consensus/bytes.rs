@@ -12,12 +12,19 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::agreed::{Agreed, State};
-use crate::replication::{ClusterCommand, Metadata};
+use crate::replication::{ClusterCommand, FeatureLevel, Metadata};
 
 /// The version of all formats in here but snapshots.
 const VERSION: u8 = 1;
 
-/// The version of snapshots. Those of version 1 are commands of the topology and nothing else; those of version 2 do not say
+/// The version of an entry that raises the feature level. Its layout is that of [`VERSION`]; the number makes 0.1.0 report a
+/// later format instead of damaged bytes.
+const ENTRY_WITH_LEVEL: u8 = 2;
+
+/// The version of snapshots above feature level 0: the level, followed by the layout of [`SNAPSHOT_VERSION`].
+const SNAPSHOT_WITH_LEVEL: u8 = 4;
+
+/// The version of snapshots at feature level 0. Those of version 1 are commands of the topology and nothing else; those of version 2 do not say
 /// how far nodes had the log.
 const SNAPSHOT_VERSION: u8 = 3;
 const SNAPSHOT_WITHOUT_REACHED: u8 = 2;
@@ -26,8 +33,16 @@ const SNAPSHOT_WITHOUT_REACHED: u8 = 2;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BytesError {
     /// They were written by a later leveret.
-    #[error("version {0} of the format is not known")]
+    #[error(
+        "version {0} of the format is not known: a later release of leveret wrote it, so run that release"
+    )]
     Version(u8),
+    /// They belong to a cluster whose feature level is above that of this build.
+    #[error(
+        "the cluster is at feature level {0}, and this release of leveret supports levels up to {max}: run a later release",
+        max = FeatureLevel::SUPPORTED
+    )]
+    Level(FeatureLevel),
     /// They are no value of the type.
     #[error("malformed bytes: {0}")]
     Malformed(#[from] postcard::Error),
@@ -145,8 +160,9 @@ impl Batch {
     /// A batch from its bytes.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, BytesError> {
         let (origin, rest) = postcard::take_from_bytes(bytes)?;
-        let changes = sequence(rest)?;
-        Ok(Self { origin, changes: changes.into(), bytes: bytes.into() })
+        let batch = Self { origin, changes: sequence(rest)?.into(), bytes: bytes.into() };
+        batch.raises_to().map(supported).transpose()?;
+        Ok(batch)
     }
 
     /// A batch from the bytes of one that was written before there were clusters.
@@ -172,9 +188,30 @@ impl Batch {
         self.changes.iter().all(note)
     }
 
+    /// Whether it adds or registers a node.
+    pub(super) fn has_arrival(&self) -> bool {
+        use ClusterCommand::{AddNode, Register};
+        let arrives =
+            |one: &Stamped| matches!(one.change, Agreed::Cluster(AddNode { .. } | Register { .. }));
+        self.changes.iter().any(arrives)
+    }
+
+    /// The feature level that it raises the cluster to, if it does.
+    fn raises_to(&self) -> Option<FeatureLevel> {
+        let level = |one: &Stamped| match one.change {
+            Agreed::Cluster(ClusterCommand::RaiseFeatureLevel { level, .. }) => Some(level),
+            _ => None,
+        };
+        self.changes.iter().filter_map(level).max()
+    }
+
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
+}
+
+fn supported(level: FeatureLevel) -> Result<FeatureLevel, BytesError> {
+    if level <= FeatureLevel::SUPPORTED { Ok(level) } else { Err(BytesError::Level(level)) }
 }
 
 /// Values until the bytes end.
@@ -190,7 +227,9 @@ fn sequence<T: DeserializeOwned>(mut rest: &[u8]) -> Result<Vec<T>, BytesError> 
 
 /// The bytes of an entry.
 pub(super) fn entry(place: Place, body: &Body) -> Result<Vec<u8>, BytesError> {
-    let mut out = postcard::to_extend(&place, vec![VERSION])?;
+    let raises = matches!(body, Body::Changes(batch) if batch.raises_to().is_some());
+    let version = if raises { ENTRY_WITH_LEVEL } else { VERSION };
+    let mut out = postcard::to_extend(&place, vec![version])?;
     match body {
         Body::Blank => out.push(BLANK),
         Body::Changes(batch) => {
@@ -206,7 +245,8 @@ pub(super) fn entry(place: Place, body: &Body) -> Result<Vec<u8>, BytesError> {
 }
 
 pub(super) fn read_entry(bytes: &[u8]) -> Result<(Place, Body), BytesError> {
-    let (place, rest): (Place, _) = postcard::take_from_bytes(versioned(bytes, VERSION)?)?;
+    let bytes = versioned(bytes, ENTRY_WITH_LEVEL).or_else(|_| versioned(bytes, VERSION))?;
+    let (place, rest): (Place, _) = postcard::take_from_bytes(bytes)?;
     let (kind, rest) = rest.split_first().ok_or(BytesError::Length)?;
     let body = match *kind {
         BLANK if rest.is_empty() => Body::Blank,
@@ -234,7 +274,11 @@ pub(super) fn snapshot(
     reached: &Reached,
 ) -> Result<Vec<u8>, BytesError> {
     let besides = Besides { metadata: state.metadata.clone(), applied: applied.to_vec() };
-    let mut out = postcard::to_extend(&besides, vec![SNAPSHOT_VERSION])?;
+    let head = match state.metadata.feature_level() {
+        FeatureLevel::V0 => vec![SNAPSHOT_VERSION],
+        FeatureLevel(level) => vec![SNAPSHOT_WITH_LEVEL, level],
+    };
+    let mut out = postcard::to_extend(&besides, head)?;
     out = postcard::to_extend(reached, out)?;
     for command in &state.commands {
         out = postcard::to_extend(command, out)?;
@@ -244,7 +288,12 @@ pub(super) fn snapshot(
 
 /// What makes the state again, the last batch of each node that is in it, and how far nodes had the log.
 pub(super) fn read_snapshot(bytes: &[u8]) -> Result<(State, Vec<Origin>, Reached), BytesError> {
+    let mut level = FeatureLevel::V0;
     let ((besides, reached), rest) = match bytes.split_first() {
+        Some((&SNAPSHOT_WITH_LEVEL, [found, rest @ ..])) => {
+            level = supported(FeatureLevel(*found))?;
+            postcard::take_from_bytes(rest)?
+        }
         // Written before there were clusters.
         Some((&VERSION, rest)) => (<(Besides, Reached)>::default(), rest),
         Some((&SNAPSHOT_WITHOUT_REACHED, rest)) => {
@@ -254,6 +303,7 @@ pub(super) fn read_snapshot(bytes: &[u8]) -> Result<(State, Vec<Origin>, Reached
         _ => postcard::take_from_bytes(versioned(bytes, SNAPSHOT_VERSION)?)?,
     };
     let Besides { metadata, applied } = besides;
+    let metadata = metadata.with_feature_level(level);
     Ok((State { commands: sequence(rest)?, metadata }, applied, reached))
 }
 

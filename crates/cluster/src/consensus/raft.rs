@@ -6,6 +6,7 @@ mod alive;
 mod alone;
 mod answers;
 mod leader;
+mod level;
 mod log;
 mod machine;
 mod member;
@@ -31,6 +32,7 @@ use parking_lot::Mutex;
 use self::alive::Alive;
 use self::answers::Answers;
 use self::leader::Leader;
+use self::level::Survey;
 use self::log::LogStore;
 use self::machine::Machine;
 use self::network::{SNAPSHOT_MAX, Ways};
@@ -39,9 +41,12 @@ use self::shared::Shared;
 use super::{
     Agreed, AgreedState, Answer, DecidedDone, Done, MetaConsensus, Proposed, StateMachine,
 };
-use crate::replication::{ClusterCommand, Incarnation, NodeId, NodeRole, Reply, StoreMark};
+use crate::replication::{
+    ClusterCommand, FeatureLevel, Incarnation, NodeId, NodeRole, Reply, StoreMark,
+};
 use crate::transport::Transport;
 
+pub use level::LevelBlocker;
 pub use member::{JoinError, join};
 pub use messages::{Join, Joined};
 pub use proposals::Standing;
@@ -135,6 +140,8 @@ pub struct RaftConsensus {
     /// Until when this node may deliver from replicated queues, in ms.
     lease: Arc<AtomicU64>,
     machine: OnceLock<Weak<dyn StateMachine>>,
+    /// The connections to the other members; none on a standalone broker.
+    transport: Option<Weak<Transport>>,
     thread: Mutex<Option<JoinHandle<()>>>,
     thread_id: ThreadId,
 }
@@ -146,9 +153,19 @@ impl RaftConsensus {
     /// # Errors
     /// [`OpenError`].
     pub fn open(opening: Opening) -> Result<Opened, OpenError> {
+        Self::open_with_level_max(opening, FeatureLevel::SUPPORTED)
+    }
+
+    /// Like [`RaftConsensus::open`], with the limit of [`RaftConsensus::set_feature_level_max`] in force from the start.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub fn open_with_level_max(opening: Opening, max: FeatureLevel) -> Result<Opened, OpenError> {
         let Opening { store, config, first, now, member, failed } = opening;
         let me = member.as_ref().map_or(FOUNDER, |member| member.transport.identity().node.0);
         let shared = Arc::new(Shared::new(config, me, store.starts()));
+        shared.level.set_max(max);
+        let transport = member.as_ref().map(|member| Arc::downgrade(&member.transport));
         let proposals = Arc::new(Proposals::default());
         let lease = Arc::default();
         let (opened, when_opened) = mpsc::sync_channel(1);
@@ -170,8 +187,22 @@ impl RaftConsensus {
         let thread_id = thread.thread().id();
         let machine = OnceLock::new();
         let thread = Mutex::new(Some(thread));
-        let consensus = Arc::new(Self { proposals, shared, lease, machine, thread, thread_id });
+        let consensus =
+            Arc::new(Self { proposals, shared, lease, machine, transport, thread, thread_id });
         Ok(Opened { state, consensus, incarnation })
+    }
+
+    /// Keeps the cluster feature level from rising above `max` while this node is a member. It never lowers the level.
+    pub fn set_feature_level_max(&self, max: FeatureLevel) {
+        self.shared.level.set_max(max);
+    }
+
+    /// The members that keep the feature level below [`FeatureLevel::SUPPORTED`]. Asks each of them, for up to a second.
+    pub async fn feature_level_blockers(&self) -> Vec<(NodeId, LevelBlocker)> {
+        let Some(transport) = self.transport.as_ref().and_then(Weak::upgrade) else {
+            return Vec::new();
+        };
+        Survey::take(&self.shared, &transport).await.unwrap_or_default().blockers
     }
 
     /// Another node is to lead the agreement, if it is there.

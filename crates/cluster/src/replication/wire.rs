@@ -12,10 +12,11 @@ mod greeting;
 mod proof;
 pub mod proxy;
 pub mod samples;
+mod versions;
 
 use super::effects::{Alteration, Message};
 use super::ids::{Epoch, Incarnation};
-use super::metadata::Dated;
+use super::metadata::{Dated, FeatureLevel};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Deref;
@@ -23,9 +24,7 @@ use std::sync::Arc;
 
 pub use greeting::{CLOCK_SKEW_MAX_MS, ClusterId, Hello, Refused};
 pub use proof::{Nonce, Proof, Side};
-
-/// The version of all frames but greetings.
-pub const VERSION: u16 = 3;
+pub use versions::{VERSION, VERSION_MAX};
 
 /// Bytes of a payload, at most: the largest message that RabbitMQ takes, 128 MiB, and what goes with it.
 // rabbitmq: max_message_size
@@ -35,7 +34,7 @@ pub const PAYLOAD_BYTES_MAX: usize = (128 << 20) + (1 << 20);
 pub const GREETING_BYTES_MAX: usize = 1 << 10;
 
 /// The kinds of frames are 1 to this.
-const KINDS: u8 = 14;
+const KINDS: u8 = 16;
 
 /// Bytes of the header of a frame.
 pub const HEADER_BYTES: usize = 16;
@@ -84,6 +83,21 @@ pub enum Frame {
         /// The number of the last of that.
         upto: u64,
     },
+    /// Asks a node which feature level it allows.
+    LevelQuery,
+    /// The answer to [`Frame::LevelQuery`].
+    LevelReport(LevelReport),
+}
+
+/// The feature levels that one process of a node supports and allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LevelReport {
+    /// The process that reports; 0 before it has registered.
+    pub incarnation: Incarnation,
+    /// The highest level of its build.
+    pub supported: FeatureLevel,
+    /// The highest level that its operator allows.
+    pub max: FeatureLevel,
 }
 
 /// Bytes that are somebody else's to understand.
@@ -133,6 +147,18 @@ pub enum WireError {
     /// The payload is not what its kind says.
     #[error("a malformed frame of kind {0}")]
     Malformed(u8),
+    /// The frame is too new for the connection. Its sender did not check the cluster feature level.
+    #[error(
+        "a frame of kind {kind} that needs protocol version {needs}, on a connection of version {version}"
+    )]
+    NeedsVersion {
+        /// The kind of the frame.
+        kind: u8,
+        /// Its [`Frame::min_version`].
+        needs: u16,
+        /// The version of the connection.
+        version: u16,
+    },
 }
 
 impl Frame {
@@ -152,18 +178,39 @@ impl Frame {
             Self::Notified(_) => 12,
             Self::Alarm(_) => 13,
             Self::Knows { .. } => 14,
+            Self::LevelQuery => 15,
+            Self::LevelReport(_) => 16,
         }
     }
 
-    fn version(kind: u8) -> u16 {
-        if kind <= 3 { 0 } else { VERSION }
+    /// The version in the header of a frame on a connection of `version`.
+    fn header_version(kind: u8, version: u16) -> u16 {
+        if kind <= 3 { 0 } else { version }
     }
 
-    /// Adds the frame's bytes to `out`. `stream` tells apart what shares a connection.
+    /// Whether a connection of `version` can carry the frame.
+    fn fits(&self, version: u16) -> Result<(), WireError> {
+        if version < VERSION_MAX && version < self.min_version() {
+            let (kind, needs) = (self.kind(), self.min_version());
+            return Err(WireError::NeedsVersion { kind, needs, version });
+        }
+        Ok(())
+    }
+
+    /// Adds the frame's bytes to `out`, in the oldest version that can carry it. `stream` tells apart what shares a connection.
     ///
     /// # Errors
     /// [`WireError::TooLarge`], with nothing added.
     pub fn encode(&self, stream: u32, out: &mut Vec<u8>) -> Result<(), WireError> {
+        self.encode_as(self.min_version(), stream, out)
+    }
+
+    /// Like [`Frame::encode`], for a connection that has negotiated `version`.
+    ///
+    /// # Errors
+    /// [`WireError::TooLarge`] and [`WireError::NeedsVersion`], with nothing added.
+    pub fn encode_as(&self, version: u16, stream: u32, out: &mut Vec<u8>) -> Result<(), WireError> {
+        self.fits(version)?;
         let (start, kind) = (out.len(), self.kind());
         out.extend_from_slice(&[0; HEADER_BYTES]);
         let written = postcard::to_extend(self, std::mem::take(out));
@@ -175,7 +222,7 @@ impl Frame {
             return Err(WireError::TooLarge { bytes, limit });
         }
         let [a, b, c, d] = u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes();
-        let [v, w] = Self::version(kind).to_be_bytes();
+        let [v, w] = Self::header_version(kind, version).to_be_bytes();
         let [s, t, u, x] = stream.to_be_bytes();
         let head = [a, b, c, d, kind, 0, v, w, s, t, u, x];
         let (header, payload) = out[start..].split_at_mut(HEADER_BYTES);
@@ -187,21 +234,37 @@ impl Frame {
     }
 
     /// Takes the first frame from `bytes`: the frame, its stream and how many bytes it took. `None`: there is not all of it
-    /// yet. A payload beyond `limit` is refused by its header, before it is waited for.
+    /// yet. A payload beyond `limit` is refused by its header, before it is waited for. Any version of this build is accepted.
     ///
     /// # Errors
     /// [`WireError`].
     pub fn decode(bytes: &[u8], limit: usize) -> Result<Option<(Self, u32, usize)>, WireError> {
+        let version = match bytes.first_chunk::<HEADER_BYTES>() {
+            Some(&[_, _, _, _, _, _, v, w, ..]) => u16::from_be_bytes([v, w]),
+            None => return Ok(None),
+        };
+        Self::decode_as(version.clamp(VERSION, VERSION_MAX), bytes, limit)
+    }
+
+    /// Like [`Frame::decode`], for a connection that has negotiated `version`: a frame of another version is refused.
+    ///
+    /// # Errors
+    /// [`WireError`].
+    pub fn decode_as(
+        version: u16,
+        bytes: &[u8],
+        limit: usize,
+    ) -> Result<Option<(Self, u32, usize)>, WireError> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
         let [a, b, c, d, kind, _, v, w, s, t, u, x, sum @ ..] = *header;
-        let version = u16::from_be_bytes([v, w]);
+        let found = u16::from_be_bytes([v, w]);
         if !(1..=KINDS).contains(&kind) {
             return Err(WireError::Kind(kind));
         }
-        if version != Self::version(kind) {
-            return Err(WireError::Version(version));
+        if found != Self::header_version(kind, version) {
+            return Err(WireError::Version(found));
         }
         let n = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
         let limit = if kind <= 3 { limit.min(GREETING_BYTES_MAX) } else { limit };
@@ -215,6 +278,7 @@ impl Frame {
         }
         match postcard::take_from_bytes::<Self>(payload) {
             Ok((frame, [])) if frame.kind() == kind => {
+                frame.fits(version)?;
                 Ok(Some((frame, u32::from_be_bytes([s, t, u, x]), HEADER_BYTES + n)))
             }
             _ => Err(WireError::Malformed(kind)),

@@ -38,12 +38,16 @@ pub enum CallError {
     /// The answer takes too long.
     #[error("node {0} does not answer")]
     Silent(NodeId),
+    /// The protocol version of the connection cannot carry the question, so it was not sent.
+    #[error("node {0} speaks an older version of the cluster protocol")]
+    OldProtocol(NodeId),
 }
 
 /// A question, and where its answer is waited for.
 pub(super) struct Ask {
     frame: Frame,
-    tell: oneshot::Sender<Frame>,
+    /// Given `None` if the question is too new for the connection.
+    tell: oneshot::Sender<Option<Frame>>,
 }
 
 /// Asks over a peer's connection.
@@ -56,15 +60,16 @@ pub(super) async fn ask(
     let answered = timeout(within, async {
         let (tell, told) = oneshot::channel();
         asks.send(Ask { frame, tell }).await.map_err(|_| CallError::NoWay(node))?;
-        told.await.map_err(|_| CallError::NotConnected(node))
+        told.await.map_err(|_| CallError::NotConnected(node))?.ok_or(CallError::OldProtocol(node))
     });
     answered.await.unwrap_or(Err(CallError::Silent(node)))
 }
 
 /// Carries questions there and answers back until the connection ends, or nothing comes back over it.
 pub(super) async fn carry(connection: Greeted, asks: &mut mpsc::Receiver<Ask>) -> StreamError {
+    let version = connection.version();
     let Greeted { mut reader, mut writer, .. } = connection;
-    let mut waiting: HashMap<u32, oneshot::Sender<Frame>> = HashMap::new();
+    let mut waiting: HashMap<u32, oneshot::Sender<Option<Frame>>> = HashMap::new();
     let mut last = 0_u32;
     let mut look = tokio::time::interval(LOOK_EVERY);
     let mut quiet = 0;
@@ -72,9 +77,14 @@ pub(super) async fn carry(connection: Greeted, asks: &mut mpsc::Receiver<Ask>) -
         tokio::select! {
             ask = asks.recv() => {
                 let Some(Ask { frame, tell }) = ask else { return StreamError::Closed };
+                if frame.min_version() > version {
+                    // The caller may have given up.
+                    let _ = tell.send(None);
+                    continue;
+                }
                 last = last.wrapping_add(1);
                 waiting.insert(last, tell);
-                let written = timeout(DEAD_AFTER, write(&mut writer, &frame, last)).await;
+                let written = timeout(DEAD_AFTER, write(&mut writer, version, &frame, last)).await;
                 if let Err(error) = written.unwrap_or(Err(StreamError::Silent)) {
                     return error;
                 }
@@ -84,7 +94,7 @@ pub(super) async fn carry(connection: Greeted, asks: &mut mpsc::Receiver<Ask>) -
                     quiet = 0;
                     if let Some(tell) = waiting.remove(&number) {
                         // Whoever asked may have given up.
-                        let _ = tell.send(frame);
+                        let _ = tell.send(Some(frame));
                     }
                 }
                 Err(error) => return error,
@@ -120,6 +130,7 @@ pub(super) async fn answer(
     from: NodeId,
     calls: Arc<dyn Calls>,
 ) -> StreamError {
+    let version = connection.version();
     let Greeted { mut reader, writer, .. } = connection;
     let writer = Arc::new(Mutex::new(writer));
     let places = Arc::new(Semaphore::new(ANSWERING_MAX));
@@ -131,14 +142,14 @@ pub(super) async fn answer(
         let Ok(place) = Arc::clone(&places).acquire_owned().await else {
             return StreamError::Closed;
         };
-        let answer = calls.call(from, frame);
+        let answer = calls.call_in_version(from, version, frame);
         let writer = Arc::clone(&writer);
         tokio::spawn(async move {
             let _place = place;
             let Some(answer) = answer.await else { return };
             let mut writer = writer.lock().await;
             // The reader notices that the connection has ended.
-            let _ = write(&mut *writer, &answer, number).await;
+            let _ = write(&mut *writer, version, &answer, number).await;
         });
     }
 }
@@ -151,9 +162,10 @@ pub(super) async fn ask_stranger(
 ) -> Result<(Frame, ClusterId), GreetError> {
     let hello = identity.hello(Incarnation::default(), 0);
     let greeted = greet::call(identity, hello, Class::Calls, address, |_| Ok(())).await?;
+    let version = greeted.version();
     let Greeted { mut reader, mut writer, theirs } = greeted;
     let exchanged = timeout(GREET_MAX * 4, async {
-        write(&mut writer, &frame, 1).await?;
+        write(&mut writer, version, &frame, 1).await?;
         reader.next(PAYLOAD_BYTES_MAX).await
     });
     let exchanged = exchanged.await.unwrap_or(Err(StreamError::Silent));

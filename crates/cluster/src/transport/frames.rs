@@ -38,12 +38,14 @@ struct Inner {
     bytes: Vec<u8>,
     open: bool,
     full: bool,
+    /// The protocol version of the connection.
+    version: u16,
 }
 
 impl Outbox {
-    /// A connection is there.
-    pub(super) fn open(&self) {
-        *self.inner.lock() = Inner { open: true, ..Inner::default() };
+    /// A connection is there, with this protocol version.
+    pub(super) fn open(&self, version: u16) {
+        *self.inner.lock() = Inner { open: true, version, ..Inner::default() };
     }
 
     /// It is not any more; what waits is dropped.
@@ -51,13 +53,16 @@ impl Outbox {
         *self.inner.lock() = Inner::default();
     }
 
-    fn push(&self, frame: &Frame) {
+    fn push(&self, to: NodeId, frame: &Frame) {
         let mut inner = self.inner.lock();
         if !inner.open || inner.full {
             return;
         }
-        // A frame that is too large is a defect of whoever made it; the node gets nothing more until it begins again.
-        let written = frame.encode(0, &mut inner.bytes);
+        // A frame that is too large or too new is a defect of whoever made it; the node gets nothing more until it begins again.
+        let written = frame.encode_as(inner.version, 0, &mut inner.bytes);
+        if let Err(error) = &written {
+            tracing::error!(node = %to, "cannot send {error}; the connection is reset");
+        }
         inner.full = written.is_err() || inner.bytes.len() > OUTBOX_BYTES_MAX;
         drop(inner);
         self.more.notify_one();
@@ -88,7 +93,7 @@ pub(super) async fn distribute(transport: Weak<Transport>, frames: Arc<dyn Frame
             // Not locked while a large frame is encoded: heartbeats look for their way there, too.
             let outbox = transport.peers.lock().get(&to).and_then(super::Peer::outbox);
             if let Some(outbox) = outbox {
-                outbox.push(&frame);
+                outbox.push(to, &frame);
             }
         }
     }
@@ -96,6 +101,7 @@ pub(super) async fn distribute(transport: Weak<Transport>, frames: Arc<dyn Frame
 
 /// Sends what waits until the connection ends, or the other side no longer says that it is there.
 pub(super) async fn send(connection: Greeted, outbox: &Outbox) -> StreamError {
+    let version = connection.version();
     let Greeted { mut reader, mut writer, .. } = connection;
     let mut look = tokio::time::interval(LOOK_EVERY);
     // After a long write the other side is given time to answer.
@@ -126,7 +132,7 @@ pub(super) async fn send(connection: Greeted, outbox: &Outbox) -> StreamError {
                 asked += 1;
                 let incarnation = Incarnation::default();
                 let alive = Frame::Heartbeat { number: asked, incarnation, durable };
-                match timeout(DEAD_AFTER, write(&mut writer, &alive, 0)).await {
+                match timeout(DEAD_AFTER, write(&mut writer, version, &alive, 0)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => return error,
                     Err(_) => return StreamError::Silent,
@@ -157,13 +163,14 @@ pub(super) async fn receive(
     from: NodeId,
     frames: Arc<dyn Frames>,
 ) -> StreamError {
+    let version = connection.version();
     let Greeted { mut reader, mut writer, .. } = connection;
     let heard = Heard { from, frames: &*frames };
     loop {
         match reader.next(PAYLOAD_BYTES_MAX).await {
             Ok((Frame::Heartbeat { number, .. }, _)) => {
                 let heard = Frame::Heard { number };
-                if let Err(error) = write(&mut writer, &heard, 0).await {
+                if let Err(error) = write(&mut writer, version, &heard, 0).await {
                     return error;
                 }
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::stream::{self, FrameReader, Halves, Reader, StreamError, Writer, write};
+use super::stream::{self, FrameReader, Halves, Reader, StreamError, Writer, write_greeting};
 use super::{Identity, Stream};
 use crate::replication::NodeId;
 use crate::replication::wire::{ClusterId, Frame, GREETING_BYTES_MAX, Hello, Proof, Refused, Side};
@@ -86,6 +86,11 @@ pub(super) struct Greeted {
 }
 
 impl Greeted {
+    /// The negotiated protocol version.
+    pub(super) fn version(&self) -> u16 {
+        self.reader.version
+    }
+
     /// The connection without frames; none if the other side did not wait for the end of the greeting.
     pub(super) fn into_stream(self) -> Option<Stream> {
         Some(Box::new(tokio::io::join(self.reader.into_inner()?, self.writer)))
@@ -156,7 +161,7 @@ async fn greet(
     wanted: impl FnOnce(&Hello) -> Result<(), Unwanted>,
 ) -> Result<Greeted, Trouble> {
     let mut reader = FrameReader::new(reader);
-    write(&mut writer, &Frame::Hello(ours.clone()), class as u32).await?;
+    write_greeting(&mut writer, &Frame::Hello(ours.clone()), class as u32).await?;
     let theirs = match reader.next(GREETING_BYTES_MAX).await?.0 {
         Frame::Hello(theirs) => theirs,
         Frame::Refused(refused) => return Err(Trouble::Refused(refused)),
@@ -166,13 +171,13 @@ async fn greet(
         // Whoever belongs to no cluster talks to any.
         ours.cluster = theirs.cluster;
     }
-    ours.check(&theirs, (identity.clock)()).map_err(Trouble::Refuses)?;
+    reader.version = ours.check(&theirs, (identity.clock)()).map_err(Trouble::Refuses)?;
     wanted(&theirs).map_err(|unwanted| match unwanted {
         Unwanted::Not(node) => Trouble::Other(theirs.node, node),
         Unwanted::Refused(refused) => Trouble::Refuses(refused),
     })?;
     let proof = |side| Proof::new(&identity.secret, theirs.cluster, side, ours.nonce, theirs.nonce);
-    write(&mut writer, &Frame::Proof(proof(Side::Caller)), 0).await?;
+    write_greeting(&mut writer, &Frame::Proof(proof(Side::Caller)), 0).await?;
     match reader.next(GREETING_BYTES_MAX).await?.0 {
         Frame::Proof(theirs) if theirs.is(&proof(Side::Called)) => {}
         Frame::Proof(_) => {
@@ -201,13 +206,13 @@ pub(super) async fn answer(
         return Ok(None);
     };
     let Some(class) = Class::of(stream) else { return Ok(None) };
-    let refused = check(&ours, &theirs, identity).err();
+    let refused = check(&ours, &theirs, identity).map(|version| reader.version = version).err();
     let member = theirs.node != NodeId::default();
     if let Some(refused) = refused.or_else(|| refuses(&theirs).filter(|_| member)) {
-        write(&mut writer, &Frame::Refused(refused), 0).await?;
+        write_greeting(&mut writer, &Frame::Refused(refused), 0).await?;
         return Ok(None);
     }
-    write(&mut writer, &Frame::Hello(ours.clone()), class as u32).await?;
+    write_greeting(&mut writer, &Frame::Hello(ours.clone()), class as u32).await?;
     let (Frame::Proof(proof), _) = reader.next(GREETING_BYTES_MAX).await? else {
         return Ok(None);
     };
@@ -215,19 +220,19 @@ pub(super) async fn answer(
         |side| Proof::new(&identity.secret, ours.cluster, side, theirs.nonce, ours.nonce);
     if !proof.is(&expected(Side::Caller)) {
         let refused = Refused::Secret { name: theirs.name.clone() };
-        write(&mut writer, &Frame::Refused(refused), 0).await?;
+        write_greeting(&mut writer, &Frame::Refused(refused), 0).await?;
         return Ok(None);
     }
-    write(&mut writer, &Frame::Proof(expected(Side::Called)), 0).await?;
+    write_greeting(&mut writer, &Frame::Proof(expected(Side::Called)), 0).await?;
     Ok(Some((Greeted { reader, writer, theirs }, class)))
 }
 
-/// Whether to talk to a caller. One that belongs to no cluster may ask to join this one.
-fn check(ours: &Hello, theirs: &Hello, identity: &Identity) -> Result<(), Refused> {
+/// Whether to talk to a caller, and in which protocol version. One that belongs to no cluster may ask to join this one.
+fn check(ours: &Hello, theirs: &Hello, identity: &Identity) -> Result<u16, Refused> {
     if ours.cluster == ClusterId::default() {
         return Err(Refused::NoCluster { name: theirs.name.clone() });
     }
     let stranger = theirs.cluster == ClusterId::default() && theirs.node == NodeId::default();
     let named = Hello { cluster: ours.cluster, ..theirs.clone() };
-    ours.check(if stranger { &named } else { theirs }, (identity.clock)()).map(drop)
+    ours.check(if stranger { &named } else { theirs }, (identity.clock)())
 }

@@ -178,7 +178,7 @@ impl Caller {
             let pause = match greeted {
                 None => return,
                 Some(Ok(greeted)) => {
-                    info!(node = %self.node, name = %greeted.theirs.name, "connected to a node of the cluster");
+                    info!(node = %self.node, name = %greeted.theirs.name, protocol = greeted.version(), "connected to a node of the cluster");
                     tries = Tries::new();
                     reach.set(Reached::Yes);
                     let ended = calls::carry(greeted, &mut asks).await;
@@ -203,7 +203,7 @@ impl Caller {
                 Some(Ok(greeted)) if greeted.theirs.incarnation == Incarnation::default() => {}
                 Some(Ok(greeted)) => {
                     let incarnation = greeted.theirs.incarnation;
-                    outbox.open();
+                    outbox.open(greeted.version());
                     let up = Up { node: self.node, outbox: &outbox, frames: &*to };
                     to.up(self.node, incarnation);
                     let ended = frames::send(greeted, &outbox).await;

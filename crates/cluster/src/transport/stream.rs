@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::Stream;
-use crate::replication::wire::{Frame, WireError};
+use crate::replication::wire::{Frame, VERSION, WireError};
 
 /// Bytes that are read at a time, at most.
 const READ_BYTES: usize = 64 << 10;
@@ -54,11 +54,13 @@ pub(super) struct FrameReader<R> {
     buffer: Vec<u8>,
     /// Bytes of the buffer that were read as frames.
     done: usize,
+    /// The protocol version of the connection. Greetings do not depend on it.
+    pub(super) version: u16,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(super) fn new(socket: R) -> Self {
-        Self { socket, buffer: Vec::new(), done: 0 }
+        Self { socket, buffer: Vec::new(), done: 0, version: VERSION }
     }
 
     /// The socket, if nothing was read beyond the last frame.
@@ -69,7 +71,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// The next frame and its stream; a payload beyond `limit` is an error. Nothing is lost when the future is dropped.
     pub(super) async fn next(&mut self, limit: usize) -> Result<(Frame, u32), StreamError> {
         loop {
-            if let Some((frame, stream, n)) = Frame::decode(&self.buffer[self.done..], limit)? {
+            let unread = &self.buffer[self.done..];
+            if let Some((frame, stream, n)) = Frame::decode_as(self.version, unread, limit)? {
                 self.done += n;
                 return Ok((frame, stream));
             }
@@ -87,14 +90,24 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Writes one frame.
-pub(super) async fn write<W: AsyncWrite + Unpin>(
+/// Writes one frame of a greeting; these are the same in every protocol version.
+pub(super) async fn write_greeting<W: AsyncWrite + Unpin>(
     socket: &mut W,
     frame: &Frame,
     stream: u32,
 ) -> Result<(), StreamError> {
+    write(socket, VERSION, frame, stream).await
+}
+
+/// Writes one frame in the protocol version of the connection.
+pub(super) async fn write<W: AsyncWrite + Unpin>(
+    socket: &mut W,
+    version: u16,
+    frame: &Frame,
+    stream: u32,
+) -> Result<(), StreamError> {
     let mut bytes = Vec::new();
-    frame.encode(stream, &mut bytes)?;
+    frame.encode_as(version, stream, &mut bytes)?;
     socket.write_all(&bytes).await?;
     // What encrypts may keep a rest.
     socket.flush().await?;

@@ -23,6 +23,11 @@ pub trait Cluster: Send + Sync {
         None
     }
 
+    /// The cluster feature level that this node has applied; 0 on a standalone broker.
+    fn feature_level(&self) -> u8 {
+        0
+    }
+
     /// Why clients are better served by another node, if they are.
     fn trouble(&self) -> Option<String> {
         None

@@ -80,6 +80,11 @@ pub(super) fn put(state: &State, page: &mut Page) {
             count(|one| one.here && one.leads_agreement),
         ),
         (
+            "leveret_cluster_feature_level",
+            "The cluster feature level that this node has applied",
+            u64::from(state.cluster.feature_level()),
+        ),
+        (
             "leveret_cluster_in_service",
             "Whether this node serves clients",
             u64::from(state.cluster.trouble().is_none()),

@@ -706,7 +706,8 @@ impl World {
                 messages.iter_mut().for_each(rewrite);
             }
             let mut bytes = Vec::new();
-            frame.encode(0, &mut bytes).unwrap();
+            let version = self.metadata().feature_level().protocol_version();
+            frame.encode_as(version, 0, &mut bytes).expect("a frame that the feature level allows");
             self.digest.write(&bytes);
             self.copied += copied_bytes(&frame);
             let delay = self.random.random_range(1..6);

@@ -1,6 +1,7 @@
 //! `leveret cluster`: makes brokers into a cluster, and says how it is.
 
 use super::routes::{FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER};
+use crate::control::CONFIGURATION;
 use crate::ctl::client::Target;
 use anyhow::bail;
 use clap::{Args, Subcommand};
@@ -62,6 +63,13 @@ enum Verb {
         /// Its name or number.
         node: String,
     },
+    /// Set `cluster.feature_level_max` on this node until its next start or SIGHUP.
+    ///
+    /// The cluster feature level does not rise above the lowest limit of any node. Once it has risen, nodes cannot be rolled back.
+    FeatureLevelMax {
+        /// The highest level that this node allows.
+        level: u8,
+    },
 }
 
 /// Runs the command.
@@ -117,6 +125,19 @@ impl Verb {
                 post(TRANSFER, json!(Named { node: node.clone() })).await?;
                 format!("node {node} leads the agreement")
             }
+            Self::FeatureLevelMax { level } => {
+                let current =
+                    target.call(Method::GET, STATUS, None).await?["feature_level"].as_u64();
+                if let Some(current) = current.filter(|current| *current > u64::from(*level)) {
+                    bail!(
+                        "the cluster is already at feature level {current}, and the level never falls"
+                    );
+                }
+                post(CONFIGURATION, json!({"cluster": {"feature_level_max": level}})).await?;
+                format!(
+                    "this node allows feature levels up to {level}, until its next start or SIGHUP"
+                )
+            }
             Self::Status { json } => {
                 let status = target.call(Method::GET, STATUS, None).await?;
                 if *json { serde_json::to_string_pretty(&status)? } else { shown(&status) }
@@ -164,6 +185,7 @@ fn shown(status: &Value) -> String {
     if status["leader"].is_null() {
         lines.push("no node leads: no majority of the votes is connected".into());
     }
+    lines.extend(feature_level(status));
     lines.push(String::new());
     let columns = |cells: [&str; 8]| {
         let [node, name, address, role, state, votes, leads, copies] = cells;
@@ -190,6 +212,20 @@ fn shown(status: &Value) -> String {
     lines.join("\n")
 }
 
+/// The feature level and the nodes that hold it back; nothing for a broker whose release has no levels.
+fn feature_level(status: &Value) -> Vec<String> {
+    let (level, supported) = (&status["feature_level"], &status["feature_level_supported"]);
+    if level.is_null() {
+        return Vec::new();
+    }
+    let mut lines = vec![format!("feature level {level} (this node supports up to {supported})")];
+    for blocker in status["feature_level_blockers"].as_array().into_iter().flatten() {
+        let (name, reason) = (text(&blocker["name"]), text(&blocker["reason"]));
+        lines.push(format!("  held back by {name}, which {reason}"));
+    }
+    lines
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,6 +244,17 @@ mod tests {
         let line = |name| text.lines().find(|line| line.contains(name)).unwrap();
         assert!(line("rabbit@1").contains("leads"), "{text}");
         assert!(line("rabbit@2").contains("unreached"), "{text}");
+    }
+
+    #[test]
+    fn status_shows_the_feature_level_and_the_nodes_that_hold_it_back() {
+        let blockers = [json!({"node": 2, "name": "rabbit@2", "reason": "runs an older release"})];
+        let text = shown(&json!({
+            "cluster": "0a", "node": 1, "leader": 1, "nodes": [],
+            "feature_level": 0, "feature_level_supported": 1, "feature_level_blockers": blockers,
+        }));
+        assert!(text.contains("feature level 0 (this node supports up to 1)"), "{text}");
+        assert!(text.contains("held back by rabbit@2, which runs an older release"), "{text}");
     }
 
     #[test]

@@ -2,16 +2,16 @@
 
 use super::folder::{self, Remembered};
 use super::start::Settings;
-use super::view::in_names;
+use super::view::{in_names, name_of};
 use crate::clock::Clock;
 use axum::Router;
 use axum::extract::{Json, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use leveret_cluster::replication::{ClusterCommand, NodeId, NodeRole, Reply};
+use leveret_cluster::replication::{ClusterCommand, FeatureLevel, NodeId, NodeRole, Reply};
 use leveret_cluster::transport::Transport;
-use leveret_cluster::{MetaConsensus as _, NotDecided, RaftConsensus};
+use leveret_cluster::{LevelBlocker, MetaConsensus as _, NotDecided, RaftConsensus};
 use leveret_engine::view::Registry as _;
 use leveret_node::Node;
 use serde::{Deserialize, Serialize};
@@ -90,7 +90,7 @@ fn no<T>(reason: impl Into<String>) -> Result<T, No> {
 }
 
 async fn status(State(control): State<Control>) -> Json<Value> {
-    Json(control.status())
+    Json(control.status().await)
 }
 
 async fn init(State(control): State<Control>) -> Result<Json<Value>, No> {
@@ -261,9 +261,14 @@ impl Control {
         }
     }
 
-    fn status(&self) -> Value {
+    async fn status(&self) -> Value {
         let Some(remembered) = &self.remembered else {
             return json!({"cluster": null, "ready": self.settings.is_some()});
+        };
+        let blockers = self.consensus.feature_level_blockers().await;
+        let blocker = |(id, blocker): &(NodeId, LevelBlocker)| {
+            let name = name_of(&self.node, *id);
+            json!({"node": id.0, "name": name, "reason": blocker.to_string()})
         };
         let standing = self.consensus.standing();
         let connected =
@@ -290,6 +295,9 @@ impl Control {
             "cluster": remembered.cluster().to_string(),
             "node": me.0,
             "leader": standing.leader.map(|leader| leader.0),
+            "feature_level": self.node.feature_level().0,
+            "feature_level_supported": FeatureLevel::SUPPORTED.0,
+            "feature_level_blockers": blockers.iter().map(blocker).collect::<Vec<_>>(),
             "nodes": nodes,
         })
     }

@@ -41,7 +41,7 @@ pub(crate) struct View {
     pub(crate) clock: Arc<Clock>,
 }
 
-fn name_of(node: &Node, id: NodeId) -> Option<Arc<str>> {
+pub(super) fn name_of(node: &Node, id: NodeId) -> Option<Arc<str>> {
     node.with_metadata(|all| all.node(id).map(|node| Arc::clone(&node.name)))
 }
 
@@ -195,6 +195,10 @@ impl Cluster for View {
                 lost: record.is_lost(),
             })
         })
+    }
+
+    fn feature_level(&self) -> u8 {
+        self.node.feature_level().0
     }
 
     fn trouble(&self) -> Option<String> {

@@ -4,7 +4,7 @@ use super::start::StartError;
 use crate::clock::Clock;
 use crate::config::{Config, Permissions};
 use crate::new_vhosts::Beginnings;
-use leveret_cluster::replication::Incarnation;
+use leveret_cluster::replication::{FeatureLevel, Incarnation};
 use leveret_cluster::{AgreedState, Member, OpenError, Opened, Opening, RaftConsensus};
 use leveret_engine::auth::{PasswordHash, SALT_BYTES};
 use leveret_engine::command::PermissionSpec;
@@ -51,14 +51,16 @@ pub(super) fn open(
     now: Timestamp,
 ) -> Result<Kept, StartError> {
     let store = Arc::new(RocksMeta::open(&data_dir.join(FOLDER))?);
-    let opened = RaftConsensus::open(Opening {
+    let opening = Opening {
         config: topology_config(config, store.starts()),
         store: Arc::clone(&store) as _,
         first: first_commands(config),
         now,
         member,
         failed: Box::new(give_up),
-    });
+    };
+    let level_max = FeatureLevel(config.cluster.feature_level_max);
+    let opened = RaftConsensus::open_with_level_max(opening, level_max);
     let opened = opened.map_err(|error| match error {
         OpenError::First(reason) => StartError::Defaults(reason),
         other => StartError::Agreement(other),

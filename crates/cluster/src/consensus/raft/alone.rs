@@ -32,8 +32,10 @@ pub(super) fn stand_alone(store: &dyn MetaStore, config: &TopologyConfig) -> Res
     }
     let Some(end) = last else { return Ok(()) };
     // Other nodes and their copies mean nothing any more, nor do the numbers under which they proposed.
-    let commands = shared.state().map_err(kept)?.state.commands;
-    let state = State { commands, metadata: Metadata::default() };
+    let State { commands, metadata } = shared.state().map_err(kept)?.state;
+    // The feature level stays: the message store may have formats of that level, which an older release must not open.
+    let metadata = Metadata::default().with_feature_level(metadata.feature_level());
+    let state = State { commands, metadata };
     let data = bytes::snapshot(&state, &[], &Vec::new()).map_err(kept)?;
     let me =
         Membership::new(vec![[FOUNDER].into()], BTreeMap::from([(FOUNDER, BasicNode::default())]));

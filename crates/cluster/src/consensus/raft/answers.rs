@@ -17,8 +17,8 @@ use super::shared::Shared;
 use super::types::{Config, Trouble, ballot, vote};
 use crate::consensus::agreed::Agreed;
 use crate::consensus::bytes::{Batch, Origin, Stamped};
-use crate::replication::wire::{Frame, Hello, Refused, Run};
-use crate::replication::{ClusterCommand, Controller, LEASE_MS, NodeId, Reply};
+use crate::replication::wire::{Frame, Hello, Refused, Run, VERSION_MAX};
+use crate::replication::{ClusterCommand, Controller, FeatureLevel, LEASE_MS, NodeId, Reply};
 use crate::transport::{BoxFuture, Calls, Clock};
 
 /// Who answers.
@@ -41,13 +41,26 @@ impl Calls for Answers {
         if forgotten == Some(true) {
             return Some(Refused::Unknown { name, node });
         }
+        if let Some(level) = self.level_beyond(theirs.newest) {
+            let Hello { oldest, newest, .. } = *theirs;
+            return Some(Refused::Version { name, oldest, newest, ours: level.protocol_version() });
+        }
         let had = self.shared.reached.of(node.0);
         (has < had).then_some(Refused::SetBack { name, node, has, had })
     }
 
     fn call(&self, from: NodeId, frame: Frame) -> BoxFuture<Option<Frame>> {
+        self.call_in_version(from, VERSION_MAX, frame)
+    }
+
+    fn call_in_version(
+        &self,
+        from: NodeId,
+        version: u16,
+        frame: Frame,
+    ) -> BoxFuture<Option<Frame>> {
         let this = self.clone();
-        Box::pin(async move { this.answer(from, frame).await })
+        Box::pin(async move { this.answer(from, version, frame).await })
     }
 }
 
@@ -57,7 +70,15 @@ impl Answers {
         !self.proposals.yields() && self.raft.metrics().borrow().current_leader == Some(self.me)
     }
 
-    async fn answer(&self, from: NodeId, frame: Frame) -> Option<Frame> {
+    /// The cluster feature level, if a node whose newest protocol version is `version` cannot support it.
+    fn level_beyond(&self, version: u16) -> Option<FeatureLevel> {
+        self.shared.feature_level().filter(|level| level.protocol_version() > version)
+    }
+
+    async fn answer(&self, from: NodeId, version: u16, frame: Frame) -> Option<Frame> {
+        if matches!(frame, Frame::LevelQuery) {
+            return Some(Frame::LevelReport(self.shared.level.report()));
+        }
         if let Frame::Heartbeat { number, incarnation, durable } = frame {
             if !self.leads() {
                 return messages::frame(&Answered::NotLeading).ok();
@@ -73,21 +94,22 @@ impl Answers {
         let question = messages::read(&frame).ok().flatten()?;
         let stranger = from == NodeId::default();
         let answered = match question {
-            Question::Join(join) => self.join(join).await,
+            Question::Join(join) => self.join(join, version).await,
             _ if stranger => Answered::Refused("a node that is not in the cluster".into()),
             question => self
-                .ask(question)
+                .ask(question, version)
                 .await
                 .unwrap_or_else(|error| Answered::Refused(error.to_string())),
         };
         messages::frame(&answered).ok()
     }
 
-    async fn ask(&self, question: Question) -> Result<Answered, Trouble> {
+    async fn ask(&self, question: Question, version: u16) -> Result<Answered, Trouble> {
         let refused = |error: &dyn std::fmt::Display| Answered::Refused(error.to_string());
         Ok(match question {
             Question::Append { ballot, prev, entries, commit } => {
-                let request = append_request(ballot, prev, &entries, commit)?;
+                let request = append_request(ballot, prev, &entries, commit);
+                let request = request.inspect_err(|trouble| self.shared.fail(trouble))?;
                 match self.raft.append_entries(request).await {
                     Ok(response) => response.into(),
                     Err(error) => refused(&error),
@@ -100,13 +122,14 @@ impl Answers {
                 }
             }
             Question::Snapshot { ballot: of, header, data } => {
-                let snapshot = snapshot_request(&header, &data)?;
+                let snapshot = snapshot_request(&header, &data);
+                let snapshot = snapshot.inspect_err(|trouble| self.shared.fail(trouble))?;
                 match self.raft.install_full_snapshot(vote(of), snapshot).await {
                     Ok(response) => Answered::Installed(ballot(&response.vote)),
                     Err(error) => refused(&error),
                 }
             }
-            Question::Propose(batch) => self.propose(&batch).await?,
+            Question::Propose(batch) => self.propose(&batch, version).await?,
             Question::Lead if self.leads() => Answered::Noted,
             // Not in turn with proposals: they may be waiting for a leader.
             Question::Lead => match self.raft.trigger().elect().await {
@@ -117,7 +140,7 @@ impl Answers {
                 self.proposals.transfer(NodeId(to));
                 Answered::Noted
             }
-            Question::Join(join) => self.join(join).await,
+            Question::Join(join) => self.join(join, version).await,
             Question::Applied(upto) if self.has_applied(Some(upto)).await => Answered::Noted,
             Question::Applied(_) => Answered::Refused("it is not known here yet".into()),
         })
@@ -129,20 +152,21 @@ impl Answers {
         wait.applied_index_at_least(upto, "what was agreed on is applied").await.is_ok()
     }
 
-    async fn propose(&self, bytes: &Run) -> Result<Answered, Trouble> {
+    async fn propose(&self, bytes: &Run, version: u16) -> Result<Answered, Trouble> {
         if !self.leads() {
             return Ok(Answered::NotLeading);
         }
         let batch = Batch::decode(bytes)?;
+        let _admitted = self.shared.level.admit(&batch).await;
+        // The connection may be older than the level.
+        if let Some(level) = self.level_beyond(version) {
+            return Ok(too_old(level));
+        }
         if let Some(note) = self.losses(&batch) {
             // What becomes of it is seen in the record.
             let _ = self.raft.client_write(note?).await;
         }
-        let is_arrival = |stamped: &Stamped| {
-            use ClusterCommand as C;
-            matches!(stamped.change, Agreed::Cluster(C::AddNode { .. } | C::Register { .. }))
-        };
-        let arrives = batch.changes().iter().any(is_arrival);
+        let arrives = batch.has_arrival();
         Ok(match self.raft.client_write(batch).await {
             Ok(_) => {
                 if arrives {
@@ -184,7 +208,10 @@ impl Answers {
         Some(batch.map_err(Trouble::from))
     }
 
-    async fn join(&self, join: Join) -> Answered {
+    async fn join(&self, join: Join, version: u16) -> Answered {
+        if let Some(level) = self.level_beyond(version) {
+            return too_old(level);
+        }
         let Join { name, address, role } = join;
         // It may have asked before, and not have heard the answer.
         let known = self.shared.with_metadata(|metadata| {
@@ -207,6 +234,13 @@ impl Answers {
                 }
             }
         };
+        // The level cannot rise once the node is a member, but it may have risen just before.
+        if let Some(level) = self.level_beyond(version) {
+            if let Err(error) = self.decide(ClusterCommand::Forget { node }).await {
+                tracing::warn!(%node, %error, "a refused node is still a member; remove it with `leveret cluster forget`");
+            }
+            return too_old(level);
+        }
         let others = self.shared.with_metadata(|metadata| {
             let others = metadata.nodes().filter(|(id, _)| *id != node);
             let address = |(id, node): (_, &crate::replication::NodeRecord)| {
@@ -230,4 +264,11 @@ impl Answers {
             Err(_) => Err("the node ends".into()),
         }
     }
+}
+
+/// The refusal for a node whose release does not support the cluster's feature level.
+fn too_old(level: FeatureLevel) -> Answered {
+    Answered::Refused(format!(
+        "it is at feature level {level}, which this node's release of leveret does not support; upgrade this node first"
+    ))
 }

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::messages::{Answered, Question};
 use super::network::Ways;
+use super::shared::Shared;
 use super::types::Config;
 use crate::consensus::agreed::Answer;
 use crate::consensus::bytes::Batch;
@@ -56,6 +57,7 @@ impl Leader {
     /// Has a batch agreed on and waits until it is applied here. It may be proposed several times, and is applied once.
     pub(super) async fn write(
         &self,
+        shared: &Shared,
         batch: &Batch,
         mut told: oneshot::Receiver<Vec<Answer>>,
         within: Option<Duration>,
@@ -73,7 +75,7 @@ impl Leader {
         remind.reset();
         loop {
             let turn = async {
-                if !self.give(batch, &mut given).await? {
+                if !self.give(shared, batch, &mut given).await? {
                     sleep(PAUSE).await;
                     return Ok(());
                 }
@@ -84,6 +86,7 @@ impl Leader {
             tokio::select! {
                 biased;
                 answers = &mut told => return answers.map_err(|_| Unsettled::Unknown),
+                reason = shared.failure() => return Err(Unsettled::Fatal(reason)),
                 turn = turn => turn.map_err(Unsettled::Fatal)?,
                 () = &mut deadline => {
                     return Err(if given { Unsettled::Unknown } else { Unsettled::NoLeader });
@@ -98,11 +101,12 @@ impl Leader {
     }
 
     /// Gives a batch to who leads; whether that was somebody who has agreed on it. `given`: somebody may have it.
-    async fn give(&self, batch: &Batch, given: &mut bool) -> Result<bool, String> {
+    async fn give(&self, shared: &Shared, batch: &Batch, given: &mut bool) -> Result<bool, String> {
         let leader = self.raft.metrics().borrow().current_leader;
         match leader {
             None => Ok(false),
             Some(leader) if leader == self.me => {
+                let _admitted = shared.level.admit(batch).await;
                 *given = true;
                 match self.raft.client_write(batch.clone()).await {
                     Ok(_) => Ok(true),

@@ -96,8 +96,8 @@ impl RaftStateMachine<Config> for Machine {
         let signature = Some(meta.signature());
         self.shared.somebody().await;
         self.shared
-            .restore(&data)
-            .and_then(|()| keep(&*self.store, meta, *data))
+            .install(&data, || keep(&*self.store, meta, Vec::clone(&data)))
+            .inspect_err(|trouble| self.shared.fail(trouble))
             .map_err(|error| StorageIOError::write_snapshot(signature, error))?;
         self.follow(meta);
         Ok(())

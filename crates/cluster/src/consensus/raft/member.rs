@@ -9,6 +9,7 @@ use crate::replication::wire::ClusterId;
 use crate::transport::{GreetError, Identity, ask_stranger};
 use openraft::ChangeMembers;
 
+use super::level::LevelRaiser;
 use super::messages::{Answered, Question};
 
 /// Why a node did not join.
@@ -74,6 +75,12 @@ impl Agent {
         let Reply::Registered(incarnation) = self.decided(leader, register, now).await? else {
             return Err(kept("registering was answered with something else"));
         };
+        let mut raiser = LevelRaiser::new(answers.clone(), Arc::clone(transport), incarnation);
+        if alone {
+            // A new cluster has its feature level before its first client and before its second node.
+            raiser.check().await;
+        }
+        tokio::spawn(raiser.run());
         let alive = Alive {
             answers,
             ways: leader.ways.clone(),

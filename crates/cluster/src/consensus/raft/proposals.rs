@@ -249,6 +249,7 @@ impl Proposals {
         loop {
             let group = tokio::select! {
                 group = self.next() => group,
+                reason = shared.failure() => return Err(reason),
                 changed = metrics.changed() => {
                     // Other trouble than that of a write, such as that of a snapshot.
                     if let Err(fatal) = &metrics.borrow_and_update().running_state {
@@ -297,7 +298,7 @@ impl Proposals {
             let batch = batch.map_err(|error| Unsettled::Fatal(error.to_string()));
             let written = match batch {
                 Ok(batch) => leader
-                    .write(&batch, told, Some(SETTLED_WITHIN))
+                    .write(shared, &batch, told, Some(SETTLED_WITHIN))
                     .await
                     .map_err(|unsettled| (unsettled, batch.changes().len())),
                 Err(unsettled) => Err((unsettled, 0)),
@@ -341,5 +342,5 @@ pub(super) async fn agree_at_once(
     let (origin, told) = shared.expect();
     let batch = Batch::gather(origin, &mut stamps, usize::MAX, usize::MAX);
     let batch = batch.map_err(|error| error.to_string())?;
-    leader.write(&batch, told, None).await.map_err(|error| error.to_string())
+    leader.write(shared, &batch, told, None).await.map_err(|error| error.to_string())
 }

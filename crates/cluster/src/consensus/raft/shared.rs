@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use leveret_engine::{Timestamp, TopologyConfig};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
+use super::level::LocalLevel;
 use super::reached::Reached;
 use super::types::Trouble;
 use crate::consensus::StateMachine;
 use crate::consensus::agreed::{Agreed, AgreedState, Answer, State};
 use crate::consensus::bytes::{self, Batch, Origin};
-use crate::replication::{ClusterCommand, Metadata, NodeId};
+use crate::replication::{ClusterCommand, FeatureLevel, Metadata, NodeId};
 
 /// Bytes of log after which a snapshot is made at the earliest. Reading as much again takes less than
 /// 100 ms; a snapshot of a large topology waits for as many bytes as the last one had, so that making them
@@ -53,6 +54,10 @@ pub(super) struct Shared {
     changed_upto: AtomicU64,
     /// How far nodes have had the log.
     pub(super) reached: Arc<Reached>,
+    /// The feature level that this process allows.
+    pub(super) level: LocalLevel,
+    /// Why this node cannot follow the log any further, once that is so.
+    failure: watch::Sender<Option<String>>,
 }
 
 /// Where changes are applied.
@@ -95,7 +100,27 @@ impl Shared {
             snapshot_bytes: AtomicU64::new(0),
             changed_upto: AtomicU64::new(0),
             reached: Arc::default(),
+            level: LocalLevel::default(),
+            failure: watch::Sender::new(None),
         }
+    }
+
+    /// Stops the start or the node, because it cannot use an entry or a snapshot from the Raft leader.
+    pub(super) fn fail(&self, trouble: &Trouble) {
+        let reason = format!("this node cannot follow the Raft leader: {trouble}");
+        self.failure.send_replace(Some(reason));
+    }
+
+    /// Waits for [`Shared::fail`], and returns the reason.
+    pub(super) async fn failure(&self) -> String {
+        let mut failure = self.failure.subscribe();
+        let reason = failure.wait_for(Option::is_some).await;
+        reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+    }
+
+    /// The feature level that is applied here, while the state is available.
+    pub(super) fn feature_level(&self) -> Option<FeatureLevel> {
+        self.with_metadata(Metadata::feature_level)
     }
 
     pub(super) fn config(&self) -> &TopologyConfig {
@@ -282,13 +307,25 @@ impl Shared {
 
     /// Makes the state that a snapshot is of. A node that runs acts on what is different.
     pub(super) fn restore(&self, data: &[u8]) -> Result<(), Trouble> {
+        self.install(data, || Ok(()))
+    }
+
+    /// Like [`Shared::restore`], and calls `store` once the snapshot is known to be valid and before it takes effect. So an
+    /// invalid snapshot changes nothing, and the node never acts on a feature level that its disk does not have.
+    pub(super) fn install(
+        &self,
+        data: &[u8],
+        store: impl FnOnce() -> Result<(), Trouble>,
+    ) -> Result<(), Trouble> {
         let (state, applied, reached) = bytes::read_snapshot(data)?;
+        let restored = AgreedState::restored(self.config.clone(), &state)?;
+        store()?;
         reached.into_iter().for_each(|(node, last)| self.reached.note(node, last));
         let machine = self.machine();
         {
             let mut target = self.target.lock();
             if let Target::Reading(reading) = &mut *target {
-                **reading = AgreedState::restored(self.config.clone(), &state);
+                **reading = restored;
             }
         }
         if let Some(machine) = machine {

@@ -1,7 +1,10 @@
 //! Agreement of one node: what it keeps, whom it answers, how it ends.
 
 mod group;
+mod level;
+mod replay;
 mod suite;
+mod unreadable;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -108,7 +111,7 @@ impl StateMachine for Node {
         self.state.lock().snapshot()
     }
     fn restore(&self, state: &State, _now: Timestamp) {
-        *self.state.lock() = AgreedState::restored(TopologyConfig::default(), state);
+        *self.state.lock() = AgreedState::restored(TopologyConfig::default(), state).unwrap();
     }
     fn with_metadata(&self, look: &mut dyn FnMut(&Metadata)) {
         look(&self.state.lock().metadata);

@@ -8,6 +8,7 @@ use openraft::{
     SnapshotMeta, StoredMembership,
 };
 
+use crate::consensus::agreed::SnapshotRefused;
 use crate::consensus::bytes::{self, Ballot, Batch, Body, BytesError, Members, Place};
 
 openraft::declare_raft_types!(
@@ -38,6 +39,8 @@ pub(super) enum Trouble {
     Store(#[from] MetaError),
     #[error("what is kept of topology cannot be read: {0}")]
     Bytes(#[from] BytesError),
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotRefused),
 }
 
 impl From<Trouble> for AnyError {

@@ -39,6 +39,11 @@ impl Metadata {
         self.feature_level
     }
 
+    /// This state with the level that its snapshot stores separately.
+    pub(crate) fn with_feature_level(self, feature_level: FeatureLevel) -> Self {
+        Self { feature_level, ..self }
+    }
+
     /// Every member with its current incarnation, in order of id.
     #[must_use]
     pub fn incarnations(&self) -> Vec<(NodeId, Incarnation)> {

@@ -1,7 +1,7 @@
 //! How two nodes find out whether they belong together. Whoever is refused is told why, and what to do.
 
+use super::GREETING_BYTES_MAX;
 use super::proof::Nonce;
-use super::{GREETING_BYTES_MAX, VERSION};
 use crate::replication::ids::{Incarnation, NodeId};
 use leveret_engine::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -137,7 +137,7 @@ pub enum Refused {
 }
 
 impl Hello {
-    /// Whether to talk to a node that has greeted, from the point of view of this one: the version of frames to use. That
+    /// Whether to talk to a node that has greeted, from the point of view of this one: the newest version that both offer. That
     /// it knows the secret, and that it is a member, is found out after this.
     ///
     /// # Errors
@@ -147,9 +147,10 @@ impl Hello {
         if theirs.name.len() > NAME_BYTES_MAX {
             return Err(Refused::Name);
         }
-        if theirs.oldest > VERSION || theirs.newest < VERSION {
+        let version = self.newest.min(theirs.newest);
+        if version < self.oldest.max(theirs.oldest) {
             let Self { oldest, newest, .. } = *theirs;
-            return Err(Refused::Version { name: name(), oldest, newest, ours: VERSION });
+            return Err(Refused::Version { name: name(), oldest, newest, ours: self.newest });
         }
         if theirs.cluster != self.cluster {
             let (theirs, ours) = (theirs.cluster, self.cluster);
@@ -159,6 +160,6 @@ impl Hello {
         if apart_ms > CLOCK_SKEW_MAX_MS {
             return Err(Refused::Clock { name: name(), apart_ms });
         }
-        Ok(VERSION)
+        Ok(version)
     }
 }

@@ -1,0 +1,261 @@
+//! Raises the cluster feature level once every member supports it, and reports which members hold it back.
+//!
+//! An older build cannot decode the command that raises the level, even if applying it has no effect. The command must
+//! therefore enter the log only at a position where it succeeds, or a node that was just rolled back could never follow
+//! the log again. The Raft leader ensures this: it blocks joins and registrations, waits until its whole log is applied, asks
+//! every member, and only then appends the command.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::answers::Answers;
+use super::shared::Shared;
+use crate::consensus::agreed::Agreed;
+use crate::consensus::bytes::{Batch, Stamped};
+use crate::replication::wire::{Frame, LevelReport};
+use crate::replication::{
+    ClusterCommand, FeatureLevel, Incarnation, NodeId, NodeRecord, NodeState,
+};
+use crate::transport::{CallError, Transport};
+
+/// How often the Raft leader checks whether the level can rise.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// How long a member may take to report. A member that takes longer holds the level back until the next check.
+const REPORT_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long one attempt may block joins and registrations. It is abandoned then, and repeated at the next check.
+const RAISE_WITHIN: Duration = Duration::from_secs(5);
+
+/// Why a member keeps the cluster below the highest feature level of this build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LevelBlocker {
+    /// It runs a build that does not support the level.
+    #[error("runs an older release")]
+    OlderRelease,
+    /// An operator holds the level on it.
+    #[error("has cluster.feature_level_max = {0}")]
+    Held(FeatureLevel),
+    /// It is stopped, starting or stopping, so it may come back with any build.
+    #[error("is not up")]
+    NotUp,
+    /// It did not report.
+    #[error("does not answer")]
+    Unreachable,
+}
+
+/// The part that this process plays in raising the level.
+pub(super) struct LocalLevel {
+    /// The operator's limit.
+    max: AtomicU8,
+    /// Set once this process has registered.
+    incarnation: OnceLock<Incarnation>,
+    /// Held exclusively while the level is being raised, and shared while a join or registration is appended.
+    gate: RwLock<()>,
+}
+
+impl Default for LocalLevel {
+    fn default() -> Self {
+        Self { max: AtomicU8::new(u8::MAX), incarnation: OnceLock::new(), gate: RwLock::new(()) }
+    }
+}
+
+impl LocalLevel {
+    pub(super) fn set_max(&self, max: FeatureLevel) {
+        self.max.store(max.0, Ordering::Release);
+    }
+
+    pub(super) fn report(&self) -> LevelReport {
+        LevelReport {
+            incarnation: self.incarnation.get().copied().unwrap_or_default(),
+            supported: FeatureLevel::SUPPORTED,
+            max: FeatureLevel(self.max.load(Ordering::Acquire)),
+        }
+    }
+
+    /// Waits while the level is being raised, if `batch` adds or registers a node. Hold the guard until it is appended.
+    pub(super) async fn admit(&self, batch: &Batch) -> Option<RwLockReadGuard<'_, ()>> {
+        if batch.has_arrival() { Some(self.gate.read().await) } else { None }
+    }
+}
+
+/// The result of asking every member what it supports.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The members that allow the highest level of this build.
+    ready: Vec<(NodeId, Incarnation)>,
+    /// All other members, in order of id.
+    pub(super) blockers: Vec<(NodeId, LevelBlocker)>,
+}
+
+impl Survey {
+    /// Asks every member. `None` if the level is already the highest one, or the state is not available.
+    pub(super) async fn take(shared: &Shared, transport: &Arc<Transport>) -> Option<Self> {
+        let members = shared.with_metadata(|metadata| {
+            let members = metadata.nodes().map(|(id, node)| (id, node.clone()));
+            let can_rise = metadata.feature_level() < FeatureLevel::SUPPORTED;
+            can_rise.then(|| members.collect::<Vec<_>>())
+        })??;
+        let mut asked = JoinSet::new();
+        for (id, node) in members {
+            let (transport, own) = (Arc::clone(transport), shared.level.report());
+            asked.spawn(async move {
+                let is_own = id == transport.identity().node;
+                let report = if is_own { Ok(own) } else { ask(&transport, id).await };
+                (id, node.incarnation, blocker(&node, report))
+            });
+        }
+        let mut survey = Self::default();
+        while let Some(answer) = asked.join_next().await {
+            match answer.ok()? {
+                (id, incarnation, None) => survey.ready.push((id, incarnation)),
+                (id, _, Some(blocker)) => survey.blockers.push((id, blocker)),
+            }
+        }
+        survey.ready.sort_unstable();
+        survey.blockers.sort_unstable_by_key(|(id, _)| *id);
+        Some(survey)
+    }
+}
+
+async fn ask(transport: &Transport, node: NodeId) -> Result<LevelReport, LevelBlocker> {
+    match transport.call(node, Frame::LevelQuery, REPORT_WITHIN).await {
+        Ok(Frame::LevelReport(report)) => Ok(report),
+        Err(CallError::OldProtocol(_)) => Err(LevelBlocker::OlderRelease),
+        Ok(_) | Err(_) => Err(LevelBlocker::Unreachable),
+    }
+}
+
+/// A report counts only if it comes from the incarnation that the Raft state lists as up.
+fn blocker(node: &NodeRecord, report: Result<LevelReport, LevelBlocker>) -> Option<LevelBlocker> {
+    let is_up = node.state == NodeState::Up;
+    match report {
+        Err(LevelBlocker::Unreachable) if !is_up => Some(LevelBlocker::NotUp),
+        Err(blocker) => Some(blocker),
+        Ok(it) if it.supported < FeatureLevel::SUPPORTED => Some(LevelBlocker::OlderRelease),
+        Ok(it) if it.max < FeatureLevel::SUPPORTED => Some(LevelBlocker::Held(it.max)),
+        Ok(it) if !is_up || it.incarnation != node.incarnation => Some(LevelBlocker::NotUp),
+        Ok(_) => None,
+    }
+}
+
+/// Runs on every member, and raises the level while that member is the Raft leader.
+pub(super) struct LevelRaiser {
+    answers: Answers,
+    transport: Arc<Transport>,
+    /// The blockers that were logged last.
+    logged: Vec<(NodeId, LevelBlocker)>,
+}
+
+impl LevelRaiser {
+    /// From now on this process reports as `incarnation`.
+    pub(super) fn new(
+        answers: Answers,
+        transport: Arc<Transport>,
+        incarnation: Incarnation,
+    ) -> Self {
+        let is_first = answers.shared.level.incarnation.set(incarnation).is_ok();
+        assert!(is_first, "a process registers once");
+        Self { answers, transport, logged: Vec::new() }
+    }
+
+    /// Logs the level and each change of it. Ends when the level is the highest one of this build.
+    pub(super) async fn run(mut self) {
+        let mut logged = None;
+        while logged != Some(FeatureLevel::SUPPORTED) {
+            self.check().await;
+            let level = self.answers.shared.feature_level();
+            if let Some(level) = level.filter(|level| logged != Some(*level)) {
+                logged = Some(level);
+                self.log_level(level);
+            }
+            sleep(CHECK_EVERY).await;
+        }
+    }
+
+    fn log_level(&self, level: FeatureLevel) {
+        let LevelReport { supported, max, .. } = self.answers.shared.level.report();
+        info!(%supported, "the cluster feature level is {level}");
+        if max < level {
+            warn!(
+                "cluster.feature_level_max = {max} has no effect: the cluster is already at feature level {level}, and the level \
+                 never falls"
+            );
+        }
+    }
+
+    /// Raises the level if this node is the Raft leader and every member allows it.
+    pub(super) async fn check(&mut self) {
+        if !self.answers.leads() {
+            return;
+        }
+        let Some(survey) = Survey::take(&self.answers.shared, &self.transport).await else {
+            return;
+        };
+        if survey.blockers.is_empty() {
+            // A failed attempt is repeated at the next check, here or on the next leader.
+            let _ = timeout(RAISE_WITHIN, self.raise()).await;
+        }
+        for (node, blocker) in survey.blockers.iter().filter(|it| !self.logged.contains(it)) {
+            info!(%node, "the cluster feature level cannot rise yet: the node {blocker}");
+        }
+        self.logged = survey.blockers;
+    }
+
+    async fn raise(&self) -> Option<()> {
+        let _no_arrivals = self.answers.shared.level.gate.write().await;
+        // Once this empty entry is applied, so is every join and registration before it.
+        self.append(None).await?;
+        let Survey { ready, blockers } =
+            Survey::take(&self.answers.shared, &self.transport).await?;
+        if !blockers.is_empty() {
+            return None;
+        }
+        let level = FeatureLevel::SUPPORTED;
+        self.append(Some(ClusterCommand::RaiseFeatureLevel { level, members: ready })).await
+    }
+
+    /// Appends to the log of this leader and waits until the entry is applied. It is never forwarded to another leader.
+    async fn append(&self, command: Option<ClusterCommand>) -> Option<()> {
+        let at = (self.answers.clock)();
+        let mut changes = command.map(|it| Stamped { at, change: Agreed::Cluster(it) }).into_iter();
+        let origin = self.answers.shared.uncounted();
+        let batch = Batch::gather(origin, &mut changes, usize::MAX, usize::MAX).ok()?;
+        self.answers.raft.client_write(batch).await.ok().map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replication::{Changes, Metadata, NodeRole, StoreMark};
+
+    #[test]
+    fn only_a_report_of_the_current_incarnation_of_a_running_node_counts() {
+        let (mut metadata, node) = (Metadata::default(), NodeId(1));
+        let mut after = |command| {
+            metadata.apply(&command, &mut Changes::default()).unwrap();
+            metadata.node(node).unwrap().clone()
+        };
+        let register = || ClusterCommand::Register { node, store: StoreMark(1), durable: 0 };
+        let unregistered = LocalLevel::default().report();
+        let first = LevelReport { incarnation: Incarnation(1), ..unregistered };
+        let (name, addresses) = ("witness".into(), Vec::new());
+        let joined = after(ClusterCommand::AddNode { name, addresses, role: NodeRole::Witness });
+        assert_eq!(blocker(&joined, Ok(unregistered)), Some(LevelBlocker::NotUp));
+        let up = after(register());
+        assert_eq!(blocker(&up, Ok(first)), None);
+        let held = LevelReport { max: FeatureLevel::V0, ..first };
+        assert_eq!(blocker(&up, Ok(held)), Some(LevelBlocker::Held(FeatureLevel::V0)));
+        let stopping = after(ClusterCommand::Drain { node });
+        assert_eq!(blocker(&stopping, Ok(first)), Some(LevelBlocker::NotUp));
+        let restarted = after(register());
+        assert_eq!(blocker(&restarted, Ok(first)), Some(LevelBlocker::NotUp));
+    }
+}

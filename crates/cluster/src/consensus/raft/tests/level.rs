@@ -1,0 +1,277 @@
+//! The feature level in clusters of real Raft nodes over loopback. An older release is a node that offers only protocol
+//! version 3 and never raises the level.
+
+use std::io::ErrorKind;
+
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
+
+use super::*;
+use crate::consensus::raft::messages::{self, Answered, Question};
+use crate::replication::Changes;
+use crate::replication::wire::{ClusterId, Frame, Hello, Refused, VERSION, VERSION_MAX};
+use crate::transport::{BoxFuture, Calls, Identity};
+
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Release {
+    Old,
+    Held,
+    New,
+}
+
+/// The nodes are numbered from 1, as in the cluster. Node 3 is a witness.
+struct Cluster {
+    machines: Vec<Host>,
+    runtime: Runtime,
+}
+
+struct Host {
+    store: Arc<Bench>,
+    address: String,
+    others: Vec<(NodeId, Arc<str>)>,
+    process: Option<(Running, Arc<Transport>)>,
+}
+
+fn identity(cluster: u128, node: u64, name: &str) -> Identity {
+    Identity {
+        cluster: ClusterId(cluster),
+        node: NodeId(node),
+        name: name.into(),
+        secret: b"a secret of ours"[..].into(),
+        wrap: None,
+        clock: Arc::new(|| NOW),
+        draw: || [7; 32],
+    }
+}
+
+fn role(node: u64) -> NodeRole {
+    if node == 3 { NodeRole::Witness } else { NodeRole::Data }
+}
+
+impl Cluster {
+    fn new(n: u64, release: Release) -> Self {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+        let mut cluster = Self { machines: Vec::new(), runtime };
+        (0..n).for_each(|_| cluster.add(release));
+        cluster
+    }
+
+    fn add(&mut self, release: Release) {
+        let node = self.machines.len() as u64 + 1;
+        let listener = self.listen("127.0.0.1:0");
+        let address = listener.local_addr().unwrap().to_string();
+        let others = self.machines.first().map_or_else(Vec::new, |seed| {
+            let stranger = identity(0, 0, &format!("n{node}"));
+            let (name, address) = (Arc::clone(&stranger.name), address.as_str().into());
+            let joined = join(&stranger, &seed.address, Join { name, address, role: role(node) });
+            self.runtime.block_on(joined).unwrap().0.others
+        });
+        self.machines.push(Host { store: Arc::default(), address, others, process: None });
+        self.start_on(node, release, listener);
+    }
+
+    /// The port of a process that has just stopped may still be in use for a moment.
+    fn listen(&self, address: &str) -> TcpListener {
+        self.wait("the port is free", async || match TcpListener::bind(address).await {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => None,
+            bound => Some(bound.unwrap()),
+        })
+    }
+
+    fn restart(&mut self, node: u64, release: Release) {
+        self.stop(node);
+        let listener = self.listen(&self.host(node).address);
+        self.start_on(node, release, listener);
+    }
+
+    fn stop(&mut self, node: u64) {
+        if let Some((running, transport)) = self.machines[node as usize - 1].process.take() {
+            transport.end();
+            running.consensus.shutdown();
+        }
+    }
+
+    fn start_on(&mut self, node: u64, release: Release, listener: TcpListener) {
+        let _in_runtime = self.runtime.enter();
+        let version = if release == Release::Old { VERSION } else { VERSION_MAX };
+        let transport = Transport::offering(identity(7, node, &format!("n{node}")), version);
+        transport.listen(listener);
+        let host = &mut self.machines[node as usize - 1];
+        let member = Member {
+            transport: Arc::clone(&transport),
+            address: host.address.as_str().into(),
+            role: role(node),
+            others: host.others.clone(),
+            store: StoreMark(node.into()),
+            durable: Arc::new(|| 0),
+        };
+        let (tell, failed) = sync_channel(1);
+        let opening = Opening {
+            store: Arc::clone(&host.store) as _,
+            config: TopologyConfig::default(),
+            first: first(),
+            now: NOW,
+            member: Some(member),
+            failed: Box::new(move |reason| drop(tell.send(reason))),
+        };
+        let max = if release == Release::New { FeatureLevel(u8::MAX) } else { FeatureLevel::V0 };
+        let Opened { state, consensus, .. } =
+            RaftConsensus::open_with_level_max(opening, max).unwrap();
+        let node = Arc::new(Node { state: Mutex::new(state), panics: AtomicBool::new(false) });
+        consensus.attach(Arc::downgrade(&node) as _);
+        host.process = Some((Running { consensus, node, failed }, transport));
+    }
+
+    fn host(&self, node: u64) -> &Host {
+        &self.machines[node as usize - 1]
+    }
+
+    fn running(&self, node: u64) -> &Running {
+        &self.host(node).process.as_ref().unwrap().0
+    }
+
+    fn level(&self, node: u64) -> FeatureLevel {
+        self.running(node).node.state.lock().metadata.feature_level()
+    }
+
+    fn wait<T>(&self, what: &str, look: impl AsyncFn() -> Option<T>) -> T {
+        let found = async {
+            loop {
+                match look().await {
+                    Some(found) => return found,
+                    None => tokio::time::sleep(LOOK_EVERY).await,
+                }
+            }
+        };
+        let found = self.runtime.block_on(async { tokio::time::timeout(PATIENCE, found).await });
+        found.unwrap_or_else(|_| panic!("never true: {what}"))
+    }
+
+    /// Waits until node 1 reports exactly one blocker, and checks that every log is still readable by 0.1.0.
+    fn is_held_back_by(&self, node: u64, blocker: LevelBlocker) {
+        self.wait(&format!("node {node} {blocker}"), async || {
+            let blockers = self.running(1).consensus.feature_level_blockers().await;
+            (blockers == [(NodeId(node), blocker)]).then_some(())
+        });
+        for host in &self.machines {
+            assert!(host.store.read(0, u64::MAX).unwrap().iter().all(|(_, entry)| entry[0] == 1));
+        }
+    }
+
+    /// A transport that calls node 1 and answers nobody.
+    fn caller(&self, identity: Identity, version: u16) -> Arc<Transport> {
+        let _in_runtime = self.runtime.enter();
+        let transport = Transport::offering(identity, version);
+        transport.answer_with(Arc::new(Mute));
+        transport.reach(NodeId(1), &self.host(1).address);
+        transport
+    }
+
+    fn ask(&self, caller: &Transport, question: &Question) -> Answered {
+        self.wait("node 1 answers", async || {
+            let frame = messages::frame(question).unwrap();
+            messages::read(&caller.call(NodeId(1), frame, PATIENCE).await.ok()?).unwrap()
+        })
+    }
+}
+
+struct Mute;
+
+impl Calls for Mute {
+    fn refuses(&self, _: &Hello) -> Option<Refused> {
+        None
+    }
+
+    fn call(&self, _: NodeId, _: Frame) -> BoxFuture<Option<Frame>> {
+        Box::pin(async { None })
+    }
+}
+
+#[test]
+fn a_new_cluster_is_at_level_1_before_any_node_has_started() {
+    let mut cluster = Cluster::new(1, Release::New);
+    assert_eq!(cluster.level(1), FeatureLevel::V1);
+    cluster.add(Release::New);
+    assert_eq!(cluster.level(2), FeatureLevel::V1);
+}
+
+#[test]
+fn the_level_rises_only_when_every_member_is_up_upgraded_and_not_held() {
+    let mut cluster = Cluster::new(3, Release::Old);
+    cluster.restart(1, Release::New);
+    cluster.restart(2, Release::New);
+    cluster.is_held_back_by(3, LevelBlocker::OlderRelease);
+    // Node 2 has reported its support, and is rolled back.
+    cluster.restart(2, Release::Old);
+    cluster.restart(3, Release::New);
+    cluster.is_held_back_by(2, LevelBlocker::OlderRelease);
+    cluster.restart(2, Release::Held);
+    cluster.is_held_back_by(2, LevelBlocker::Held(FeatureLevel::V0));
+    // A held cluster of new nodes admits an old one again.
+    cluster.restart(3, Release::Old);
+    cluster.running(2).consensus.set_feature_level_max(FeatureLevel::V1);
+    cluster.is_held_back_by(3, LevelBlocker::OlderRelease);
+    cluster.stop(3);
+    cluster.is_held_back_by(3, LevelBlocker::Unreachable);
+    cluster.restart(3, Release::New);
+    let has_risen = |node| cluster.level(node) == FeatureLevel::V1;
+    cluster.wait("the level rises", async || (1..=3).all(has_risen).then_some(()));
+}
+
+#[test]
+fn an_older_release_cannot_join_once_the_level_has_risen() {
+    let cluster = Cluster::new(1, Release::New);
+    let old = cluster.caller(identity(0, 0, "old"), VERSION);
+    let join = Join { name: "old".into(), address: "".into(), role: NodeRole::Data };
+    let answered = cluster.ask(&old, &Question::Join(join));
+    let is_clear = |text: &str| text.contains("feature level 1") && text.contains("upgrade");
+    assert!(matches!(&answered, Answered::Refused(text) if is_clear(text)), "{answered:?}");
+    assert_eq!(cluster.running(1).node.state.lock().metadata.nodes().count(), 1);
+}
+
+#[test]
+fn an_entry_that_cannot_be_decoded_stops_a_running_node() {
+    let cluster = Cluster::new(1, Release::New);
+    let leader = cluster.caller(identity(7, 2, "n2"), VERSION_MAX);
+    let ballot = crate::consensus::bytes::Ballot { term: 9, node: 2, committed: true };
+    let entries = vec![[200, 0, 0].into()];
+    let append = Question::Append { ballot, prev: None, entries, commit: None };
+    assert!(matches!(cluster.ask(&leader, &append), Answered::Refused(_)));
+    let reason = cluster.running(1).failed.recv_timeout(PATIENCE).unwrap();
+    assert!(reason.contains("version 200 of the format is not known"), "{reason}");
+}
+
+#[test]
+fn a_raise_is_refused_after_a_member_has_joined_or_restarted() {
+    let add = |name: &str| ClusterCommand::AddNode {
+        name: name.into(),
+        addresses: Vec::new(),
+        role: NodeRole::Data,
+    };
+    let restart = ClusterCommand::Register { node: NodeId(1), store: StoreMark(1), durable: 0 };
+    for (between, node) in [(add("b"), 2), (restart, 1)] {
+        let (mut metadata, mut changes) = (Metadata::default(), Changes::default());
+        metadata.apply(&add("a"), &mut changes).unwrap();
+        let (level, members) = (FeatureLevel::V1, metadata.incarnations());
+        metadata.apply(&between, &mut changes).unwrap();
+        let raise = ClusterCommand::RaiseFeatureLevel { level, members };
+        assert_eq!(
+            metadata.apply(&raise, &mut changes),
+            Err(Refusal::OldIncarnation(NodeId(node)))
+        );
+        assert_eq!(metadata.feature_level(), FeatureLevel::V0);
+    }
+}
+
+#[test]
+fn a_directory_that_leaves_its_cluster_keeps_the_level_in_its_snapshot() {
+    let mut cluster = Cluster::new(1, Release::New);
+    cluster.stop(1);
+    let store = &cluster.host(1).store;
+    for _ in 0..2 {
+        assert_eq!(open(store).node.state.lock().metadata.feature_level(), FeatureLevel::V1);
+    }
+    assert_eq!(store.snapshot().unwrap().unwrap().data[..2], [4, 1]);
+}
