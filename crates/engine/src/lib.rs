@@ -76,6 +76,7 @@ pub use queue::credit::ChannelCredit;
 pub use queue::effects::{
     Budget, ConfirmRun, DeleteCause, Delivery, Effects, Incoming, Outcome as SettleOutcome, Settled,
 };
+pub use queue::failover::{ConsumerWait, Resumed};
 pub use queue::followed::{Stage, Timed};
 pub use queue::ops::encode::{WholeBlock, decode_ops, encode_ops};
 pub use queue::ops::{

@@ -23,6 +23,7 @@ pub mod consumers;
 pub mod credit;
 pub mod effects;
 mod expiry;
+pub mod failover;
 mod far_credit;
 mod filed;
 pub mod followed;
@@ -55,6 +56,7 @@ use crate::time::Timestamp;
 use consumers::{Consumer, ConsumerSpec, Consumers, HandOver};
 use credit::ChannelCredit;
 use effects::{DeleteCause, Effects, Outcome};
+use failover::ConsumerWait;
 use followed::Followed;
 use held::Held;
 use level::Level;
@@ -126,6 +128,10 @@ pub struct Queue {
     copied: bool,
     /// Whether dead letters stay until their targets have them, whatever the strategy.
     letters_stay: bool,
+    /// Whether other nodes may have consumers that are not known here yet.
+    consumer_wait: ConsumerWait,
+    /// Whether the last known consumer has left while others may be missing.
+    consumer_left: bool,
 }
 
 /// A consumer of a queue, to be shown.
@@ -181,6 +187,8 @@ impl Queue {
             rested: false,
             copied: false,
             letters_stay: false,
+            consumer_wait: ConsumerWait::None,
+            consumer_left: false,
         }
     }
 
@@ -285,9 +293,7 @@ impl Queue {
         }
         if n_left == 0 {
             self.last_used = now;
-            if self.settings.auto_delete {
-                fx.delete = Some(DeleteCause::Unused);
-            }
+            self.note_consumer_left(fx);
         }
         self.assign(now, fx);
         self.drop_excess(fx);
@@ -297,6 +303,7 @@ impl Queue {
     /// Ends all consumers without telling them: the queue is led elsewhere from now on, where they consume on, a stream
     /// where they have come to. What they have is not given back here.
     pub fn dismiss(&mut self) -> Vec<ConsumerSpec> {
+        (self.consumer_wait, self.consumer_left) = (ConsumerWait::None, false);
         self.take_all_back();
         let is_stream = self.is_stream();
         let Some(consumers) = self.consumers.take() else { return Vec::new() };

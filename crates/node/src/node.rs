@@ -241,8 +241,9 @@ impl Node {
         let Some(cell) = self.queues.get(id) else { return };
         cell.armed.store(u64::MAX, Ordering::Relaxed);
         let now = scope.now;
-        self.with_queue(&cell, scope, |queue, fx| queue.tick(now, fx));
+        // The replica first: a leader whose lease has ended must not let its queue expire.
         self.tick_copy(&cell, scope);
+        self.with_queue(&cell, scope, |queue, fx| queue.tick(now, fx));
     }
 
     /// Asks every client to go: `connection.close` with 320 and `text`.

@@ -389,7 +389,7 @@ impl Broker for Ports<'_, '_> {
             }
             Call::Consume { queue, spec } => {
                 let _held = self.node.hold_consumers();
-                if self.node.leads(queue) {
+                if self.node.leads(queue) && !self.node.defers_consumers(queue) {
                     return Some(Answer::Consuming(self.consume(queue, spec)));
                 }
                 if let Some(error) = self.node.nobody_leads(queue) {

@@ -10,7 +10,8 @@
 //! - What is published is numbered by connection and queue ([`publisher`]) and kept until the leader has settled it. When
 //!   somebody else leads, everything that is not settled goes there in its order, and the leader leaves out what it knows
 //!   ([`serving`]). So it is with the queue's own node, too, if there are several copies.
-//! - A consumer is a mailbox that the leader fills ([`consumer`]). It is made known to the next leader silently.
+//! - A consumer is a mailbox that the leader fills ([`consumer`]). It resumes after a link reset or a leader
+//!   change without its client noticing ([`failover`]).
 //! - A question is asked again until it is answered ([`requests`]).
 //!
 //! Ids of connections and consumers have the number of their node in the upper bits, so that a queue may know those of
@@ -25,20 +26,24 @@ mod consumer;
 mod consuming;
 mod credit;
 mod expected;
+mod failover;
 mod following;
 mod known;
 mod publisher;
 mod publishing;
+mod purges;
 mod replying;
 mod requests;
+mod roll_call;
 mod serving;
 mod settling;
 mod stuck;
+mod subscribers;
 mod told;
 mod transient;
 mod unfit;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use foldhash::HashSet;
@@ -59,9 +64,12 @@ pub(crate) use consumer::{Consumer, row};
 use known::Spread;
 use publisher::Publisher;
 pub(crate) use publisher::{UNSETTLED_BYTES_MAX, key_of, session_of};
+use purges::Purges;
 use requests::Requests;
 pub(crate) use requests::{Question, Wanted};
+use roll_call::RollCalls;
 use serving::Serving;
+use subscribers::Subscribers;
 use unfit::Unfit;
 
 /// Where the number of a node begins in the ids of its connections and consumers.
@@ -90,6 +98,9 @@ pub(crate) struct Remote {
     moving: ReentrantMutex<()>,
     requests: Requests,
     serving: Serving,
+    subscribers: Subscribers,
+    roll_calls: Mutex<RollCalls>,
+    purges: Purges,
     unfit: Unfit,
     spread: Spread,
     /// The nodes that this node's frames reach, with their starts.
@@ -129,6 +140,8 @@ struct State {
     late: Vec<leveret_cluster::replication::wire::proxy::Done>,
     /// Sessions that have ended while nobody could be told.
     ended: Vec<SessionId>,
+    /// Whether a client cancelled a consumer while no leader could be told.
+    consumer_left: bool,
 }
 
 impl State {
@@ -184,7 +197,15 @@ impl Remote {
 
     /// Of what was taken from a queue that which clients of this node have.
     pub(crate) fn without_out(&self, queue: QueueId, taken: Vec<SeqRange>) -> RangeSet {
-        self.serving.without_out(queue, taken)
+        self.subscribers.without_out(queue, taken)
+    }
+
+    /// Forgets the remote consumers of a queue that is deleted or led elsewhere, and returns
+    /// their nodes.
+    fn forget_consumers(&self, queue: QueueId) -> BTreeSet<NodeId> {
+        self.roll_calls.lock().forget(queue);
+        self.purges.forget_queue(queue);
+        self.subscribers.forget_queue(queue)
     }
 
     /// Whether this node's frames reach another one.

@@ -115,6 +115,7 @@ impl Node {
         self.expect_others(now);
         self.tell_operators(now);
         self.refuse_stuck(now);
+        self.review_roll_calls(now);
         self.retry_unfit(now);
         self.tell_held_up();
         self.journal.loads.try_again();

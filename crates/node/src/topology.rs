@@ -71,6 +71,7 @@ impl StateMachine for Node {
                 let forgotten = forgotten(command, &self.peers.metadata());
                 let (reply, changes) = self.peers.decide(command, &self.topology.read());
                 self.records_changed(&changes, now);
+                self.note_fenced(command, now);
                 self.announce(&changes.notices, forgotten.as_ref(), now);
                 // What is noted of nodes takes none away, and comes together with that one is taken back.
                 if !matches!(command, ClusterCommand::NoteDurable { .. }) {

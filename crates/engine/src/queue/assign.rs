@@ -2,6 +2,7 @@
 //! block; several of one priority take turns, message by message.
 
 use super::consumers::Consumers;
+use super::failover::ConsumerWait;
 use super::level::Level;
 use super::{DropReason, Effects, Queue, positions};
 use crate::ids::{Seq, SeqRange};
@@ -21,6 +22,9 @@ impl Queue {
         }
         if self.is_stream() {
             return self.wake_readers(fx);
+        }
+        if self.consumer_wait == ConsumerWait::HoldDeliveries {
+            return;
         }
         let Some(mut consumers) = self.consumers.take() else { return };
         while consumers.any_in_turn() {

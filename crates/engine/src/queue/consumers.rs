@@ -88,6 +88,8 @@ pub(super) struct Consumer {
     awake: bool,
     /// Cancelled; kept until what it has unacknowledged is settled, for the channel's credit.
     gone: bool,
+    /// Its node is unreachable, so it is not served.
+    suspended: bool,
     /// The how-manieth consumer of the queue it was.
     order: u64,
     /// How far it has read, if the queue is a stream: then nothing is ever assigned to it.
@@ -106,6 +108,7 @@ impl Consumer {
             in_ring: false,
             awake: false,
             gone: false,
+            suspended: false,
             order,
             reader,
         }
@@ -404,13 +407,45 @@ impl Consumers {
     fn activate_next(&mut self) {
         let candidates = self.by_id.iter().filter_map(|(_, key)| {
             let consumer = self.get(*key).filter(|consumer| !consumer.gone)?;
-            Some((std::cmp::Reverse(consumer.spec.priority), consumer.order, *key))
+            let priority = std::cmp::Reverse(consumer.spec.priority);
+            Some((priority, consumer.suspended, consumer.order, *key))
         });
-        self.active = candidates.min().map(|(_, _, key)| key);
+        self.active = candidates.min().map(|(.., key)| key);
         self.fading = false;
         if let Some(key) = self.active {
             self.admit(key);
         }
+    }
+
+    /// Stops serving a consumer, or serves it again. The caller takes back its assigned messages.
+    pub(super) fn set_suspended(&mut self, key: u32, suspended: bool) {
+        let Some(consumer) = self.get_mut(key) else { return };
+        (consumer.suspended, consumer.awake) = (suspended, false);
+        if suspended { self.retire(key) } else { self.admit(key) }
+    }
+
+    /// Counts `n` messages that a consumer took before a failover as unacknowledged.
+    pub(super) fn adopt(&mut self, key: u32, n: u32) {
+        let Some(consumer) = self.get_mut(key) else { return };
+        consumer.unacked += n;
+        if let Some(credit) = &consumer.spec.channel_credit {
+            credit.take_beyond(n);
+        }
+    }
+
+    /// Makes a consumer the single active one again, unless its successor holds messages.
+    pub(super) fn reactivate(&mut self, key: u32) {
+        let is_idle = |other: &u32| self.get(*other).is_some_and(|it| it.unacked() == 0);
+        let Some(successor) = self.active.filter(|active| *active != key).filter(is_idle) else {
+            return;
+        };
+        self.retire(successor);
+        self.active = Some(key);
+        let outranks = |(_, other): &(ConsumerId, u32)| {
+            self.get(*other).is_some_and(|it| !it.gone) && self.ranks_above(*other, key)
+        };
+        self.fading = self.quorum && self.by_id.iter().any(outranks);
+        self.admit(key);
     }
 
     /// Forgets a consumer that is gone once nothing of it is out.
@@ -441,7 +476,8 @@ impl Consumers {
         }
         let may_be_active = !self.single_active || self.active == Some(key);
         let Some(consumer) = self.get_mut(key) else { return };
-        if consumer.in_ring || consumer.gone || !may_be_active || consumer.room() == 0 {
+        let is_served = may_be_active && !consumer.gone && !consumer.suspended;
+        if consumer.in_ring || !is_served || consumer.room() == 0 {
             return;
         }
         consumer.in_ring = true;

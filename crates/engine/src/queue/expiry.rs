@@ -1,6 +1,7 @@
 //! Time in a queue: messages that expire at the head of their priority, and a queue that expires
 //! because nobody uses it.
 
+use super::failover::ConsumerWait;
 use super::level::{Level, Piece};
 use super::{DeleteCause, DropReason, Effects, Queue};
 use crate::block::Block;
@@ -132,6 +133,8 @@ impl Queue {
     // rabbitmq: ttl, queue ttl
     fn unused_until(&self) -> Option<Timestamp> {
         let expires = self.settings.expires?;
-        (self.counts().consumers == 0).then(|| self.last_used.plus(expires))
+        // A leader without a lease may have been replaced, and its successor may have consumers.
+        let knows_consumers = self.may_deliver && self.consumer_wait == ConsumerWait::None;
+        (knows_consumers && self.counts().consumers == 0).then(|| self.last_used.plus(expires))
     }
 }

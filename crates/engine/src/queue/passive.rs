@@ -70,6 +70,7 @@ impl Queue {
         let before = std::mem::replace(self, empty);
         (self.consumers, self.stats) = (before.consumers, before.stats);
         (self.last_used, self.letters_stay) = (before.last_used, before.letters_stay);
+        (self.consumer_wait, self.consumer_left) = (before.consumer_wait, before.consumer_left);
         self.set_log(log, now, fx);
         self.stand_down(fx);
     }

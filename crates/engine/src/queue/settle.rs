@@ -239,7 +239,7 @@ impl Queue {
     }
 
     /// Puts messages back in their place, marked as delivered before.
-    fn requeue(&mut self, at: usize, range: Range<u64>) {
+    pub(super) fn requeue(&mut self, at: usize, range: Range<u64>) {
         let level = &mut self.levels[at];
         let amount = level.amount(range.clone());
         level.marks.get_or_insert_default().redeliver(range.clone());

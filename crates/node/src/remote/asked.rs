@@ -9,7 +9,7 @@ use leveret_engine::Command as C;
 use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::{
     Block, BrokerError, Budget, ConsumerId, ConsumerSpec, Delivery, Effects, HandOver, Queue,
-    QueueId, SeqRange, Settle, Settlement, StreamOffset, StreamRead, Timestamp,
+    QueueId, Resumed, SeqRange, Settle, Settlement, StreamOffset, StreamRead, Timestamp,
 };
 
 use super::consumer::weight;
@@ -31,6 +31,7 @@ fn is_answered(ask: &Ask) -> bool {
     match ask {
         Ask::Publish { .. }
         | Ask::Consume { .. }
+        | Ask::Resume { .. }
         | Ask::Finish { .. }
         | Ask::Get { .. }
         | Ask::Purge { .. }
@@ -43,6 +44,7 @@ fn is_answered(ask: &Ask) -> bool {
         | Ask::Credit { .. }
         | Ask::HeldUp { .. }
         | Ask::PutBack { .. }
+        | Ask::Roster { .. }
         | Ask::StoodDown { .. } => false,
     }
 }
@@ -54,6 +56,8 @@ pub(super) fn queue_of(ask: &Ask) -> QueueId {
         | Ask::EndSession { queue, .. }
         | Ask::Settle { queue, .. }
         | Ask::Consume { queue, .. }
+        | Ask::Resume { queue, .. }
+        | Ask::Roster { queue, .. }
         | Ask::Cancel { queue, .. }
         | Ask::Finish { queue, .. }
         | Ask::Room { queue, .. }
@@ -95,7 +99,7 @@ impl Node {
             return;
         }
         let mut scope = Scope::new(now);
-        self.do_asked(from, ask, &mut scope);
+        self.do_asked((from, epoch), ask, &mut scope);
         self.finish(&mut scope);
     }
 
@@ -103,7 +107,7 @@ impl Node {
         self.queues.get(queue)
     }
 
-    fn do_asked(&self, from: NodeId, ask: Ask, scope: &mut Scope<'_>) {
+    fn do_asked(&self, (from, epoch): (NodeId, Epoch), ask: Ask, scope: &mut Scope<'_>) {
         let answer = |request, queue, told| {
             self.tell_node(from, Tell::Answer { request, queue, told });
         };
@@ -117,25 +121,30 @@ impl Node {
             }
             Ask::Settle { queue, settles } => self.asked_settle(from, queue, settles, scope),
             Ask::Consume { request, queue, consumer } => {
-                self.asked_consume(from, (request, queue), &consumer, scope);
+                self.asked_consume((from, epoch), (request, queue), &consumer, None, scope);
+            }
+            Ask::Resume { request, queue, consumer, held, was_active } => {
+                let resumed = Some(Resumed { held: &held, lost: &[], was_active });
+                self.asked_consume((from, epoch), (request, queue), &consumer, resumed, scope);
+            }
+            Ask::Roster { queue, roster } => {
+                self.asked_roster((from, epoch), queue, &roster, scope)
+            }
+            // Version 0.1.0 sends this to the old leader when it moves a consumer to the new one.
+            Ask::Cancel { queue, .. } if epoch > self.epoch_of(queue) => {
+                if let Some(cell) = self.cell(queue) {
+                    self.suspend_consumers(&cell, from, epoch, scope);
+                }
             }
             Ask::Cancel { queue, consumer, untaken, hand_over } => {
                 self.asked_cancel(from, (queue, consumer), &untaken, hand_over, scope);
             }
             Ask::Finish { request, queue, consumer } => {
-                if let Some(cell) = self.cell(queue) {
-                    self.with_queue(&cell, scope, |queue, fx| {
-                        let mut last = Vec::new();
-                        queue.take_last(consumer, now, &mut last, fx);
-                        self.send_taken(from, queue, &last, now, fx);
-                        self.remote.serving.leave(from, consumer);
-                        queue.cancel(consumer, HandOver::AtOnce, now, fx);
-                    });
-                }
+                self.asked_finish(from, queue, consumer, scope);
                 answer(request, queue, Told::Finished);
             }
             Ask::Room { consumer, bytes, .. } => {
-                if self.remote.serving.more_room(from, consumer, bytes) {
+                if self.remote.subscribers.more_room(from, consumer, bytes) {
                     self.serve_consumer(consumer, scope);
                 }
             }
@@ -149,9 +158,10 @@ impl Node {
                 None => answer(request, queue, Told::Got(None)),
             },
             Ask::Purge { request, queue } => {
-                let n = self
-                    .cell(queue)
-                    .map_or(0, |cell| self.with_queue(&cell, scope, |queue, fx| queue.purge(fx)));
+                let n = self.cell(queue).map_or(0, |cell| {
+                    let purge = || self.with_queue(&cell, scope, |queue, fx| queue.purge(fx));
+                    self.remote.purges.once((queue, from), request, purge)
+                });
                 answer(request, queue, Told::Purged(n));
             }
             // Its name may be another queue's by now. The node hears that it is gone, which is its answer.
@@ -176,22 +186,44 @@ impl Node {
                 });
                 self.look_after(&cell, scope);
             }
-            Ask::Counts { request, queue } => {
-                let counts = self.cell(queue).map(|cell| {
-                    let counts = self.with_queue(&cell, scope, |queue, _| {
-                        queue.touch(now);
-                        told_counts(queue)
-                    });
-                    (counts.ready, counts.consumers)
-                });
-                let tell = Tell::Answer { request, queue, told: Told::Counts(counts) };
-                if queue.is_transient() {
-                    // It may answer a declare, and until then the queue may lose its name.
-                    return self.tell_once_known(0, from, tell);
-                }
-                self.tell_node(from, tell);
-            }
+            Ask::Counts { request, queue } => self.asked_counts(from, (request, queue), scope),
         }
+    }
+
+    fn asked_finish(
+        &self,
+        from: NodeId,
+        queue: QueueId,
+        consumer: ConsumerId,
+        scope: &mut Scope<'_>,
+    ) {
+        let now = scope.now;
+        if let Some(cell) = self.cell(queue) {
+            self.with_queue(&cell, scope, |queue, fx| {
+                let mut last = Vec::new();
+                queue.take_last(consumer, now, &mut last, fx);
+                self.send_taken(from, queue, &last, now, fx);
+                self.remote.subscribers.leave(from, consumer);
+                queue.cancel(consumer, HandOver::AtOnce, now, fx);
+            });
+        }
+    }
+
+    fn asked_counts(&self, from: NodeId, (request, queue): (u64, QueueId), scope: &mut Scope<'_>) {
+        let now = scope.now;
+        let counts = self.cell(queue).map(|cell| {
+            let counts = self.with_queue(&cell, scope, |queue, _| {
+                queue.touch(now);
+                told_counts(queue)
+            });
+            (counts.ready, counts.consumers)
+        });
+        let tell = Tell::Answer { request, queue, told: Told::Counts(counts) };
+        if queue.is_transient() {
+            // It may answer a declare, and until then the queue may lose its name.
+            return self.tell_once_known(0, from, tell);
+        }
+        self.tell_node(from, tell);
     }
 
     fn asked_publish(
@@ -228,7 +260,7 @@ impl Node {
                 self.settle_when_led(cell.id, settles);
                 return false;
             }
-            let sorted = self.remote.serving.sort(from, cell.id, &settles);
+            let sorted = self.remote.subscribers.sort(from, cell.id, &settles);
             let present: Vec<_> = sorted.present.iter().map(settle_of).collect();
             if !present.is_empty() {
                 queue.settle(&present, now, fx);
@@ -244,9 +276,10 @@ impl Node {
 
     fn asked_consume(
         &self,
-        from: NodeId,
+        (from, epoch): (NodeId, Epoch),
         (request, queue): (u64, QueueId),
         consumer: &Subscriber,
+        resumed: Option<Resumed<'_>>,
         scope: &mut Scope<'_>,
     ) {
         let answer = |taken| {
@@ -259,20 +292,44 @@ impl Node {
             Ok(None) => return answer(Ok(None)),
             Err(error) => return answer(Err(error)),
         };
-        let (id, now) = (spec.id, scope.now);
+        let (id, now, subscribers) = (spec.id, scope.now, &self.remote.subscribers);
+        // The frame may have overtaken the thread that applies the election.
+        self.call_roll_if_elected(queue, now);
         self.with_queue(&cell, scope, |queue, fx| {
-            if let Some(had) = self.remote.serving.add_taker(id, from, &cell) {
-                queue.settle(&given_back(Some(id), had), now, fx);
+            let is_new = resumed.is_none() && subscribers.queue_of(id).is_none();
+            if is_new && self.defers_consumers(cell.id) {
+                // Its node is called back when the existing consumers have resumed.
+                return self.remote.serving.turn_away(cell.id, from);
+            }
+            let resumed = resumed.unwrap_or_default();
+            let held = if queue.is_stream() { &[] } else { resumed.held };
+            let lost = subscribers.subscribe(id, &cell, epoch, held).unwrap_or_default();
+            if queue.is_stream() {
+                // A reader starts again at the offset that its node names.
+                queue.release_taken(Some(id), &lost, now, fx);
                 queue.cancel(id, HandOver::AtOnce, now, fx);
             }
             let channel_credit = consumer.channel_limit.map(|n| queue.far_credit(spec.channel, n));
-            let taken = queue.consume(ConsumerSpec { channel_credit, ..spec }, now, fx);
+            let spec = ConsumerSpec { channel_credit, ..spec };
+            let taken = match is_new || queue.is_stream() {
+                true => queue.consume(spec, now, fx),
+                false => {
+                    let adopted = queue.resume(spec, Resumed { lost: &lost, ..resumed }, now, fx);
+                    adopted.map(|adopted| {
+                        adopted.iter().for_each(|range| _ = subscribers.sending(id, *range, 0));
+                        self.note_resumed(&cell, &adopted, resumed.was_active);
+                    })
+                }
+            };
             if taken.is_err() {
-                self.remote.serving.drop_taker(id);
+                subscribers.remove(id);
             }
             // Under the queue's lock: what others publish meanwhile is sent to the consumer after the answer.
             answer(taken.map(|()| queue.next_offset_of(id)));
         });
+        if resumed.is_some() {
+            self.look_after_resume(&cell, scope);
+        }
     }
 
     /// What the queue here has to know of a consumer of another node; `None` if the queue is about to be gone.
@@ -317,8 +374,8 @@ impl Node {
         scope: &mut Scope<'_>,
     ) {
         // Not sorted after it has left: then it may be forgotten.
-        let sorted = self.remote.serving.sort(from, queue, &requeued(consumer, untaken));
-        self.remote.serving.leave(from, consumer);
+        let sorted = self.remote.subscribers.sort(from, queue, &requeued(consumer, untaken));
+        self.remote.subscribers.leave(from, consumer);
         let Some(cell) = self.cell(queue) else { return };
         let back: Vec<_> = sorted.present.iter().map(settle_of).collect();
         let now = scope.now;
@@ -349,23 +406,24 @@ impl Node {
         let Some(found) = found else { return };
         let queue = cell.id;
         let found = found.map(|(delivery, left)| {
-            self.remote.serving.got(from, queue, SeqRange { first: delivery.first_seq, n: 1 });
+            self.remote.subscribers.got(from, queue, SeqRange { first: delivery.first_seq, n: 1 });
             (messages(&delivery), left)
         });
         if found.is_some() && !self.remote.reaches(from) {
             // It went meanwhile, and would not give it back.
-            self.take_leave(from, scope);
+            self.suspend_node(from, scope);
         }
         self.tell_node(from, Tell::Answer { request, queue, told: Told::Got(found) });
     }
 
     /// Takes for a consumer of another node what its queue has for it, and in between what there is for others on its channel.
     pub(crate) fn serve_consumer(&self, consumer: ConsumerId, scope: &mut Scope<'_>) {
-        let Some(cell) = self.remote.serving.queue_of(consumer) else { return };
+        let Some(cell) = self.remote.subscribers.queue_of(consumer) else { return };
+        let node = home_of(consumer.0);
         let (now, mut taken, mut more) = (scope.now, Vec::new(), true);
         while more {
             more = self.with_queue(&cell, scope, |queue, fx| {
-                let Some((node, room)) = self.remote.serving.room(consumer) else { return false };
+                let Some(room) = self.remote.subscribers.room(consumer) else { return false };
                 let bytes = u32::try_from(room).unwrap_or(u32::MAX).min(TURN_BYTES);
                 let budget = Budget { records: TURN_RECORDS, bytes };
                 let more = queue.take_in_order(consumer, budget, now, &mut taken, fx);
@@ -405,7 +463,7 @@ impl Node {
     ) -> bool {
         let Delivery { consumer, n, first_seq, .. } = *delivery;
         let range = SeqRange { first: first_seq, n };
-        match self.remote.serving.sending(consumer, range, weight(delivery)) {
+        match self.remote.subscribers.sending(consumer, range, weight(delivery)) {
             None => {
                 let how = Settlement::Requeue;
                 queue.settle(&[Settle { consumer: Some(consumer), range, how }], now, fx);
@@ -420,16 +478,10 @@ impl Node {
 
     /// A queue has cancelled a consumer of another node.
     pub(crate) fn cancel_taker(&self, queue: QueueId, consumer: ConsumerId) {
-        if let Some(node) = self.remote.serving.drop_taker(consumer) {
-            self.tell_node(node, Tell::Cancelled { queue, consumer });
+        if self.remote.subscribers.remove(consumer) {
+            self.tell_node(home_of(consumer.0), Tell::Cancelled { queue, consumer });
         }
     }
-}
-
-/// What whoever had messages says when it goes.
-pub(super) fn given_back(consumer: Option<ConsumerId>, ranges: Vec<SeqRange>) -> Vec<Settle> {
-    let how = Settlement::RequeueFailed;
-    ranges.into_iter().map(|range| Settle { consumer, range, how }).collect()
 }
 
 fn messages(delivery: &Delivery) -> Messages {

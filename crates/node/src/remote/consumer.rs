@@ -13,7 +13,7 @@ use leveret_engine::{
 use parking_lot::Mutex;
 
 use super::credit::Share;
-use super::serving::ROOM_BYTES;
+use super::subscribers::ROOM_BYTES;
 use crate::connections::Handle;
 
 /// A consumer of a client of this node.
@@ -44,6 +44,8 @@ struct Inbox {
     share: Option<Share>,
     /// The offset of a stream that the client is to be handed next, once that is known.
     next: Option<u64>,
+    /// Whether it has been served, which only the single active consumer of such a queue is.
+    was_active: bool,
     gone: bool,
 }
 
@@ -78,6 +80,10 @@ pub(crate) fn row(range: SeqRange) -> std::ops::Range<u64> {
 /// The same the other way round.
 pub(super) fn range_of(row: &std::ops::Range<u64>) -> SeqRange {
     SeqRange { first: Seq(row.start), n: u32::try_from(row.end - row.start).unwrap_or(u32::MAX) }
+}
+
+pub(super) fn ranges_of(set: &RangeSet) -> Vec<SeqRange> {
+    set.iter().map(|row| range_of(&row)).collect()
 }
 
 fn positions(delivery: &Delivery) -> SeqRange {
@@ -144,9 +150,11 @@ impl Consumer {
         queue: (QueueId, Arc<str>),
         spec: ConsumerSpec,
         handle: Arc<Handle>,
+        was_active: bool,
     ) -> Self {
-        let consumer = Self::new(queue, spec, handle);
-        consumer.inbox.lock().told = true;
+        let mut consumer = Self::new(queue, spec, handle);
+        let inbox = consumer.inbox.get_mut();
+        (inbox.told, inbox.was_active) = (true, was_active);
         consumer
     }
 
@@ -231,6 +239,7 @@ impl Consumer {
         }
         delivery.skip(again);
         inbox.deliveries.push_back(delivery);
+        inbox.was_active = true;
         Arrived { is_new: true, back }
     }
 
@@ -321,21 +330,25 @@ impl Consumer {
     pub(crate) fn give_up(&self) -> Vec<SeqRange> {
         let mut inbox = self.inbox.lock();
         inbox.share.iter_mut().for_each(|share| share.give_back(u32::MAX));
-        inbox.out.iter().map(|row| range_of(&row)).collect()
+        ranges_of(&inbox.out)
     }
 
-    /// If it has been made known to another node than `leader`: which one, what this node has of that, and how many ranges at
-    /// the front of it never reached the client. It may lead all the same, and then all of it goes back.
-    pub(crate) fn turn_from(
-        &self,
-        leader: Option<NodeId>,
-    ) -> Option<(NodeId, Vec<SeqRange>, usize)> {
+    /// The messages that its client holds unacknowledged.
+    pub(super) fn held(&self) -> Vec<SeqRange> {
+        ranges_of(&self.inbox.lock().out)
+    }
+
+    /// Whether a leader has served it.
+    pub(super) fn was_active(&self) -> bool {
+        self.inbox.lock().was_active
+    }
+
+    /// Detaches it from any node but `leader`, and returns the messages of that node that never
+    /// reached the client.
+    pub(crate) fn turn_from(&self, leader: Option<NodeId>) -> Vec<SeqRange> {
         let mut inbox = self.inbox.lock();
-        let at = inbox.at.take_if(|at| Some(*at) != leader)?;
-        let mut left = inbox.clear();
-        let n_untaken = left.len();
-        left.extend(inbox.out.iter().map(|row| range_of(&row)));
-        Some((at, left, n_untaken))
+        let at = inbox.at.take_if(|at| Some(*at) != leader);
+        at.map(|_| inbox.clear()).unwrap_or_default()
     }
 
     /// It is cancelled. What never reached the client, and whether nothing of it is left.

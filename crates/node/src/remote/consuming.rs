@@ -15,6 +15,7 @@ use crate::connections::Handle;
 use crate::effects::Scope;
 use crate::mailbox::{Ready, Source};
 use crate::node::Node;
+use crate::peers::Leads;
 
 impl Node {
     /// Keeps consumers where they are, with their queue here or on the way to its leader. Whoever moves them holds this, and so
@@ -132,8 +133,12 @@ impl Node {
         let (queue, id) = (consumer.queue, consumer.spec.id);
         let leader = consumer.attached_to();
         let (untaken, is_done) = consumer.leave();
-        if is_done && let Some(far) = self.remote.far(queue) {
-            far.state.lock().consumers.remove(&id);
+        if let Some(far) = self.remote.far(queue) {
+            let mut state = far.state.lock();
+            state.consumer_left |= leader.is_none() && consumer.is_told();
+            if is_done {
+                state.consumers.remove(&id);
+            }
         }
         if let Some(leader) = leader {
             self.ask(leader, Ask::Cancel { queue, consumer: id, untaken, hand_over });
@@ -150,6 +155,11 @@ impl Node {
     ) {
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
         let Some(consumer) = self.far_consumer(queue, id).filter(|known| !known.is_gone()) else {
+            if self.leader_of(queue) != Leads::There(from) {
+                // The consumer may have moved to the new leader, and a cancel could make the
+                // old one delete the queue. It drops its consumers when it learns of the change.
+                return;
+            }
             // It was cancelled while this was on its way, or before its leader knew that it leads.
             let (untaken, hand_over) = (vec![range], HandOver::AtOnce);
             return self.ask(from, Ask::Cancel { queue, consumer: id, untaken, hand_over });

@@ -118,7 +118,7 @@ impl Node {
 /// On the leader's node.
 impl Node {
     pub(super) fn asked_credit(&self, consumer: ConsumerId, limit: u32, scope: &mut Scope<'_>) {
-        let Some(cell) = self.remote.serving.queue_of(consumer) else { return };
+        let Some(cell) = self.remote.subscribers.queue_of(consumer) else { return };
         let now = scope.now;
         self.with_queue(&cell, scope, |queue, fx| {
             queue.far_credit_changed(consumer, limit, now, fx)
@@ -126,7 +126,7 @@ impl Node {
     }
 
     pub(super) fn asked_held_up(&self, from: NodeId, consumer: ConsumerId) {
-        let Some(cell) = self.remote.serving.queue_of(consumer) else { return };
+        let Some(cell) = self.remote.subscribers.queue_of(consumer) else { return };
         if cell.queue.lock().is_wanted_elsewhere(consumer) {
             self.tell_node(from, Tell::Recall { queue: cell.id, consumer });
         }
@@ -139,10 +139,10 @@ impl Node {
         untaken: &[SeqRange],
         scope: &mut Scope<'_>,
     ) {
-        let Some(cell) = self.remote.serving.queue_of(consumer) else { return };
+        let Some(cell) = self.remote.subscribers.queue_of(consumer) else { return };
         let now = scope.now;
         self.with_queue(&cell, scope, |queue, fx| {
-            let sorted = self.remote.serving.sort(from, cell.id, &requeued(consumer, untaken));
+            let sorted = self.remote.subscribers.sort(from, cell.id, &requeued(consumer, untaken));
             let ranges: Vec<_> = sorted.present.iter().map(|done| done.range).collect();
             queue.put_back(consumer, &ranges, now, fx);
         });

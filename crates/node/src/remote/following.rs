@@ -6,9 +6,8 @@ use std::sync::Arc;
 use leveret_cluster::replication::wire::proxy::{Ask, Done, Tell};
 use leveret_cluster::replication::{Changes, Epoch, Incarnation, NodeId, SessionId};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{HandOver, QueueId, Timestamp};
+use leveret_engine::{QueueId, Timestamp};
 
-use super::asked::given_back;
 use super::consumer::row;
 use super::requests::{Question, Wanted};
 use super::settling::{requeued, settle_earlier, settle_of};
@@ -21,10 +20,17 @@ impl Node {
     /// Records of queues have changed, and the copies here do not know yet: of a queue that is led elsewhere from now on
     /// the consumers are led away.
     pub(crate) fn leaders_change(&self, changes: &Changes, now: Timestamp) {
-        for queue in changes.touched.iter().filter(|queue| !self.leads(**queue)) {
+        for queue in &changes.touched {
+            if self.leads(*queue) {
+                self.call_roll_if_elected(*queue, now);
+                continue;
+            }
             let mut scope = Scope::new(now);
             self.move_consumers(*queue, &mut scope);
             self.remote.serving.stand_down(*queue);
+            for node in self.remote.forget_consumers(*queue) {
+                self.remote.serving.turn_away(*queue, node);
+            }
             if !self.has_only_copy(*queue) {
                 self.remote.serving.forget_sessions(*queue);
             }
@@ -99,18 +105,20 @@ impl Node {
     fn move_consumers(&self, queue: QueueId, scope: &mut Scope<'_>) {
         let Some(cell) = self.queues.get(queue) else { return };
         let _held = self.hold_consumers();
-        let (name, specs, taken) = self.with_queue(&cell, scope, |queue, _| {
+        let (name, active, specs, taken) = self.with_queue(&cell, scope, |queue, _| {
             let mut taken = self.remote.without_out(queue.id(), queue.taken());
             let left = cell.copy.lock().as_mut().map(|copy| copy.take_left());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
-            (Arc::clone(queue.name()), queue.dismiss(), taken)
+            let active = queue.consumers().find(|view| view.active).map(|view| view.spec.id);
+            (Arc::clone(queue.name()), active, queue.dismiss(), taken)
         });
         let own = specs.into_iter().filter(|spec| !self.is_foreign(spec.channel.connection.0));
         let moved: Vec<_> = own
             .filter_map(|spec| {
                 let handle = self.connections.get(spec.channel.connection)?;
                 handle.note_far(queue);
-                Some(Arc::new(Consumer::moved((queue, Arc::clone(&name)), spec, handle)))
+                let (named, was_active) = ((queue, Arc::clone(&name)), active == Some(spec.id));
+                Some(Arc::new(Consumer::moved(named, spec, handle, was_active)))
             })
             .collect();
         if !moved.is_empty() || !taken.is_empty() {
@@ -155,13 +163,9 @@ impl Node {
             let moved = before.is_some_and(|before| before != leads);
             let leader = if let Leads::There(node) = leads { Some(node) } else { None };
             for consumer in state.consumers.values() {
-                let (queue, id) = (far.id, consumer.spec.id);
-                if let Some((at, untaken, n)) = consumer.turn_from(leader) {
-                    let hand_over = HandOver::AtOnce;
-                    // The next leader waits for all that clients have.
-                    state.late.extend(requeued(id, &untaken[..n]));
-                    self.ask(at, Ask::Cancel { queue, consumer: id, untaken, hand_over });
-                }
+                // The old leader is not told: it would take that for a cancel.
+                // The next leader waits for all that clients have.
+                state.late.extend(requeued(consumer.spec.id, &consumer.turn_from(leader)));
             }
             let mut consumers: Vec<_> = state.consumers.values().cloned().collect();
             consumers.sort_by_key(|consumer| consumer.spec.id);
@@ -177,7 +181,8 @@ impl Node {
                 cancelled.push(consumer);
             }
             if leads == Leads::Here {
-                state.consumers.clear();
+                // A new consumer stays until its request is answered, which may be deferred.
+                state.consumers.retain(|_, consumer| !consumer.is_told());
             }
             let late = if leads == Leads::Nobody { Vec::new() } else { state.take_late() };
             (consumers, late, std::mem::take(&mut state.ended))
@@ -189,8 +194,26 @@ impl Node {
         let open = self.remote.requests.of_queue(far.id);
         self.attach(far.id, leads, consumers, scope);
         self.ask_leader(far.id, open, scope);
+        self.report_consumers(far, (leads, epoch), scope);
         for consumer in cancelled {
             self.tell_cancelled(&consumer, scope);
+        }
+    }
+
+    /// Tells the leader of a queue that all consumers of this node have been announced.
+    fn report_consumers(&self, far: &Far, (leads, epoch): (Leads, Epoch), scope: &mut Scope<'_>) {
+        if let Leads::There(leader) = leads {
+            if self.uses_rosters() && self.remote.is_linked(leader) {
+                self.send_roster(far, leader, epoch);
+            }
+            return;
+        }
+        let consumer_left = std::mem::take(&mut far.state.lock().consumer_left);
+        if consumer_left
+            && leads == Leads::Here
+            && let Some(cell) = self.queues.get(far.id)
+        {
+            self.with_queue(&cell, scope, |queue, fx| queue.note_consumer_left(fx));
         }
     }
 
@@ -242,10 +265,13 @@ impl Node {
                     self.question(Question { queue, handle, wanted }, scope.now);
                 }
                 Leads::Here => {
-                    let (spec, now) = (consumer.local_spec(), scope.now);
+                    let now = scope.now;
                     let is_taken = self.queues.get(queue).is_some_and(|cell| {
-                        self.with_queue(&cell, scope, |queue, fx| queue.consume(spec, now, fx))
-                            .is_ok()
+                        let taken = self.with_queue(&cell, scope, |queue, fx| {
+                            self.consume_here((&cell, queue), &consumer, now, fx)
+                        });
+                        self.look_after_resume(&cell, scope);
+                        taken.is_ok()
                     });
                     if !is_taken || self.is_deleted(queue) {
                         self.tell_cancelled(&consumer, scope);
@@ -262,6 +288,7 @@ impl Node {
             return;
         }
         self.remote.serving.forget_queue(queue);
+        self.remote.forget_consumers(queue);
         if let Some(far) = self.remote.far(queue) {
             self.end_if_deleted(&far, scope);
         }
@@ -287,10 +314,11 @@ impl Node {
 
     /// A node is connected, as this start of it.
     pub(crate) fn link_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
-        let was = self.remote.linked.write().insert(node, incarnation);
         let mut scope = Scope::new(now);
+        self.drop_previous_process(node, incarnation, &mut scope);
+        let was = self.remote.linked.write().insert(node, incarnation);
         if was.is_some() {
-            self.take_leave(node, &mut scope);
+            self.suspend_node(node, &mut scope);
         }
         self.know_anew(node);
         self.share_all(node);
@@ -322,14 +350,14 @@ impl Node {
         self.finish(&mut scope);
     }
 
-    /// Nothing comes from a node any more. It may have cancelled and settled what is not known here: what its clients had
-    /// goes back, and it makes those consumers known again that are left.
+    /// Nothing comes from a node any more. It may have cancelled and settled what is not known here: its consumers are
+    /// suspended until it resumes them.
     pub(crate) fn link_silent(&self, node: NodeId, now: Timestamp) {
         self.remote.heard.write().remove(&node);
         self.forget_known(node);
         self.remote.unfit.forget(node);
         let mut scope = Scope::new(now);
-        self.take_leave(node, &mut scope);
+        self.suspend_node(node, &mut scope);
         self.finish(&mut scope);
     }
 
@@ -343,6 +371,7 @@ impl Node {
                 self.begin_again(&far, scope);
             }
         }
+        self.review_roll_calls(scope.now);
     }
 
     /// The connection to a node has ended.
@@ -350,7 +379,7 @@ impl Node {
         self.remote.linked.write().remove(&node);
         self.answer_held();
         let mut scope = Scope::new(now);
-        self.take_leave(node, &mut scope);
+        self.suspend_node(node, &mut scope);
         for far in self.remote.all_far() {
             let mut state = far.state.lock();
             state.consumers.values().for_each(|consumer| {
@@ -363,24 +392,5 @@ impl Node {
             }
         }
         self.finish(&mut scope);
-    }
-
-    /// What clients of a node had goes back to the queues here.
-    pub(super) fn take_leave(&self, node: NodeId, scope: &mut Scope<'_>) {
-        self.journal.loads.forget_gets_of(node);
-        let left = self.remote.serving.left(node);
-        let now = scope.now;
-        for (consumer, cell, ranges) in left.takers {
-            self.with_queue(&cell, scope, |queue, fx| {
-                queue.settle(&given_back(Some(consumer), ranges), now, fx);
-                queue.cancel(consumer, HandOver::AtOnce, now, fx);
-            });
-        }
-        for (queue, ranges) in left.gets {
-            let Some(cell) = self.queues.get(queue) else { continue };
-            self.with_queue(&cell, scope, |queue, fx| {
-                queue.settle(&given_back(None, ranges), now, fx);
-            });
-        }
     }
 }

@@ -77,6 +77,11 @@ impl Wanted {
         matches!(self, Self::Consuming { consumer, .. } if consumer.is_gone())
     }
 
+    /// Whether a client waits for `basic.consume-ok`.
+    fn is_new_consumer(&self) -> bool {
+        matches!(self, Self::Consuming { consumer, .. } if !consumer.is_told())
+    }
+
     fn channel(&self) -> ChannelKey {
         match self {
             Self::Consuming { channel, .. }
@@ -115,7 +120,7 @@ impl Requests {
     }
 
     /// Notes who is asked; what to ask, if the question is open and was not asked of that node.
-    fn asking(&self, number: u64, node: NodeId) -> Option<Ask> {
+    fn asking(&self, number: u64, node: NodeId, may_resume: bool) -> Option<Ask> {
         let mut inner = self.inner.lock();
         let open = inner.open.get_mut(&number)?;
         open.asked = Some(node);
@@ -123,8 +128,13 @@ impl Requests {
         Some(match &open.question.wanted {
             Wanted::Consuming { consumer, .. } => {
                 consumer.attach(Some(node));
+                let (held, was_active) = (consumer.held(), consumer.was_active());
+                let resumes = may_resume && consumer.is_told();
                 let consumer = Box::new(consumer.subscriber());
-                Ask::Consume { request: number, queue, consumer }
+                match resumes {
+                    true => Ask::Resume { request: number, queue, consumer, held, was_active },
+                    false => Ask::Consume { request: number, queue, consumer },
+                }
             }
             Wanted::Finished { consumer } => {
                 Ask::Finish { request: number, queue, consumer: consumer.spec.id }
@@ -157,6 +167,18 @@ impl Requests {
             _ => None,
         });
         consumers.collect()
+    }
+
+    /// The open requests of a queue's new consumers.
+    pub(super) fn new_consumers(&self, queue: QueueId) -> Vec<u64> {
+        let inner = self.inner.lock();
+        let is_new = |it: &Question| it.queue == queue && it.wanted.is_new_consumer();
+        inner.open.iter().filter(|(_, open)| is_new(&open.question)).map(|(n, _)| *n).collect()
+    }
+
+    fn is_new_consumer(&self, number: u64) -> bool {
+        let inner = self.inner.lock();
+        inner.open.get(&number).is_some_and(|open| open.question.wanted.is_new_consumer())
     }
 
     /// The open questions for which clients wait, by their queues.
@@ -214,11 +236,17 @@ impl Node {
         for number in open {
             match leads {
                 Leads::There(node) if self.remote.is_linked(node) => {
-                    if let Some(ask) = self.remote.requests.asking(number, node) {
+                    let (far, may_resume) = (self.remote.far(queue), self.uses_rosters());
+                    // Locked, so that no ack overtakes the list of messages that a consumer holds.
+                    let _state = far.as_ref().map(|far| far.state.lock());
+                    if let Some(ask) = self.remote.requests.asking(number, node, may_resume) {
                         self.ask(node, ask);
                     }
                 }
                 Leads::There(_) => {}
+                Leads::Here
+                    if self.defers_consumers(queue)
+                        && self.remote.requests.is_new_consumer(number) => {}
                 Leads::Here => {
                     if let Some(question) = self.remote.requests.take(number) {
                         self.answer_here(question, scope);
@@ -269,11 +297,12 @@ impl Node {
                 if let Some(far) = self.remote.far(question.queue) {
                     far.state.lock().consumers.remove(&consumer.spec.id);
                 }
-                let spec = consumer.local_spec();
                 // The answer has to be there before what the consumer is handed.
                 let turn = self.with_queue(&cell, scope, |queue, fx| {
-                    question.answer_consumer(consumer, queue.consume(spec, now, fx))
+                    let taken = self.consume_here((&cell, queue), consumer, now, fx);
+                    question.answer_consumer(consumer, taken)
                 });
+                self.look_after_resume(&cell, scope);
                 self.tell_of_turn(consumer, turn, scope);
             }
             Wanted::Finished { consumer } => finish(consumer),

@@ -1,34 +1,24 @@
-//! What this node, as the leader of a queue, knows of publishers and consumers of other nodes, and of its own publishers
+//! What this node, as the leader of a queue, knows of publishers of other nodes, and of its own publishers
 //! to queues with several copies.
 
 mod positions;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
-use leveret_cluster::replication::wire::proxy::Done;
 use leveret_cluster::replication::{Epoch, Known, NodeId, Numbers, SessionId};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{ConsumerId, QueueId, SeqRange, SettleOutcome};
+use leveret_engine::{QueueId, SettleOutcome};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use super::consumer::{range_of, row};
 use super::home_of;
 use crate::id_map::IdMap;
-use crate::queues::QueueCell;
-
-/// Bytes that may be on their way to one consumer of another node: what its connection takes in one call, a few times.
-pub(crate) const ROOM_BYTES: u64 = 1024 * 1024;
 
 /// What this node does for others.
 #[derive(Default)]
 pub(crate) struct Serving {
     sessions: Mutex<BTreeMap<(QueueId, SessionId), Session>>,
-    takers: Mutex<IdMap<ConsumerId, Taker>>,
-    /// What other nodes got by `basic.get` and have not settled.
-    gets: Mutex<IdMap<(NodeId, QueueId), RangeSet>>,
     /// Who is to be told when this node leads a queue.
     turned_away: Mutex<IdMap<QueueId, SmallVec<[NodeId; 2]>>>,
 }
@@ -119,39 +109,6 @@ impl Session {
 /// Publishes before these were lost on the way.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Missing;
-
-/// A consumer of another node.
-struct Taker {
-    node: NodeId,
-    cell: Arc<QueueCell>,
-    /// How many more bytes may be on their way.
-    room: u64,
-    /// What was sent and is not settled.
-    out: RangeSet,
-    /// Whether it was told of something to take when it had no room.
-    waiting: bool,
-    gone: bool,
-}
-
-/// Messages that nodes settle: those that were delivered since this node leads, and those before.
-#[derive(Default)]
-pub(crate) struct Sorted {
-    pub(crate) present: Vec<Done>,
-    pub(crate) earlier: Vec<Done>,
-}
-
-/// What a node leaves behind when the connection to it ends.
-#[derive(Default)]
-pub(crate) struct Left {
-    /// Consumers, their queues and what they had.
-    pub(crate) takers: Vec<(ConsumerId, Arc<QueueCell>, Vec<SeqRange>)>,
-    /// What it got.
-    pub(crate) gets: Vec<(QueueId, Vec<SeqRange>)>,
-}
-
-fn ranges(set: &RangeSet) -> Vec<SeqRange> {
-    set.iter().map(|row| range_of(&row)).collect()
-}
 
 impl Serving {
     /// Takes in `n` publishes from number `first` on; all behind `after` and before `first` are settled. `log` is in which
@@ -252,170 +209,18 @@ impl Serving {
         let of_queue = sessions.keys().filter(|(of, _)| *of == queue);
         nodes.extend(of_queue.map(|(_, session)| home_of(session.channel)));
         drop(sessions);
-        let takers = self.takers.lock();
-        nodes.extend(takers.values().filter(|it| it.cell.id == queue).map(|taker| taker.node));
-        drop(takers);
-        self.forget_consumers(queue);
         nodes.into_iter().for_each(|node| self.turn_away(queue, node));
     }
 
-    /// A queue is gone: what was known of its publishers and consumers is of no use.
+    /// A queue is gone: what was known of its publishers is of no use.
     pub(crate) fn forget_queue(&self, queue: QueueId) {
         self.forget_sessions(queue);
-        self.forget_consumers(queue);
         self.turned_away.lock().remove(&queue);
     }
 
     /// Another copy of a queue may lead: its log says what it knows of publishes.
     pub(crate) fn forget_sessions(&self, queue: QueueId) {
         self.sessions.lock().retain(|(of, _), _| *of != queue);
-    }
-
-    fn forget_consumers(&self, queue: QueueId) {
-        self.gets.lock().retain(|(_, of), _| *of != queue);
-        self.takers.lock().retain(|_, taker| taker.cell.id != queue);
-    }
-
-    /// Of what was taken from a queue that which clients of this node have.
-    pub(crate) fn without_out(&self, queue: QueueId, taken: Vec<SeqRange>) -> RangeSet {
-        let mut own = RangeSet::new();
-        taken.into_iter().for_each(|range| own.insert(row(range)));
-        let (takers, gets) = (self.takers.lock(), self.gets.lock());
-        let takers = takers.values().filter(|taker| taker.cell.id == queue).map(|taker| &taker.out);
-        let gets = gets.iter().filter(|((_, of), _)| *of == queue).map(|(_, out)| out);
-        takers.chain(gets).flat_map(RangeSet::iter).for_each(|range| _ = own.remove(range));
-        own
-    }
-
-    /// A consumer of another node is about to be added. What it had, if it is here already: its node did not know that. The
-    /// caller holds the queue's lock.
-    pub(crate) fn add_taker(
-        &self,
-        consumer: ConsumerId,
-        node: NodeId,
-        cell: &Arc<QueueCell>,
-    ) -> Option<Vec<SeqRange>> {
-        let mut takers = self.takers.lock();
-        let before = takers.remove(&consumer);
-        let taker = Taker {
-            node,
-            cell: Arc::clone(cell),
-            room: ROOM_BYTES,
-            out: RangeSet::new(),
-            waiting: false,
-            gone: false,
-        };
-        takers.insert(consumer, taker);
-        before.map(|before| ranges(&before.out))
-    }
-
-    pub(crate) fn drop_taker(&self, consumer: ConsumerId) -> Option<NodeId> {
-        self.takers.lock().remove(&consumer).map(|taker| taker.node)
-    }
-
-    /// The queue of a consumer of another node.
-    pub(crate) fn queue_of(&self, consumer: ConsumerId) -> Option<Arc<QueueCell>> {
-        self.takers.lock().get(&consumer).map(|taker| Arc::clone(&taker.cell))
-    }
-
-    /// Where a consumer is and how many more bytes may be on their way to it; `None` if there is no room: then it is served when
-    /// there is some.
-    pub(crate) fn room(&self, consumer: ConsumerId) -> Option<(NodeId, u64)> {
-        let mut takers = self.takers.lock();
-        let taker = takers.get_mut(&consumer).filter(|taker| !taker.gone)?;
-        taker.waiting = taker.room == 0;
-        (!taker.waiting).then_some((taker.node, taker.room))
-    }
-
-    /// Notes what is being sent to a consumer, and says how many of these messages it has already; `None` if it is gone.
-    pub(crate) fn sending(
-        &self,
-        consumer: ConsumerId,
-        range: SeqRange,
-        weight: u64,
-    ) -> Option<u32> {
-        let mut takers = self.takers.lock();
-        let taker = takers.get_mut(&consumer)?;
-        taker.room = taker.room.saturating_sub(weight);
-        let before = taker.out.len();
-        taker.out.insert(row(range));
-        let new = taker.out.len() - before;
-        Some(range.n.saturating_sub(new as u32))
-    }
-
-    /// A consumer has been handed some of what is on its way; says whether something waits for that.
-    pub(crate) fn more_room(&self, node: NodeId, consumer: ConsumerId, bytes: u64) -> bool {
-        let mut takers = self.takers.lock();
-        let taker = takers.get_mut(&consumer).filter(|taker| taker.node == node);
-        let Some(taker) = taker else { return false };
-        taker.room = taker.room.saturating_add(bytes).min(ROOM_BYTES);
-        std::mem::take(&mut taker.waiting)
-    }
-
-    /// Sorts what a node settles of a queue by whether it was delivered to it since this node leads.
-    pub(crate) fn sort(&self, node: NodeId, queue: QueueId, settles: &[Done]) -> Sorted {
-        let mut sorted = Sorted::default();
-        let (mut takers, mut gets) = (self.takers.lock(), self.gets.lock());
-        for done in settles {
-            let mut none = RangeSet::new();
-            let out = match done.consumer {
-                Some(consumer) => {
-                    takers.get_mut(&consumer).filter(|taker| taker.node == node).map(|t| &mut t.out)
-                }
-                None => gets.get_mut(&(node, queue)),
-            };
-            let out = out.unwrap_or(&mut none);
-            let all = row(done.range);
-            let mut at = all.start;
-            while at < all.end {
-                let (end, is_out) = out.stretch(at..all.end);
-                let part = Done { range: range_of(&(at..end)), ..*done };
-                if is_out {
-                    out.remove(at..end);
-                    sorted.present.push(part);
-                } else {
-                    sorted.earlier.push(part);
-                }
-                at = end;
-            }
-            if let Some(consumer) = done.consumer
-                && takers.get(&consumer).is_some_and(|taker| taker.gone && taker.out.is_empty())
-            {
-                takers.remove(&consumer);
-            }
-        }
-        sorted
-    }
-
-    /// A consumer of another node is cancelled. What it has stays with its channel.
-    pub(crate) fn leave(&self, node: NodeId, consumer: ConsumerId) {
-        let mut takers = self.takers.lock();
-        let Some(taker) = takers.get_mut(&consumer).filter(|taker| taker.node == node) else {
-            return;
-        };
-        taker.gone = true;
-        if taker.out.is_empty() {
-            takers.remove(&consumer);
-        }
-    }
-
-    /// A node has got a message.
-    pub(crate) fn got(&self, node: NodeId, queue: QueueId, range: SeqRange) {
-        self.gets.lock().entry((node, queue)).or_default().insert(row(range));
-    }
-
-    /// The connection to a node has ended.
-    pub(crate) fn left(&self, node: NodeId) -> Left {
-        let takers =
-            self.takers.lock().extract_if(|_, taker| taker.node == node).collect::<Vec<_>>();
-        let gets = self.gets.lock().extract_if(|(of, _), _| *of == node).collect::<Vec<_>>();
-        Left {
-            takers: takers
-                .into_iter()
-                .map(|(consumer, taker)| (consumer, taker.cell, ranges(&taker.out)))
-                .collect(),
-            gets: gets.into_iter().map(|((_, queue), out)| (queue, ranges(&out))).collect(),
-        }
     }
 
     /// The sessions of a node's earlier starts will not publish any more.
@@ -518,19 +323,5 @@ mod tests {
         // What is not durable yet is not taken for that, whatever the next log began with.
         let log = Some((Epoch(5), Known { logged: numbers(4, 0..0), committed: numbers(4, 0..0) }));
         assert_eq!(serving.admit(KEY, (3, 4, 1), log), Ok(Admitted::default()));
-    }
-
-    #[test]
-    fn what_was_delivered_by_another_leader_is_told_apart() {
-        let serving = Serving::default();
-        let range = |first, n| SeqRange { first: leveret_engine::Seq(first), n };
-        serving.got(NodeId(2), QueueId(1), range(3, 2));
-        let how = leveret_cluster::replication::wire::proxy::How::Ack;
-        let done = Done { consumer: None, range: range(2, 3), how };
-        let sorted = serving.sort(NodeId(2), QueueId(1), &[done]);
-        assert_eq!(sorted.present, [Done { range: range(3, 2), ..done }]);
-        assert_eq!(sorted.earlier, [Done { range: range(2, 1), ..done }]);
-        let again = serving.sort(NodeId(2), QueueId(1), &[done]);
-        assert_eq!(again.earlier, [done]);
     }
 }

@@ -161,6 +161,8 @@ impl Node {
     fn settle_here(&self, far: &Far, settles: &[Settle], scope: &mut Scope<'_>) -> bool {
         let (present, earlier) = {
             let mut state = far.state.lock();
+            // Consumers that have yet to move here must not resume with these messages.
+            settles.iter().for_each(|settle| state.note(settle));
             if state.earlier.is_empty() {
                 return false;
             }
@@ -240,6 +242,13 @@ pub(super) fn settle_earlier(
 fn note_done(queue: &Queue, cell: &QueueCell, settles: &[Settle]) {
     if let Some(copy) = cell.copy.lock().as_mut().filter(|_| queue.leads()) {
         settles.iter().for_each(|settle| copy.note_done(row(settle.range)));
+    }
+}
+
+/// A new leader need not wait for messages that a resumed consumer holds: they are not ready.
+pub(super) fn note_held(cell: &QueueCell, held: &[SeqRange]) {
+    if let Some(copy) = cell.copy.lock().as_mut() {
+        held.iter().for_each(|range| copy.note_done(row(*range)));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Clients on one node that work with queues of another.
 
 mod credit;
+mod failover;
 mod seeds;
 mod support;
 mod transient;

@@ -33,6 +33,7 @@ impl Node {
                 self.cancelled_by_leader(from, queue, consumer, &mut scope)
             }
             Tell::Recall { queue, consumer } => self.recalled(from, queue, consumer),
+            Tell::RollCall { queue, epoch } => self.roll_called(from, queue, epoch),
             Tell::Reply { token, block } => self.replied(from, &token, &block),
             Tell::Answer { request, queue, told } => {
                 self.answered(from, (request, queue), told, &mut scope);

@@ -60,6 +60,7 @@ impl Node {
         let mut queues: Vec<_> = self.queues.all().iter().map(|cell| cell.id).collect();
         queues.sort_unstable();
         for queue in queues {
+            self.call_roll_if_elected(queue, now);
             self.learn_of(queue, now);
         }
     }

@@ -1,8 +1,8 @@
 //! What the node of a client and the leader of a queue tell each other, so that a client may be connected to any node.
 //!
 //! An [`Ask`] goes to the leader, a [`Tell`] comes from it. Both are read in the order they were sent in; when a
-//! connection ends they may be lost, and then the leader has given back what was delivered over it, and the client's
-//! node sends again what was not answered.
+//! connection ends they may be lost: the leader then suspends that node's consumers, and the client's node sends
+//! every unanswered request again and resumes its consumers.
 
 use super::super::ids::{Epoch, SessionId};
 use super::super::shared_bytes;
@@ -145,6 +145,41 @@ pub enum Ask {
         /// What never reached the client.
         untaken: Vec<SeqRange>,
     },
+    /// A consumer continues after a link reset or a leader change. Answered by
+    /// [`Told::Consuming`]. Feature level 1.
+    Resume {
+        /// For the answer.
+        request: u64,
+        /// The queue.
+        queue: QueueId,
+        /// The consumer.
+        consumer: Box<Subscriber>,
+        /// The messages that its client holds unacknowledged.
+        held: Vec<SeqRange>,
+        /// Whether it has received messages, so that it was the single active consumer.
+        was_active: bool,
+    },
+    /// All of a node's consumers of a queue, sent after their [`Ask::Resume`] and in answer to
+    /// [`Tell::RollCall`]. Feature level 1.
+    Roster {
+        /// The queue.
+        queue: QueueId,
+        /// The consumers.
+        roster: Roster,
+    },
+}
+
+/// The consumers that one node has for one queue.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Roster {
+    /// Consumers whose clients have received `basic.consume-ok`.
+    pub running: Vec<ConsumerId>,
+    /// Consumers whose clients still wait for it.
+    pub starting: Vec<ConsumerId>,
+    /// Unacknowledged messages of cancelled consumers and of `basic.get`.
+    pub held: Vec<SeqRange>,
+    /// Whether a client cancelled a consumer while no leader could be told.
+    pub consumer_left: bool,
 }
 
 /// What a node has that is not durable, for the others to know.
@@ -225,6 +260,13 @@ pub enum Tell {
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
+    },
+    /// The leader requests an [`Ask::Roster`]. Feature level 1.
+    RollCall {
+        /// The queue.
+        queue: QueueId,
+        /// The epoch in which the sender leads it.
+        epoch: Epoch,
     },
 }
 

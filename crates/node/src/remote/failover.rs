@@ -1,0 +1,373 @@
+//! Keeps consumers intact across link resets and leader changes.
+//!
+//! ```text
+//!  consumer's node                     leader
+//!                  (link lost)         suspends the node's consumers
+//!                  ◀── RollCall ──     repeated until answered
+//!                  ─── Resume ───▶     one per consumer, with the messages it holds
+//!                  ─── Roster ───▶     consumers that are not listed have left
+//! ```
+//!
+//! Only a client leaving, or its node being given up, cancels a consumer.
+//! [`super::roll_call`] has the timeouts.
+
+use std::sync::Arc;
+
+use leveret_cluster::replication::wire::Frame;
+use leveret_cluster::replication::wire::proxy::{Ask, Roster, Tell};
+use leveret_cluster::replication::{
+    ClusterCommand, Epoch, FeatureLevel, Incarnation, NodeId, NodeState,
+};
+use leveret_engine::seq::RangeSet;
+use leveret_engine::{
+    BrokerError, ConsumerId, Effects, HandOver, Queue, QueueId, Resumed, SeqRange, Timestamp,
+};
+
+use super::consumer::{ranges_of, row};
+use super::roll_call::{PeerState, SingleActive, Step};
+use super::settling::note_held;
+use super::{Consumer, Far, State};
+use crate::effects::Scope;
+use crate::node::Node;
+use crate::peers::Leads;
+use crate::queues::QueueCell;
+
+/// Later than every epoch: selects consumers whenever they subscribed.
+const ANY_EPOCH: Epoch = Epoch(u64::MAX);
+
+/// The leader's side.
+impl Node {
+    /// Whether all nodes understand [`Ask::Resume`], [`Ask::Roster`] and [`Tell::RollCall`].
+    pub(super) fn uses_rosters(&self) -> bool {
+        self.feature_level() >= FeatureLevel::V1
+    }
+
+    /// Whether a new consumer of a queue led here has to wait until existing ones have resumed.
+    pub(crate) fn defers_consumers(&self, queue: QueueId) -> bool {
+        self.membership().is_some() && self.remote.roll_calls.lock().is_gathering(queue)
+    }
+
+    /// Starts a roll call if this node has become the leader of a queue that had another before.
+    pub(crate) fn call_roll_if_elected(&self, queue: QueueId, now: Timestamp) {
+        let (leads, epoch) = self.reign_of(queue);
+        if leads != Leads::Here || !self.remote.roll_calls.lock().is_new_epoch(queue, epoch) {
+            return;
+        }
+        let Some(cell) = self.queues.get(queue) else { return };
+        let mut scope = Scope::new(now);
+        // There are some if this node skipped another leader's epoch by installing a snapshot.
+        for node in self.remote.subscribers.nodes_before(queue, epoch) {
+            self.suspend_consumers(&cell, node, epoch, &mut scope);
+        }
+        self.observe_peers(now);
+        let holds_deliveries = self.uses_rosters();
+        self.with_queue(&cell, &mut scope, |queue, _| {
+            if queue.is_stream() {
+                return;
+            }
+            let single_active = match queue.settings().single_active_consumer {
+                true => SingleActive::Yes,
+                false => SingleActive::No,
+            };
+            let takeover = holds_deliveries.then_some(single_active);
+            self.remote.roll_calls.lock().take_over((cell.id, epoch), takeover, now);
+        });
+        self.review_roll_call(&cell, &mut scope);
+        self.finish(&mut scope);
+    }
+
+    /// Suspends all consumers of a node, since frames to or from it may have been lost.
+    pub(super) fn suspend_node(&self, node: NodeId, scope: &mut Scope<'_>) {
+        self.journal.loads.forget_gets_of(node);
+        for queue in self.remote.subscribers.queues_of(node) {
+            if let Some(cell) = self.queues.get(queue) {
+                self.suspend_consumers(&cell, node, ANY_EPOCH, scope);
+            }
+        }
+    }
+
+    /// Cancels the consumers of a node's previous process, whose ids the new one uses again.
+    pub(super) fn drop_previous_process(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        scope: &mut Scope<'_>,
+    ) {
+        let now = scope.now;
+        if !self.remote.roll_calls.lock().connected(node, incarnation, now) {
+            return;
+        }
+        self.remote.purges.forget_node(node);
+        self.suspend_node(node, scope);
+        for queue in self.remote.subscribers.queues_of(node) {
+            let Some(cell) = self.queues.get(queue) else { continue };
+            self.with_queue(&cell, scope, |queue, fx| {
+                self.drop_unlisted(queue, node, &Roster::default(), now, fx);
+            });
+        }
+    }
+
+    /// Suspends a node's consumers of one queue that subscribed before `epoch`.
+    pub(super) fn suspend_consumers(
+        &self,
+        cell: &Arc<QueueCell>,
+        node: NodeId,
+        epoch: Epoch,
+        scope: &mut Scope<'_>,
+    ) {
+        let now = scope.now;
+        self.with_queue(cell, scope, |queue, fx| {
+            let suspended = self.remote.subscribers.suspend(cell.id, node, epoch);
+            if queue.is_stream() {
+                // A reader owns no messages, and resumes by its offset.
+                self.drop_unlisted(queue, node, &Roster::default(), now, fx);
+                return;
+            }
+            suspended.into_iter().for_each(|consumer| queue.suspend(consumer, now, fx));
+            self.remote.roll_calls.lock().expect(cell.id, node, now);
+        });
+        self.advance_roll_call(cell, scope);
+    }
+
+    /// Requeues the lost messages of a node and cancels its suspended consumers, except those
+    /// that the roster lists. Returns the cancelled consumers.
+    fn drop_unlisted(
+        &self,
+        queue: &mut Queue,
+        node: NodeId,
+        roster: &Roster,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Vec<ConsumerId> {
+        let subscribers = &self.remote.subscribers;
+        let is_listed = |id| roster.running.contains(&id) || roster.starting.contains(&id);
+        for (consumer, lost) in subscribers.release((queue.id(), node), &roster.held, is_listed) {
+            queue.release_taken(consumer, &lost, now, fx);
+        }
+        let mut left = subscribers.suspended(queue.id(), node);
+        left.retain(|id| !is_listed(*id));
+        for &consumer in &left {
+            subscribers.leave(node, consumer);
+            queue.cancel(consumer, HandOver::AtOnce, now, fx);
+        }
+        left
+    }
+
+    /// Takes the roster that a node sent in `epoch`.
+    pub(super) fn asked_roster(
+        &self,
+        (from, epoch): (NodeId, Epoch),
+        queue: QueueId,
+        roster: &Roster,
+        scope: &mut Scope<'_>,
+    ) {
+        // A roster of another epoch says nothing of this one; the roll call is repeated.
+        let cell = self.queues.get(queue).filter(|_| epoch == self.epoch_of(queue));
+        let (Some(cell), now) = (cell, scope.now) else { return };
+        // The frame may have overtaken the thread that applies the election.
+        self.call_roll_if_elected(queue, now);
+        self.with_queue(&cell, scope, |queue, fx| {
+            self.drop_unlisted(queue, from, roster, now, fx);
+            let subscribers = &self.remote.subscribers;
+            if roster.running.iter().all(|id| subscribers.is_attached(*id))
+                && subscribers.suspended(cell.id, from).is_empty()
+            {
+                self.remote.roll_calls.lock().answered(cell.id, from);
+            } else {
+                // If its consumers are still missing when their messages are released, it is
+                // asked to resume them.
+                self.remote.serving.turn_away(cell.id, from);
+            }
+            if roster.consumer_left {
+                queue.note_consumer_left(fx);
+            }
+        });
+        self.advance_roll_call(&cell, scope);
+    }
+
+    /// Acts on a Raft command that says that a node's process has ended.
+    pub(crate) fn note_fenced(&self, command: &ClusterCommand, now: Timestamp) {
+        let ClusterCommand::Fence { node, lease_over, .. } = *command else { return };
+        let is_other = self.membership().is_some_and(|me| me.node != node);
+        // A fence does not wait for the lease only if the node's host refuses connections.
+        if is_other && !lease_over && !self.peers.metadata().is_live(node) {
+            self.remote.roll_calls.lock().observe(node, PeerState::Stopped, now);
+        }
+        self.review_roll_calls(now);
+    }
+
+    /// Repeats unanswered roll calls and applies their timeouts.
+    pub(crate) fn review_roll_calls(&self, now: Timestamp) {
+        self.observe_peers(now);
+        let queues = self.remote.roll_calls.lock().queues();
+        for queue in queues {
+            let mut scope = Scope::new(now);
+            match self.queues.get(queue) {
+                Some(cell) => self.review_roll_call(&cell, &mut scope),
+                None => self.remote.roll_calls.lock().forget(queue),
+            }
+            self.finish(&mut scope);
+        }
+    }
+
+    fn observe_peers(&self, now: Timestamp) {
+        let Some(me) = self.membership() else { return };
+        let mut nodes = self.remote.roll_calls.lock().peers();
+        let states: Vec<_> = self.with_metadata(|metadata| {
+            nodes.retain(|node| metadata.is_forgotten(*node));
+            let members = metadata.nodes().filter(|(node, _)| *node != me.node);
+            let forgotten = nodes.into_iter().map(|node| (node, NodeState::Stopped));
+            members.map(|(node, record)| (node, record.state)).chain(forgotten).collect()
+        });
+        for (node, state) in states {
+            let state = match state {
+                NodeState::Stopped => PeerState::Stopped,
+                NodeState::Fenced => PeerState::Fenced,
+                _ if self.remote.is_linked(node) => PeerState::Linked,
+                _ => PeerState::Unlinked,
+            };
+            self.remote.roll_calls.lock().observe(node, state, now);
+        }
+    }
+
+    fn review_roll_call(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
+        let (id, epoch, now) = (cell.id, self.epoch_of(cell.id), scope.now);
+        let peers_answer = self.uses_rosters();
+        self.with_queue(cell, scope, |queue, fx| {
+            let steps = self.remote.roll_calls.lock().steps(id, peers_answer, now);
+            for (node, step) in steps {
+                match step {
+                    Step::Ask => self.tell_node(node, Tell::RollCall { queue: id, epoch }),
+                    Step::Release => {
+                        let released = self.remote.subscribers.release((id, node), &[], |_| false);
+                        for (consumer, lost) in released {
+                            queue.release_taken(consumer, &lost, now, fx);
+                        }
+                        self.call_back(id);
+                    }
+                    Step::GiveUp => {
+                        for consumer in self.drop_unlisted(queue, node, &Roster::default(), now, fx)
+                        {
+                            self.tell_node(node, Tell::Cancelled { queue: id, consumer });
+                        }
+                    }
+                }
+            }
+        });
+        self.advance_roll_call(cell, scope);
+    }
+
+    /// Brings the queue in line with its roll call, and admits the consumers that had to wait.
+    fn advance_roll_call(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
+        let now = scope.now;
+        let has_gathered = self.with_queue(cell, scope, |queue, fx| {
+            let mut calls = self.remote.roll_calls.lock();
+            let was_gathering = calls.is_gathering(cell.id);
+            let wait = calls.advance(cell.id, now);
+            let has_gathered = was_gathering && !calls.is_gathering(cell.id);
+            drop(calls);
+            queue.set_consumer_wait(wait, now, fx);
+            has_gathered
+        });
+        if has_gathered {
+            let _held = self.hold_consumers();
+            self.ask_leader(cell.id, self.remote.requests.new_consumers(cell.id), scope);
+            self.call_back(cell.id);
+        }
+    }
+
+    /// Adds a consumer of a local client to a queue that this node now leads. The caller holds the
+    /// queue's lock and calls [`Self::look_after_resume`] afterwards.
+    pub(super) fn consume_here(
+        &self,
+        (cell, queue): (&QueueCell, &mut Queue),
+        consumer: &Consumer,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Result<(), BrokerError> {
+        let spec = consumer.local_spec();
+        let Some(far) = self.remote.far(cell.id).filter(|_| consumer.is_told()) else {
+            return queue.consume(spec, now, fx);
+        };
+        let (mut state, was_active) = (far.state.lock(), consumer.was_active());
+        // The client may have settled some of its messages since the leader changed.
+        let held = state.still_held(&consumer.held());
+        let resumed = Resumed { held: &held, lost: &[], was_active };
+        let adopted = queue.resume(spec, resumed, now, fx)?;
+        adopted.iter().for_each(|range| _ = state.earlier.remove(row(*range)));
+        drop(state);
+        self.note_resumed(cell, &adopted, was_active);
+        Ok(())
+    }
+
+    /// Starts deliveries that waited for a consumer that has now resumed.
+    pub(super) fn look_after_resume(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
+        self.advance_roll_call(cell, scope);
+        self.look_after(cell, scope);
+    }
+
+    /// A consumer has resumed, so a new leader need not wait for its messages to be settled.
+    pub(super) fn note_resumed(&self, cell: &QueueCell, adopted: &[SeqRange], was_active: bool) {
+        note_held(cell, adopted);
+        if was_active {
+            self.remote.roll_calls.lock().active_resumed(cell.id);
+        }
+    }
+}
+
+/// The side of the consumers' node.
+impl Node {
+    /// Sends the roster of a queue to its leader, behind the requests that resume its consumers.
+    pub(super) fn send_roster(&self, far: &Far, leader: NodeId, epoch: Epoch) {
+        // Locked while it is sent, so that no consumer starts or ends in between.
+        let mut state = far.state.lock();
+        let ask = Ask::Roster { queue: far.id, roster: state.roster() };
+        self.send_frame(leader, Frame::Ask(epoch, ask));
+    }
+
+    /// Answers a roll call. While consumers have yet to move to that leader, the move answers it.
+    pub(super) fn roll_called(&self, from: NodeId, queue: QueueId, epoch: Epoch) {
+        let _held = self.hold_consumers();
+        let cell = self.queues.get(queue);
+        if cell.is_some_and(|cell| cell.queue.lock().consumers().next().is_some()) {
+            return;
+        }
+        let Some(far) = self.remote.far(queue) else {
+            let ask = Ask::Roster { queue, roster: Roster::default() };
+            return self.send_frame(from, Frame::Ask(epoch, ask));
+        };
+        // Otherwise acks that the leader has not seen may still wait here.
+        let is_followed = far.state.lock().followed == Some((Leads::There(from), epoch));
+        if is_followed || far.state.lock().followed.is_none() {
+            self.send_roster(&far, from, epoch);
+        }
+    }
+}
+
+impl State {
+    fn roster(&mut self) -> Roster {
+        let consumer_left = std::mem::take(&mut self.consumer_left);
+        let mut roster =
+            Roster { held: ranges_of(&self.earlier), consumer_left, ..Roster::default() };
+        let mut consumers: Vec<_> = self.consumers.values().collect();
+        consumers.sort_by_key(|consumer| consumer.spec.id);
+        for consumer in consumers {
+            match (consumer.is_gone(), consumer.is_told()) {
+                (true, _) => roster.held.extend(consumer.held()),
+                (false, true) => roster.running.push(consumer.spec.id),
+                (false, false) => roster.starting.push(consumer.spec.id),
+            }
+        }
+        roster
+    }
+
+    /// The part of `ranges` that clients have from earlier leaders and have not settled.
+    fn still_held(&self, ranges: &[SeqRange]) -> Vec<SeqRange> {
+        let mut held = RangeSet::new();
+        ranges.iter().for_each(|range| held.insert(row(*range)));
+        let mut settled = held.clone();
+        self.earlier.iter().for_each(|range| _ = settled.remove(range));
+        settled.iter().for_each(|range| _ = held.remove(range));
+        ranges_of(&held)
+    }
+}

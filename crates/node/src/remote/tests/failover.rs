@@ -1,0 +1,318 @@
+//! Link resets, leader moves and pauses are invisible to consumers.
+
+use leveret_engine::command::QueueDeclare;
+use leveret_engine::parameter::ParameterValue;
+use leveret_engine::{Command, ConsumerId, ConsumerSpec, Delivery, QueueId, Settlement};
+use leveret_protocol::{Answer, Call};
+
+use super::support::{Cluster, NOW, durable};
+use crate::testing::{Client, World, bodies};
+
+/// Three nodes with one replicated queue, which node 0 leads.
+struct Scene {
+    world: World,
+    queue: QueueId,
+}
+
+fn auto_delete(declare: &mut QueueDeclare) {
+    declare.auto_delete = true;
+}
+
+fn single_active(declare: &mut QueueDeclare) {
+    declare.arguments.insert("x-queue-type", "quorum");
+    declare.arguments.insert("x-single-active-consumer", true);
+}
+
+impl Scene {
+    fn new(seed: u64, with: impl FnOnce(&mut QueueDeclare)) -> Self {
+        let mut world = World::new(3, seed);
+        world.set_policy("q", &[("ha-mode", ParameterValue::String("all".into()))]);
+        let mut declare = durable("q");
+        with(&mut declare);
+        world.agree(0, Command::DeclareQueue(declare));
+        let queue = world.metadata().queues().next().unwrap().0;
+        world.run_until("three replicas", |world| world.in_sync(queue).len() == 3);
+        world.run_for(1_000);
+        Self { world, queue }
+    }
+
+    fn client(&self, on: usize) -> Client {
+        let mut client = Client::new(self.world.node(on).unwrap(), self.world.time());
+        client.persistent = true;
+        client
+    }
+
+    fn publish(&mut self, on: usize, bodies: &[&str]) {
+        self.client(on).publish(self.queue, bodies);
+        self.run(100);
+    }
+
+    fn consume_as(
+        &mut self,
+        on: usize,
+        with: impl FnOnce(&mut ConsumerSpec),
+    ) -> (Client, ConsumerId) {
+        let mut client = self.client(on);
+        let mut spec = client.spec(2);
+        with(&mut spec);
+        let id = client.consume(self.queue, spec);
+        self.run(100);
+        (client, id)
+    }
+
+    fn consume(&mut self, on: usize) -> (Client, ConsumerId) {
+        self.consume_as(on, |_| {})
+    }
+
+    fn run(&mut self, ms: u64) {
+        self.world.pump();
+        self.world.run_for(ms);
+    }
+
+    fn take(&self, client: &mut Client) -> Vec<Delivery> {
+        client.now = self.world.time();
+        client.take()
+    }
+
+    fn settle(&mut self, client: &mut Client, deliveries: &[Delivery], how: Settlement) {
+        client.now = self.world.time();
+        deliveries.iter().for_each(|delivery| client.settle(self.queue, delivery, how));
+    }
+
+    fn cancel(&mut self, client: &mut Client, id: ConsumerId) {
+        client.now = self.world.time();
+        client.cancel(self.queue, id);
+        self.run(100);
+        client.look();
+        self.run(100);
+    }
+
+    fn exists(&self) -> bool {
+        self.world.metadata().queue(self.queue).is_some()
+    }
+
+    /// The ready and the unacknowledged messages on the leader.
+    fn counts(&self) -> (u64, u64) {
+        let leader = self.world.node(self.world.leader(self.queue).unwrap()).unwrap();
+        let counts = leader.queues.get(self.queue).unwrap().queue.lock().counts();
+        (counts.ready, counts.unacked)
+    }
+
+    fn disturb(&mut self, fault: Fault, consumer_on: usize) {
+        let leader = self.world.leader(self.queue).unwrap();
+        let third = (0..3).find(|node| ![leader, consumer_on].contains(node)).unwrap();
+        match fault {
+            Fault::MoveToThird => self.world.move_leader(self.queue, third),
+            Fault::MoveToConsumer => self.world.move_leader(self.queue, consumer_on),
+            Fault::ResetToLeader => self.world.flap(consumer_on, leader),
+            Fault::ResetFromLeader => self.world.flap(leader, consumer_on),
+            Fault::CrashLeader => self.world.crash(leader, 0),
+            Fault::PauseLeader => self.pause(leader),
+            Fault::PauseConsumer => self.pause(consumer_on),
+        }
+        self.run(20_000);
+    }
+
+    /// Seven seconds without a sign of life, in which the node's links time out.
+    fn pause(&mut self, node: usize) {
+        let others = (0..3).filter(|other| *other != node);
+        self.world.hang(node, 7_000);
+        self.run(4_000);
+        others.clone().for_each(|other| self.world.cut(node, other));
+        self.run(3_000);
+        others.for_each(|other| self.world.mend(node, other));
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    MoveToThird,
+    MoveToConsumer,
+    ResetToLeader,
+    ResetFromLeader,
+    CrashLeader,
+    PauseLeader,
+    PauseConsumer,
+}
+
+const FAULTS: [Fault; 7] = [
+    Fault::MoveToThird,
+    Fault::MoveToConsumer,
+    Fault::ResetToLeader,
+    Fault::ResetFromLeader,
+    Fault::CrashLeader,
+    Fault::PauseLeader,
+    Fault::PauseConsumer,
+];
+
+/// Every fault with several seeds, which vary the order in which nodes learn of it.
+fn cases() -> impl Iterator<Item = (Fault, u64)> {
+    FAULTS.into_iter().flat_map(|fault| (0..6).map(move |seed| (fault, seed)))
+}
+
+#[test]
+fn an_auto_delete_queue_stays_until_its_client_cancels() {
+    for (fault, seed) in cases() {
+        let mut scene = Scene::new(seed, auto_delete);
+        let (mut client, id) = scene.consume(1);
+        scene.disturb(fault, 1);
+        client.look();
+        assert!(scene.exists() && client.cancelled.is_empty(), "{fault:?} {seed}");
+        scene.cancel(&mut client, id);
+        assert!(!scene.exists(), "{fault:?} {seed}");
+    }
+}
+
+#[test]
+fn a_queue_does_not_expire_under_a_consumer_that_is_cut_off() {
+    let mut scene = Scene::new(1, |declare| _ = declare.arguments.insert("x-expires", 3_000));
+    let (_client, _) = scene.consume(1);
+    scene.world.cut(0, 1);
+    scene.run(8_000);
+    assert!(scene.exists());
+}
+
+#[test]
+fn a_new_leader_does_not_take_the_first_consumer_that_leaves_for_the_last() {
+    let mut scene = Scene::new(2, auto_delete);
+    let ((mut leaves, id), (_stays, _)) = (scene.consume(1), scene.consume(2));
+    scene.world.cut(1, 2);
+    scene.world.move_leader(scene.queue, 1);
+    scene.run(500);
+    scene.cancel(&mut leaves, id);
+    scene.run(3_000);
+    scene.world.mend(1, 2);
+    scene.run(20_000);
+    assert!(scene.exists());
+}
+
+#[test]
+fn a_cancel_during_an_outage_deletes_the_auto_delete_queue_afterwards() {
+    let mut scene = Scene::new(3, auto_delete);
+    let (mut client, id) = scene.consume(1);
+    scene.world.cut(0, 1);
+    scene.cancel(&mut client, id);
+    assert!(scene.exists());
+    scene.world.mend(0, 1);
+    scene.run(1_000);
+    assert!(!scene.exists());
+}
+
+#[test]
+fn the_consumers_of_a_crashed_node_end_with_it() {
+    let mut scene = Scene::new(4, auto_delete);
+    let (_client, _) = scene.consume(1);
+    scene.world.crash(1, 0);
+    scene.run(2_500);
+    assert!(!scene.exists());
+}
+
+#[test]
+fn a_consumer_that_stays_cut_off_is_told_before_the_leader_gives_it_up() {
+    let mut scene = Scene::new(5, auto_delete);
+    let (mut client, id) = scene.consume(1);
+    scene.world.cut(0, 1);
+    scene.run(65_000);
+    client.look();
+    assert!(scene.exists() && client.cancelled == [id]);
+    scene.run(10_000);
+    assert!(!scene.exists());
+}
+
+#[test]
+fn a_consumer_keeps_its_messages_and_no_delivery_counts_as_failed() {
+    for (fault, seed) in cases() {
+        let mut scene = Scene::new(seed, |declare| {
+            declare.arguments.insert("x-queue-type", "quorum");
+            declare.arguments.insert("x-delivery-limit", 0);
+        });
+        let (mut client, _) = scene.consume(1);
+        scene.publish(2, &["a", "b", "c"]);
+        let held = scene.take(&mut client);
+        assert_eq!(bodies(&held), ["a", "b"]);
+        scene.disturb(fault, 1);
+        assert!(scene.take(&mut client).is_empty(), "{fault:?} {seed}: beyond its prefetch");
+        assert_eq!(scene.counts(), (1, 2), "{fault:?} {seed}");
+        scene.settle(&mut client, &held, Settlement::Ack);
+        scene.run(100);
+        let last = scene.take(&mut client);
+        assert_eq!(bodies(&last), ["c"], "{fault:?} {seed}");
+        assert_eq!((last[0].returns.all, scene.counts()), (0, (0, 1)), "{fault:?} {seed}");
+    }
+}
+
+#[test]
+fn deliveries_and_acks_lost_with_a_link_are_made_up_for() {
+    let mut scene = Scene::new(6, |_| {});
+    let (mut client, _) = scene.consume(1);
+    scene.publish(0, &["acked"]);
+    let acked = scene.take(&mut client);
+    scene.world.stall(0, 1, 10_000);
+    scene.world.stall(1, 0, 10_000);
+    scene.publish(0, &["lost"]);
+    scene.settle(&mut client, &acked, Settlement::Ack);
+    scene.run(3_000);
+    assert_eq!(scene.counts(), (0, 2));
+    scene.world.flap(0, 1);
+    scene.world.flap(1, 0);
+    scene.run(9_000);
+    let again = scene.take(&mut client);
+    assert_eq!((bodies(&again), again[0].redelivered), (vec!["lost".to_owned()], true));
+    assert_eq!(scene.counts(), (0, 1));
+}
+
+#[test]
+fn the_single_active_consumer_stays_active() {
+    for ((fault, seed), active_on) in cases().flat_map(|case| [(case, 0), (case, 1), (case, 2)]) {
+        if active_on == 0 && !matches!(fault, Fault::MoveToThird | Fault::PauseLeader) {
+            continue;
+        }
+        let mut scene = Scene::new(seed, single_active);
+        let waiting_on = if active_on == 1 { 2 } else { 1 };
+        let (mut active, id) = scene.consume(active_on);
+        let (mut waiting, _) = scene.consume(waiting_on);
+        scene.publish(1, &["a", "b", "c"]);
+        let held = scene.take(&mut active);
+        assert_eq!(bodies(&held), ["a", "b"]);
+        scene.disturb(fault, active_on);
+        let case = format!("{fault:?} {seed} on {active_on}");
+        assert!(scene.take(&mut waiting).is_empty() && active.cancelled.is_empty(), "{case}");
+        scene.cancel(&mut active, id);
+        assert!(bodies(&scene.take(&mut waiting)).contains(&"c".to_owned()), "{case}");
+    }
+}
+
+#[test]
+fn an_exclusive_consumer_is_not_displaced_while_it_moves() {
+    for newcomer_on in [0, 2] {
+        let mut scene = Scene::new(7, |_| {});
+        let (mut owner, _) = scene.consume_as(1, |spec| spec.exclusive = true);
+        scene.world.stall(1, 2, 500);
+        scene.world.move_leader(scene.queue, 2);
+        scene.run(100);
+        let (mut newcomer, _) = scene.consume(newcomer_on);
+        scene.run(2_000);
+        assert!(matches!(newcomer.answer(), Answer::Consuming(Err(_))));
+        owner.look();
+        assert!(owner.cancelled.is_empty());
+    }
+}
+
+#[test]
+fn a_purge_that_is_sent_again_does_not_remove_later_messages() {
+    let cluster = Cluster::new(2);
+    let queue = cluster.declare(1, "q");
+    let (mut purger, mut publisher) = (cluster.client(2), cluster.client(1));
+    cluster.flow();
+    publisher.publish(queue, &["old"]);
+    purger.call(Call::Purge { queue });
+    cluster.flow_from(2);
+    cluster.cut(1, 2);
+    publisher.publish(queue, &["new"]);
+    cluster.mend(1, 2);
+    cluster.flow();
+    assert!(matches!(purger.answer(), Answer::Purged(Ok(1))));
+    let mut getter = Client::new(cluster.node(1), NOW);
+    getter.call(Call::Get { queue, no_ack: true });
+    assert!(matches!(getter.answer(), Answer::Got(Ok(Some(_)))));
+}
