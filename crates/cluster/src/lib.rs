@@ -11,6 +11,8 @@
 #![forbid(unsafe_code)]
 
 mod consensus;
+#[cfg(test)]
+mod released;
 pub mod replication;
 pub mod transport;
 

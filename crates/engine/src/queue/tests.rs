@@ -2,12 +2,14 @@
 
 mod disk;
 mod followed;
+mod golden;
 mod held;
 mod in_order;
 mod loads;
 mod model;
 mod peek;
 mod property;
+mod released;
 mod rules;
 mod seen;
 mod storage;

@@ -1,6 +1,7 @@
 //! The journal between a node and a store that can crash.
 
 mod pinned;
+mod released;
 mod unreadable;
 
 use std::sync::Arc;

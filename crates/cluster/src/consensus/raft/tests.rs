@@ -2,6 +2,7 @@
 
 mod group;
 mod level;
+mod released;
 mod replay;
 mod suite;
 mod unreadable;
