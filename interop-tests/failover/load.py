@@ -19,10 +19,10 @@ POLICY = {"pattern": "^failover", "apply-to": "queues", "definition": {
 class Program:
     """One of the two, and what it says."""
 
-    def __init__(self, name, command, brokers):
+    def __init__(self, name, command, brokers, queue=QUEUE, environment=None):
         self.said = collections.defaultdict(list)
         self.process = subprocess.Popen(
-            [*command, name, QUEUE, *brokers], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            [*command, name, queue, *brokers], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.reader = threading.Thread(target=self.read, daemon=True)
         self.reader.start()
 

@@ -4,12 +4,14 @@
 //     program.js NAME QUEUE HOST:PORT...
 //
 // Says what happens, a line each, until it reads `publish no more`, and then `end`.
+// With REJECT_EVERY=N in the environment it rejects the messages whose number is a multiple of N.
 const amqp = require('amqplib');
 const { once } = require('node:events');
 const { createInterface } = require('node:readline');
 const { setTimeout: pause } = require('node:timers/promises');
 
 const [name, queue, ...brokers] = process.argv.slice(2);
+const rejectEvery = Number(process.env.REJECT_EVERY ?? 0);
 const wanted = { publishing: true, consuming: true };
 let number = 0;
 
@@ -50,8 +52,10 @@ async function consume(connection) {
       cancelled = true;
       return;
     }
-    console.log(message.fields.redelivered ? 'again' : 'new', message.content.toString());
-    channel.ack(message);
+    const body = message.content.toString();
+    console.log(message.fields.redelivered ? 'again' : 'new', body);
+    if (rejectEvery && Number(body.split('-').pop()) % rejectEvery === 0) channel.reject(message, false);
+    else channel.ack(message);
   });
   while (wanted.consuming && !cancelled) await pause(50);
 }

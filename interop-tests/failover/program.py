@@ -2,8 +2,10 @@
 
     program.py NAME QUEUE HOST:PORT...
 
-Says what happens, a line each, until it reads `publish no more`, and then `end`."""
+Says what happens, a line each, until it reads `publish no more`, and then `end`.
+With REJECT_EVERY=N in the environment it rejects the messages whose number is a multiple of N."""
 import itertools
+import os
 import sys
 import threading
 import time
@@ -12,6 +14,7 @@ import pika
 from pika.adapters.utils.connection_workflow import AMQPConnectorException
 
 name, queue, *brokers = sys.argv[1:]
+reject_every = int(os.environ.get("REJECT_EVERY", "0"))
 publishing, consuming = threading.Event(), threading.Event()
 numbers = itertools.count()
 
@@ -52,7 +55,10 @@ def consume(channel):
     for method, _, body in channel.consume(queue, inactivity_timeout=0.2):
         if method:
             say("again" if method.redelivered else "new", body.decode())
-            channel.basic_ack(method.delivery_tag)
+            if reject_every and int(body.rpartition(b"-")[2]) % reject_every == 0:
+                channel.basic_reject(method.delivery_tag, requeue=False)
+            else:
+                channel.basic_ack(method.delivery_tag)
         if not consuming.is_set():
             return
 
