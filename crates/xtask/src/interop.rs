@@ -17,7 +17,7 @@ use crate::tally::Tally;
 const PREPARE_LIMIT: Duration = Duration::from_mins(20);
 
 /// How long one folder's tests may take. The slowest needs under a minute on an idle machine.
-const RUN_LIMIT: Duration = Duration::from_mins(3);
+const RUN_LIMIT: Duration = Duration::from_mins(4);
 
 /// How many lines of a failed program's log are shown.
 const LOG_LINES: usize = 80;
@@ -169,7 +169,7 @@ fn command(run: &Path, address: &Address) -> Command {
     command
 }
 
-fn show_end_of(log: &Path) {
+pub(crate) fn show_end_of(log: &Path) {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();

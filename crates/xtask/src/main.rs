@@ -26,6 +26,7 @@ mod tally;
 mod test;
 mod tidy;
 mod unit;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -65,6 +66,8 @@ enum Command {
     Interop(interop::Options),
     /// Compare every answered frame with what RabbitMQ answered.
     Differential(differential::Options),
+    /// Open the last release's data, and upgrade and roll back a cluster of it under load.
+    Upgrade(upgrade::Options),
     /// Make a Debian package of the release binary.
     Package(package::Options),
     /// Install the Debian package and the Docker image into a fresh Debian and use them.
@@ -92,6 +95,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             | Command::Fuzz(_)
             | Command::Interop(_)
             | Command::Differential(_)
+            | Command::Upgrade(_)
             | Command::Installed
     );
     if compiles {
@@ -111,6 +115,7 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
         Command::Fuzz(options) => fuzz::run(&checkout, &options),
         Command::Interop(options) => interop::run(&checkout, &options),
         Command::Differential(options) => differential::run(&checkout, &options),
+        Command::Upgrade(options) => upgrade::run(&checkout, &options),
         Command::Package(options) => package::run(&checkout, &options),
         Command::Installed => installed::run(&checkout),
         Command::Bench(options) => bench::run(&checkout, &options),

@@ -161,7 +161,7 @@ fn archive(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// The version of a package in Cargo.lock.
-fn locked_version(root: &Path, name: &str) -> anyhow::Result<String> {
+pub(crate) fn locked_version(root: &Path, name: &str) -> anyhow::Result<String> {
     let lock: toml::Table = std::fs::read_to_string(root.join("Cargo.lock"))?.parse()?;
     let packages = lock.get("package").and_then(|packages| packages.as_array());
     let mut packages = packages.into_iter().flatten();

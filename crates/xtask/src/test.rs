@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 
 use crate::checkout::Checkout;
-use crate::{deny, differential, fmt, fuzz, installed, interop, lint, rocksdb, setup, tidy, unit};
+use crate::{
+    deny, differential, fmt, fuzz, installed, interop, lint, rocksdb, setup, tidy, unit, upgrade,
+};
 
 /// One step: the command that runs it alone is `cargo xtask` and its name.
 struct Step {
@@ -17,7 +19,7 @@ struct Step {
 }
 
 /// Cheap steps come first, so that most mistakes are known within seconds.
-const STEPS: [Step; 11] = [
+const STEPS: [Step; 12] = [
     Step { name: "setup", what: "what the tests need", run: |_| setup::run(setup::Scope::Test) },
     Step {
         name: "fmt",
@@ -47,6 +49,11 @@ const STEPS: [Step; 11] = [
         name: "differential",
         what: "frame by frame against RabbitMQ",
         run: |checkout| differential::run(checkout, &differential::Options::default()),
+    },
+    Step {
+        name: "upgrade",
+        what: "the last release's data, a rolling upgrade and a rollback",
+        run: |checkout| upgrade::run(checkout, &upgrade::Options::default()),
     },
     Step {
         name: "installed",

@@ -1,0 +1,170 @@
+//! The binary of the last release, built from the git history once and cached in the target directory.
+//!
+//! It must not be built in the current target directory: cargo gives the workspace's crates the same artifact names in both
+//! source trees, and could then take the release's for current ones. The build gets a directory of its own, which starts with
+//! copies of the compiled third-party dependencies. Cargo checks their fingerprints and rebuilds those that differ.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+use crate::checkout::Checkout;
+use crate::{process, rocksdb};
+
+/// The last release, and its commit.
+pub(super) const VERSION: &str = "0.1.0";
+pub(super) const COMMIT: &str = "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a";
+
+/// Paths per `cp` command, far below the system's limit on the length of arguments.
+const PATHS_PER_COPY: usize = 200;
+
+/// The cached binary, built first if necessary; `None` if the checkout's history does not have the commit.
+///
+/// # Errors
+/// When the sources cannot be exported or do not build.
+pub(super) fn binary(checkout: &Checkout) -> anyhow::Result<Option<PathBuf>> {
+    let cache = checkout.target().join("released").join(COMMIT);
+    let binary = cache.join("leveret");
+    if binary.is_file() {
+        return Ok(Some(binary));
+    }
+    if !has_commit(checkout.root(), COMMIT) {
+        return Ok(None);
+    }
+    println!("upgrade: building leveret {VERSION}: some minutes, once");
+    let work = checkout.scratch("released")?;
+    let (source, target) = (work.join("source"), work.join("target"));
+    export(checkout.root(), &source)?;
+    copy_dependencies(&checkout.target().join("debug"), &target.join("debug"))?;
+    build(checkout.root(), &source, &target)?;
+    fs::create_dir_all(&cache)?;
+    // A rename, so that an interrupted run leaves no partial binary in the cache.
+    fs::rename(target.join("debug/leveret"), &binary).context("the release built no binary")?;
+    fs::remove_dir_all(&work)?;
+    Ok(Some(binary))
+}
+
+/// False in a shallow clone, in a source archive, and without git.
+fn has_commit(root: &Path, commit: &str) -> bool {
+    let mut git = process::command("git");
+    git.current_dir(root).args(["cat-file", "-e", &format!("{commit}^{{commit}}")]);
+    git.output().is_ok_and(|output| output.status.success())
+}
+
+fn export(root: &Path, source: &Path) -> anyhow::Result<()> {
+    let archive = source.with_extension("tar");
+    fs::create_dir_all(source)?;
+    let mut git = process::command("git");
+    process::show(git.current_dir(root).args(["archive", "--output"]).arg(&archive).arg(COMMIT))?;
+    process::show(process::command("tar").arg("-xf").arg(&archive).arg("-C").arg(source))
+}
+
+/// Copies the artifacts of third-party packages between profile directories, with their modification times, which are part
+/// of cargo's fingerprints. Hard links would not be safe: cargo rewrites some of these files in place.
+fn copy_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let units = list(&from.join(".fingerprint"))?;
+    let third_party = units.iter().filter(|unit| !file_name(unit).starts_with("leveret"));
+    let hashes: BTreeSet<_> = third_party.filter_map(|unit| unit_hash(unit)).collect();
+    for directory in [".fingerprint", "build", "deps"] {
+        let mut paths = list(&from.join(directory))?;
+        paths.retain(|path| unit_hash(path).is_some_and(|hash| hashes.contains(hash)));
+        let destination = to.join(directory);
+        fs::create_dir_all(&destination)?;
+        for paths in paths.chunks(PATHS_PER_COPY) {
+            let status =
+                process::command("cp").arg("-pR").args(paths).arg(&destination).status()?;
+            anyhow::ensure!(
+                status.success(),
+                "cannot copy to {} ({status})",
+                destination.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The entries of a directory; none if it is missing, which only makes the build take longer.
+fn list(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    if !directory.is_dir() {
+        return Ok(Vec::new());
+    }
+    fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+fn file_name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+/// The hash by which cargo names a compilation unit: `HASH` in `serde-HASH` and in `libserde-HASH.rlib`.
+fn unit_hash(path: &Path) -> Option<&str> {
+    let (_, hash) = file_name(path).split('.').next()?.rsplit_once('-')?;
+    Some(hash)
+}
+
+fn build(root: &Path, source: &Path, target: &Path) -> anyhow::Result<()> {
+    // The targets of `process::build`, which select the features that the copied dependencies have.
+    let targets =
+        ["build", "--locked", "--workspace", "--bin", "leveret", "--example", "fuzz_smoke"];
+    let mut cargo = process::cargo(source, &targets);
+    cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", target);
+    cargo.env("CARGO_INCREMENTAL", "0");
+    let rocksdb_of = |tree| rocksdb::locked_version(tree, "librocksdb-sys");
+    if rocksdb_of(source)? != rocksdb_of(root)? {
+        // The compiled library is of another version, so the release compiles its own.
+        cargo.env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
+    }
+    process::show(&mut cargo)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn temporary(name: &str) -> PathBuf {
+        let path =
+            std::env::temp_dir().join(format!("leveret-xtask-{name}-{}", std::process::id()));
+        fs::create_dir_all(&path).unwrap();
+        path
+    }
+
+    #[test]
+    fn only_third_party_artifacts_are_copied_and_keep_their_times() {
+        let root = temporary("copy");
+        let (from, to) = (root.join("from"), root.join("to"));
+        let copied = [
+            ".fingerprint/md-5-aa/lib",
+            "deps/libmd5-aa.rlib",
+            "deps/md5-aa.d",
+            ".fingerprint/ring-bb/run",
+            "build/ring-bb/output",
+        ];
+        let skipped = [
+            ".fingerprint/leveret-node-cc/lib",
+            "deps/libleveret_node-cc.rlib",
+            ".fingerprint/leveret-tests-dd/test",
+            "deps/black_box-dd",
+        ];
+        let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
+        for name in copied.iter().chain(&skipped) {
+            fs::create_dir_all(from.join(name).parent().unwrap()).unwrap();
+            fs::File::create(from.join(name)).unwrap().set_modified(time).unwrap();
+        }
+        copy_dependencies(&from, &to).unwrap();
+        for name in copied {
+            assert_eq!(fs::metadata(to.join(name)).unwrap().modified().unwrap(), time, "{name}");
+        }
+        for name in skipped {
+            assert!(!to.join(name).exists(), "{name}");
+        }
+        fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn a_directory_without_history_does_not_have_the_release() {
+        let root = temporary("history");
+        assert!(!has_commit(&root, COMMIT));
+        fs::remove_dir_all(root).unwrap();
+    }
+}
