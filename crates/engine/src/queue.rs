@@ -21,6 +21,7 @@ mod came_back;
 pub mod checkpoint;
 pub mod consumers;
 pub mod credit;
+mod dropping;
 pub mod effects;
 mod expiry;
 pub mod failover;
@@ -49,6 +50,7 @@ mod take;
 #[cfg(test)]
 mod tests;
 
+use crate::drops::DropCause;
 use crate::error::{BrokerError, ResourceName};
 use crate::ids::{ConsumerId, QueueId, Seq, SeqRange};
 use crate::settings::QueueSettings;
@@ -132,6 +134,8 @@ pub struct Queue {
     consumer_wait: ConsumerWait,
     /// Whether the last known consumer has left while others may be missing.
     consumer_left: bool,
+    /// Whether the queue is deleted. A publish that raced with the deletion is dropped.
+    closed: bool,
 }
 
 /// A consumer of a queue, to be shown.
@@ -189,6 +193,7 @@ impl Queue {
             letters_stay: false,
             consumer_wait: ConsumerWait::None,
             consumer_left: false,
+            closed: false,
         }
     }
 
@@ -398,6 +403,7 @@ impl Queue {
             }
         }
         if n > 0 {
+            self.report_drop(DropCause::Purged, n, fx);
             self.emit(Op::Purge(ranges.into_boxed_slice()), fx);
         }
         n
@@ -418,6 +424,7 @@ impl Queue {
             log.settle_all(fx);
         }
         self.may_deliver = false;
+        self.closed = true;
         self.ready.n
     }
 

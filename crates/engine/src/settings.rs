@@ -53,6 +53,12 @@ pub struct QueueSettings {
 }
 
 impl QueueSettings {
+    /// Whether a publish that the full queue refuses goes to a dead-letter exchange.
+    #[must_use]
+    pub fn dead_letters_refused(&self) -> bool {
+        self.overflow == Overflow::RejectPublishDlx && self.dead_letter.is_some()
+    }
+
     /// The type of the queue.
     #[must_use]
     pub fn kind(&self) -> QueueKind {

@@ -8,6 +8,7 @@ mod redrive;
 use crate::auth::{LogIn, LoginCounts, User};
 use crate::command::{Command, Outcome};
 use crate::dead_letter::Deaths;
+use crate::drops::DropTotal;
 use crate::error::{AuthError, BrokerError};
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId};
 use crate::queue::followed::Stage;
@@ -67,6 +68,10 @@ pub trait Registry: Send + Sync {
     /// How many messages died in the queues that this node leads, by type of queue, reason and strategy; and how many dead
     /// letters have arrived where that is waited for. Every case that there can be, those that never were as 0.
     fn deaths(&self) -> Vec<Deaths>;
+    /// How many messages this node has dropped for good, for every cause.
+    fn drops(&self) -> Vec<DropTotal> {
+        Vec::new()
+    }
     /// Counters of each vhost that clients were in.
     fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals>;
 }

@@ -12,6 +12,7 @@ use leveret_engine::auth::{
     SALT_BYTES, User,
 };
 use leveret_engine::command::Outcome;
+use leveret_engine::drops::{DropCause, DropTotal};
 use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
 use leveret_engine::view::{
     Alarm, Alone, BoxFuture, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
@@ -210,6 +211,11 @@ impl Registry for Fake {
     fn queue_residence(&self, id: QueueId) -> Option<QueueResidence> {
         let ready = self.queue_figures(id)?.counts.ready;
         Some(QueueResidence { resident: ready, ready_resident: ready, ..Default::default() })
+    }
+
+    fn drops(&self) -> Vec<DropTotal> {
+        let total = |cause, n_messages, n_unmeasured| DropTotal { cause, n_messages, n_unmeasured };
+        vec![total(DropCause::Expired, 3, 0), total(DropCause::NodeLost, 0, 1)]
     }
 
     fn deaths(&self) -> Vec<Deaths> {

@@ -892,6 +892,8 @@ async fn metrics_have_rabbitmqs_names() {
         "leveret_store_sync_seconds_bucket{le=\"+Inf\"} 6",
         "leveret_store_sync_seconds_sum 0.5",
         "leveret_store_window_bytes 1234",
+        "leveret_messages_dropped_total{reason=\"expired\"} 3",
+        "leveret_unmeasured_drops_total{reason=\"node_lost\"} 1",
         "leveret_queue_wait_seconds_count 7",
         "leveret_consumer_ack_seconds_count 0",
     ] {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_cluster::replication::SessionId;
+use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::delay::Due;
 use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::{
@@ -23,6 +24,7 @@ use crate::mailbox::{Ready, Source};
 use crate::node::Node;
 use crate::queues::QueueCell;
 use crate::remote::session_of;
+use crate::timers::Timer;
 
 /// What one turn of a connection (or of the timers) brings about beyond the queue it touches.
 pub(crate) struct Scope<'a> {
@@ -84,6 +86,11 @@ impl Scope<'_> {
         }
     }
 
+    /// The messages dropped in this turn; they are counted and logged when it ends.
+    pub(crate) fn dropped(&mut self) -> &mut Vec<Dropped> {
+        &mut self.fx.dropped
+    }
+
     /// A block that the queue handed back empty.
     pub(crate) fn take_spare(&mut self) -> Option<Block> {
         self.fx.spare.take()
@@ -127,7 +134,7 @@ impl Node {
             (result, if cell.copy.is_here() { cell.copy.deadline(deadline) } else { deadline })
         };
         if !cell.leaving.load(Ordering::Relaxed) {
-            self.timers.arm(cell.id, &cell.armed, deadline);
+            self.timers.arm(Timer::Queue(cell.id), &cell.armed, deadline);
         }
         self.carry_out(cell, scope);
         result
@@ -215,6 +222,9 @@ impl Node {
             let Some(id) = scope.deletes.pop() else { break };
             self.delete_unused(id, scope.now);
         }
+        for dropped in scope.fx.dropped.drain(..) {
+            self.record_drop(dropped, scope.now);
+        }
     }
 
     fn delete_unused(&self, id: QueueId, now: Timestamp) {
@@ -235,7 +245,11 @@ impl Node {
             let message = Unsent { exchange: letter.exchange(), keys: &keys, block: &block };
             let wanted = |queue: &QueueMeta| !letter.is_cycle(&queue.name);
             match held_at(n) {
-                None => self.send(&dead.vhost, &message, wanted, scope),
+                None => {
+                    if let Some(cause) = self.send(&dead.vhost, &message, wanted, scope) {
+                        scope.record_drop(&dead.vhost, &dead.queue, cause, 1);
+                    }
+                }
                 Some(held) => self.send_held(&dead.vhost, &message, wanted, held, scope),
             }
         }
@@ -267,12 +281,20 @@ impl Node {
         letter: Letter,
         scope: &mut Scope<'_>,
     ) {
-        let targets = self.targets(vhost, message, wanted, scope.now);
-        let cells: SmallVec<[_; 2]> =
-            targets.into_iter().filter_map(|queue| self.queues.get(queue)).collect();
+        let Targets { cells, if_none } = self.targets(vhost, message, wanted, scope.now);
         if cells.is_empty() {
             let taken = letter.tries != Tries::UntilTaken;
-            return scope.answered.push(Answered { letter, taken });
+            let cause = match (if_none, letter.tries) {
+                (DropCause::DeadLetterUnroutable, Tries::UntilNotRefused) => {
+                    DropCause::DelayedUnroutable
+                }
+                (cause, _) => cause,
+            };
+            return scope.answered.push(Answered {
+                letter,
+                taken,
+                dropped: taken.then_some(cause),
+            });
         }
         let confirm = self.letters.send(letter, cells.len());
         for cell in cells {
@@ -283,29 +305,33 @@ impl Node {
     }
 
     fn letter_answered(&self, answered: Answered, scope: &mut Scope<'_>) {
-        let Answered { letter, taken } = answered;
+        let Answered { letter, taken, dropped } = answered;
         let Some(cell) = self.queues.get(letter.queue) else { return };
         let now = scope.now;
         self.with_queue(&cell, scope, |queue, fx| {
+            // After a failover the next leader sends the letter again and decides on it.
+            if let Some(cause) = dropped.filter(|_| queue.leads()) {
+                queue.report_drop(cause, 1, fx);
+            }
             queue.letter_answered(letter.position, taken, now, fx);
         });
     }
 
     /// Publishes a message that no client sent to the queues that it reaches and that are `wanted`: to none when its
-    /// exchange is missing or leads nowhere.
+    /// exchange is missing or leads nowhere. In that case it returns the cause to record for a dead letter.
     pub(crate) fn send(
         &self,
         vhost: &str,
         message: &Unsent<'_>,
         wanted: impl Fn(&QueueMeta) -> bool,
         scope: &mut Scope<'_>,
-    ) {
-        let now = scope.now;
-        for queue in self.targets(vhost, message, wanted, now) {
-            let Some(cell) = self.queues.get(queue) else { continue };
+    ) -> Option<DropCause> {
+        let Targets { cells, if_none } = self.targets(vhost, message, wanted, scope.now);
+        for cell in &cells {
             let incoming = Incoming { block: message.block.clone(), confirms: SmallVec::new() };
-            self.hand_in(&cell, None, incoming, scope);
+            self.hand_in(cell, None, incoming, scope);
         }
+        cells.is_empty().then_some(if_none)
     }
 
     fn targets(
@@ -314,18 +340,31 @@ impl Node {
         message: &Unsent<'_>,
         wanted: impl Fn(&QueueMeta) -> bool,
         now: Timestamp,
-    ) -> SmallVec<[QueueId; 2]> {
+    ) -> Targets {
+        let mut targets =
+            Targets { cells: SmallVec::new(), if_none: DropCause::DeadLetterUnroutable };
         let topology = self.topology.read();
-        let Some(vhost) = topology.vhost(vhost) else { return SmallVec::new() };
+        let Some(vhost) = topology.vhost(vhost) else { return targets };
         let routable = Routable::of_record(&message.block.record(0), message.keys);
         let mut routed = Routed::new(self.random_seed());
         let pass = |exchange: &Exchange| {
             self.pass(exchange, routable.properties, now, || message.block.clone())
         };
         vhost.route(message.exchange, &routable, pass, &mut routed);
-        let targets = vhost.routed(&routed).filter(|queue| wanted(queue));
-        targets.map(|queue| queue.id).collect()
+        let queues = vhost.routed(&routed).filter(|queue| wanted(queue));
+        targets.cells.extend(queues.filter_map(|queue| self.queues.get(queue.id)));
+        if !routed.is_empty() {
+            targets.if_none = DropCause::DeadLetterCycle;
+        }
+        targets
     }
+}
+
+/// The queues that an [`Unsent`] message goes to.
+struct Targets {
+    cells: SmallVec<[Arc<QueueCell>; 2]>,
+    /// Why a dead letter is dropped if there are none.
+    if_none: DropCause,
 }
 
 /// A message that no client sent: a dead letter, a delayed message, a copy for the firehose.

@@ -1,6 +1,7 @@
 //! Dead letters on their way whose queues keep them until every target has confirmed them: who waits for which answers.
 // rabbitmq: quorum queues, at-least-once dead lettering
 
+use leveret_engine::drops::DropCause;
 use leveret_engine::{ChannelKey, ConfirmRun, ConnectionId, QueueId, Seq, SettleOutcome, Settled};
 use parking_lot::Mutex;
 
@@ -34,6 +35,8 @@ pub(crate) struct Answered {
     pub(crate) letter: Letter,
     /// Every target has it.
     pub(crate) taken: bool,
+    /// Why it counts as taken although a target does not have it.
+    pub(crate) dropped: Option<DropCause>,
 }
 
 /// The dead letters that wait for answers. Bounded by what each queue may have on its way.
@@ -81,7 +84,8 @@ impl Letters {
                 && let Some(Waiting { letter, refused, .. }) = inner.waiting.remove(&ticket)
             {
                 let taken = !refused || letter.tries == Tries::Once;
-                told(Answered { letter, taken });
+                let dropped = (refused && taken).then_some(DropCause::DeadLetterRefused);
+                told(Answered { letter, taken, dropped });
             }
         }
     }

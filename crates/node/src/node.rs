@@ -18,6 +18,7 @@ use crate::alarms::Alarms;
 use crate::connections::{ConnectionTable, Handle};
 use crate::counters::Retired;
 use crate::deaths::DeathCounters;
+use crate::drops::Drops;
 use crate::effects::Scope;
 use crate::exchanges::ExchangeTable;
 use crate::journal::Journal;
@@ -35,7 +36,7 @@ use crate::replies::Replies;
 use crate::session::Session;
 use crate::spans::SpanTable;
 use crate::stages::Stages;
-use crate::timers::Timers;
+use crate::timers::{Timer, Timers};
 use crate::views::Endpoints;
 
 /// What a node is made with.
@@ -89,6 +90,7 @@ pub struct Node {
     pub(crate) published: Published,
     pub(crate) stages: Stages,
     pub(crate) deaths: DeathCounters,
+    pub(crate) drops: Drops,
     pub(crate) ids: Ids,
     connection_config: Mutex<Arc<ConnectionConfig>>,
     /// The settings of connections that the process itself makes for a user who has proved who it is.
@@ -158,6 +160,7 @@ impl Node {
             published: Published::default(),
             stages: Stages::default(),
             deaths: DeathCounters::default(),
+            drops: Drops::default(),
             ids: Ids::of(config.membership),
             inside_config: Mutex::new(Arc::new(inside(&config.connection))),
             connection_config: Mutex::new(Arc::new(config.connection)),
@@ -230,16 +233,19 @@ impl Node {
 
     /// Looks at what has its time: messages expire, delayed ones reach their queues, unused queues go.
     pub fn tick(&self, now: Timestamp) {
-        for queue in self.timers.due(now) {
+        for timer in self.timers.due(now) {
             let mut scope = Scope::new(now);
-            self.tick_queue(queue, &mut scope);
+            match timer {
+                Timer::Queue(queue) => self.tick_queue(queue, &mut scope),
+                Timer::DropLog => self.tick_drop_log(now),
+            }
             self.finish(&mut scope);
         }
     }
 
     fn tick_queue(&self, id: QueueId, scope: &mut Scope<'_>) {
         let Some(cell) = self.queues.get(id) else { return };
-        cell.armed.store(u64::MAX, Ordering::Relaxed);
+        cell.armed.reset();
         let now = scope.now;
         // The replica first: a leader whose lease has ended must not let its queue expire.
         self.tick_copy(&cell, scope);

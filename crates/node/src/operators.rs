@@ -100,6 +100,7 @@ impl Node {
         if notices.is_empty() {
             return;
         }
+        self.record_stale_promotions(notices, at);
         let in_words = |notice: &Notice| {
             let (dated, notice) =
                 (Dated { at, notice: *notice }, self.in_words(notice, forgotten)?);

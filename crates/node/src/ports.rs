@@ -5,6 +5,7 @@ use std::task::Poll;
 
 use leveret_cluster::Proposed;
 use leveret_engine::auth::LogIn;
+use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::{
@@ -290,6 +291,7 @@ impl Broker for Ports<'_, '_> {
             Push::Room => {}
             Push::Full(batch) => hand_over_publishes(node, self.handle, self.scope, batch),
             Push::Gone => {
+                node.record_drop_in(queue, DropCause::QueueDeleted, 1, self.scope);
                 if let Some((channel, tag)) = confirm {
                     self.scope.settled_at_once(channel, tag);
                 }
@@ -303,6 +305,10 @@ impl Broker for Ports<'_, '_> {
             block.push(record);
             block
         })
+    }
+
+    fn dropped(&mut self, vhost: &Arc<str>, exchange: &[u8], cause: DropCause) {
+        Dropped::at_exchange(self.scope.dropped(), vhost, exchange, cause);
     }
 
     fn tap(&mut self, tap: &Tap<'_>) {

@@ -12,13 +12,14 @@ use parking_lot::{Mutex, RwLock};
 use crate::id_map::IdMap;
 use crate::journal::Place;
 use crate::replicas::CopyPlace;
+use crate::timers::Armed;
 
 /// One live queue. Its lock is taken once per batch, and no other queue's lock while it is held.
 pub(crate) struct QueueCell {
     pub(crate) id: QueueId,
     pub(crate) queue: Mutex<Queue>,
-    /// The earliest deadline that the timers know of, in ms; `u64::MAX` when none. Written under the timers' lock.
-    pub(crate) armed: AtomicU64,
+    /// The deadline of its timer.
+    pub(crate) armed: Armed,
     /// Whether it has asked to be deleted, so that it neither asks again nor is looked at until it is.
     pub(crate) leaving: AtomicBool,
     /// Which of its messages are kept on disk, if any.
@@ -49,7 +50,7 @@ impl QueueCell {
         Self {
             id: meta.id,
             queue: Mutex::new(queue),
-            armed: AtomicU64::new(u64::MAX),
+            armed: Armed::default(),
             leaving: AtomicBool::new(false),
             keep,
             place: Place::default(),
@@ -62,7 +63,7 @@ impl QueueCell {
         Self {
             id: queue.id(),
             queue: Mutex::new(queue),
-            armed: AtomicU64::new(u64::MAX),
+            armed: Armed::default(),
             leaving: AtomicBool::new(false),
             keep: None,
             place: Place::default(),

@@ -2,6 +2,7 @@
 //! that delays and cuts, and virtual time. All of it follows from one seed.
 
 mod agreement;
+pub(crate) mod amqp;
 mod client;
 mod clients;
 mod network;

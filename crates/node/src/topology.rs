@@ -12,11 +12,13 @@ use leveret_engine::notice::changes::Deed;
 use leveret_engine::{Applied, BrokerError, Command, QueueMeta, Timestamp, Topology};
 
 use crate::connections::Shape;
+use crate::drops::report_deletion;
 use crate::effects::Scope;
 use crate::exchanges::Replay;
 use crate::node::Node;
 use crate::operators::forgotten;
 use crate::queues::{Delivered, QueueCell, add_delivered};
+use crate::timers::Timer;
 
 use self::difference::difference;
 
@@ -199,7 +201,7 @@ impl Node {
         for queue in topology.vhosts().flat_map(|vhost| vhost.queues()) {
             let cell = self.queues.add(queue, now);
             let deadline = cell.queue.lock().next_deadline();
-            self.timers.arm(cell.id, &cell.armed, deadline);
+            self.timers.arm(Timer::Queue(cell.id), &cell.armed, deadline);
         }
     }
 
@@ -242,12 +244,15 @@ impl Node {
         let mut scope = Scope::new(now);
         match rest {
             Aftermath::Close(cell, meta, by) => {
+                self.timers.retire(Timer::Queue(cell.id), &cell.armed);
+                self.record_unsent_publishes(&meta, &mut scope);
                 self.far_queue_gone(cell.id, &mut scope);
                 let (mut delivered, mut consumers) = (Delivered::default(), Vec::new());
                 self.with_queue(&cell, &mut scope, |queue, fx| {
                     if self.watched.is_listened() {
                         consumers.extend(queue.consumers().map(|view| view.spec.clone()));
                     }
+                    report_deletion(&cell, queue, fx);
                     queue.close(now, fx);
                     add_delivered(&mut delivered, queue);
                 });

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use leveret_engine::auth::LoginCounts;
+use leveret_engine::drops::DropTotal;
 use leveret_engine::view::{
     ChannelFlows, ChannelView, ConnectionView, ConsumerView, Distribution, ExchangeTotals,
     HandDelayed, HandWaiting, MessageStats, QueueFigures, Registry, RoutedTotals, TlsView, Totals,
@@ -194,6 +195,10 @@ impl Registry for Node {
 
     fn deaths(&self) -> Vec<Deaths> {
         self.deaths.all()
+    }
+
+    fn drops(&self) -> Vec<DropTotal> {
+        self.drops.totals()
     }
 
     fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals> {

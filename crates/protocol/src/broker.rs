@@ -7,6 +7,7 @@ use std::sync::Arc;
 use leveret_codec::ReplyCode;
 use leveret_engine::auth::LogIn;
 use leveret_engine::command::Outcome;
+use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::{
     AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, ConsumerId, ConsumerSpec,
@@ -53,6 +54,9 @@ pub trait Broker {
     /// Asks an exchange that keeps something of its messages whether it lets this one through. Called
     /// while a message is routed.
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> Passage;
+
+    /// Reports that a message published to `exchange` reached no queue and is not returned.
+    fn dropped(&mut self, _vhost: &Arc<str>, _exchange: &[u8], _cause: DropCause) {}
 
     /// The counters of an exchange, which hold until the routing version changes.
     fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters>;

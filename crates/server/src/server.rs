@@ -210,6 +210,7 @@ impl Server {
             stopping.gone().await;
         }
         let upto = self.storage.finish();
+        self.node.flush_drop_log();
         if let Some(delivered) = self.node.delivered_before() {
             delivered::note(self.data_dir.path(), upto, delivered);
         }

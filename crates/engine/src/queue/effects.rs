@@ -3,6 +3,7 @@
 
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, Deaths};
+use crate::drops::Dropped;
 use crate::exchange::delay::Due;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, Seq};
 use crate::queue::checkpoint::ChunkId;
@@ -73,6 +74,14 @@ pub fn answers(
             outcome,
         })
     })
+}
+
+/// How many of `records` are in no confirm run, so that their publisher gets no answer.
+#[must_use]
+pub fn n_unconfirmed(confirms: &[ConfirmRun], records: Range<u32>) -> u64 {
+    let n_records = records.len() as u64;
+    let answered = answers(confirms, records, Outcome::Rejected).map(|it| u64::from(it.n));
+    n_records.saturating_sub(answered.sum())
 }
 
 /// Messages on their way to a consumer: `n` records of a block, in order.
@@ -162,6 +171,8 @@ pub struct Effects {
     pub timed: Option<Timed>,
     /// Who died, to be counted.
     pub deaths: SmallVec<[Deaths; 1]>,
+    /// Messages dropped for good, to be counted and logged.
+    pub dropped: Vec<Dropped>,
 }
 
 impl Effects {
@@ -190,5 +201,6 @@ impl Effects {
         self.delete = None;
         self.timed = None;
         self.deaths.clear();
+        self.dropped.clear();
     }
 }

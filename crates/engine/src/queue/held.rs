@@ -10,6 +10,7 @@ use super::stats::Amount;
 use super::{Effects, Queue, positions, push_seq_ranges, seq_range};
 use crate::block::Block;
 use crate::dead_letter::DeadLetter;
+use crate::drops::DropCause;
 use crate::exchange::delay::{Due, delay_of};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::{DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_MAX, DELAYED_MESSAGES_MAX};
@@ -337,6 +338,7 @@ impl Queue {
         if !until.is_some_and(|until| held.due.remove(&(until, position))) {
             return false;
         }
+        self.report_drop(DropCause::Purged, 1, fx);
         self.emit(Op::Purge(Box::new([SeqRange { first: position, n: 1 }])), fx);
         true
     }
@@ -347,6 +349,7 @@ impl Queue {
         let n = due.len() as u64;
         if n > 0 {
             let ranges = due.into_iter().map(|(_, first)| SeqRange { first, n: 1 });
+            self.report_drop(DropCause::Purged, n, fx);
             self.emit(Op::Purge(ranges.collect()), fx);
         }
         n
@@ -364,6 +367,7 @@ impl Queue {
             }
         }
         for (reason, range) in gone {
+            self.report_drop(DropCause::DeadLetterUnroutable, range.n.into(), fx);
             self.emit(Op::Drop { range, reason }, fx);
         }
     }

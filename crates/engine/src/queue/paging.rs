@@ -333,6 +333,9 @@ impl Queue {
 
     fn discard_now(&mut self, at: usize, range: Range<u64>, reason: DropReason, fx: &mut Effects) {
         self.count_deaths(range.end - range.start, reason, fx);
+        if !self.is_dead_lettered(reason) {
+            self.report_drop_op(reason, range.end - range.start, fx);
+        }
         self.dead_letter(at, range.clone(), reason, fx);
         let range = seq_range(self.levels[at].priority, &range);
         self.emit(Op::Drop { range, reason }, fx);

@@ -6,6 +6,7 @@ use super::ops::ReturnedFrom;
 use super::{DropReason, Effects, Op, Outcome, Queue};
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathReason};
+use crate::drops::DropCause;
 use crate::ids::{Seq, SeqRange};
 use crate::settings::Overflow;
 use crate::time::Timestamp;
@@ -37,8 +38,12 @@ impl Queue {
     /// Takes a batch. What can be handed to a consumer at once never counts as ready.
     pub fn publish(&mut self, incoming: Incoming, now: Timestamp, fx: &mut Effects) {
         if !self.leads {
-            let all = 0..incoming.block.len();
-            return fx.settled.extend(answers(&incoming.confirms, all, Outcome::Rejected));
+            return self.refuse_records(&incoming.confirms, 0..incoming.block.len(), fx);
+        }
+        if self.closed {
+            let n = incoming.block.len();
+            self.report_drop(DropCause::QueueDeleted, n.into(), fx);
+            return fx.settled.extend(answers(&incoming.confirms, 0..n, Outcome::Accepted));
         }
         if self.seen.is_some() {
             let Incoming { block, confirms } = incoming;
@@ -70,7 +75,7 @@ impl Queue {
             block.hide_redelivered();
         }
         if self.is_full_of_delayed(block.len()) {
-            fx.settled.extend(answers(&confirms, 0..block.len(), Outcome::Rejected));
+            self.refuse_records(&confirms, 0..block.len(), fx);
             self.discarded.get_or_insert_default().refused += u64::from(block.len());
             return;
         }
@@ -169,7 +174,11 @@ impl Queue {
 
     fn refuse(&mut self, block: &Block, at: u32, confirms: &[ConfirmRun], fx: &mut Effects) {
         self.discarded.get_or_insert_default().refused += 1;
-        fx.settled.extend(answers(confirms, at..at + 1, Outcome::Rejected));
+        if self.settings.dead_letters_refused() {
+            fx.settled.extend(answers(confirms, at..at + 1, Outcome::Rejected));
+        } else {
+            self.refuse_records(confirms, at..at + 1, fx);
+        }
         if self.settings.overflow != Overflow::RejectPublishDlx {
             return;
         }

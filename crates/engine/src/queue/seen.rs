@@ -7,6 +7,7 @@ use super::effects::{ConfirmRun, Incoming, Outcome};
 use super::ops::{Op, OpIndex};
 use super::{Effects, Queue};
 use crate::block::Block;
+use crate::drops::DropCause;
 use crate::exchange::deduplication::{Key, key_of};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::SEEN_KEYS_MAX;
@@ -186,6 +187,7 @@ impl Queue {
             let n = self.unseen(block, at, now);
             if n == 0 {
                 self.discarded.get_or_insert_default().duplicates += 1;
+                self.report_drop(DropCause::Duplicate, 1, fx);
                 self.confirm_duplicate(confirms, at, fx);
                 at += 1;
                 continue;

@@ -4,6 +4,7 @@ use super::page::Page;
 use super::{OLDEST, age_seconds};
 use crate::State;
 use leveret_engine::Stage;
+use leveret_engine::drops::{DropCause, DropTotal};
 use leveret_engine::view::{StoreView, Totals};
 
 pub(super) fn put(state: &State, totals: &Totals, page: &mut Page) {
@@ -20,9 +21,22 @@ pub(super) fn put(state: &State, totals: &Totals, page: &mut Page) {
     ] {
         page.histogram(name, help, &state.registry.times(stage));
     }
+    drops(&state.registry.drops(), page);
     if let Some(view) = state.node.store() {
         store(&view, page);
     }
+}
+
+fn drops(totals: &[DropTotal], page: &mut Page) {
+    let counts: Vec<_> = totals.iter().map(|it| (it.cause.as_str(), it.n_messages)).collect();
+    let help = "Messages that this node has dropped for good";
+    page.counters("leveret_messages_dropped_total", help, "reason", &counts);
+    let unmeasured = totals
+        .iter()
+        .filter(|it| matches!(it.cause, DropCause::NodeLost | DropCause::StalePromotion));
+    let counts: Vec<_> = unmeasured.map(|it| (it.cause.as_str(), it.n_unmeasured)).collect();
+    let help = "Times that a queue may have lost an unknown number of messages";
+    page.counters("leveret_unmeasured_drops_total", help, "reason", &counts);
 }
 
 fn store(store: &StoreView, page: &mut Page) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use leveret_cluster::replication::Incarnation;
 use leveret_cluster::replication::SessionId;
-use leveret_engine::queue::effects::answers;
+use leveret_engine::queue::effects::{answers, n_unconfirmed};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
     Block, ChannelKey, ConfirmRun, ConnectionId, Incoming, QueueId, SettleOutcome, Settled,
@@ -58,6 +58,8 @@ pub(crate) struct Publisher {
     handed: usize,
     /// Whether there will be no more.
     pub(crate) ended: bool,
+    /// Refused messages without a confirm, until [`Self::take_dropped`] collects them.
+    n_dropped: u64,
 }
 
 struct Sent {
@@ -97,6 +99,7 @@ impl Publisher {
             bytes: 0,
             handed: 0,
             ended: false,
+            n_dropped: 0,
         }
     }
 
@@ -182,13 +185,32 @@ impl Publisher {
         self.forget_settled();
     }
 
-    fn tell(&self, numbers: std::ops::Range<u64>, outcome: SettleOutcome, told: &mut Vec<Settled>) {
+    fn tell(
+        &mut self,
+        numbers: std::ops::Range<u64>,
+        outcome: SettleOutcome,
+        told: &mut Vec<Settled>,
+    ) {
         let from = self.sent.partition_point(|sent| sent.end() <= numbers.start);
         for sent in self.sent.range(from..).take_while(|sent| sent.first < numbers.end) {
             let record = |number: u64| (number.clamp(sent.first, sent.end()) - sent.first) as u32;
             let records = record(numbers.start)..record(numbers.end);
+            if outcome == SettleOutcome::Rejected {
+                self.n_dropped += n_unconfirmed(&sent.confirms, records.clone());
+            }
             told.extend(answers(&sent.confirms, records, outcome));
         }
+    }
+
+    /// How many messages were refused since the last call without their publisher being told.
+    pub(crate) fn take_dropped(&mut self) -> u64 {
+        std::mem::take(&mut self.n_dropped)
+    }
+
+    /// How many unsettled messages have not been handed to the present leader.
+    pub(crate) fn n_unsent(&self) -> u64 {
+        let first = self.sent.get(self.handed).map_or(self.next, |sent| sent.first);
+        self.open.iter().map(|range| range.end.saturating_sub(range.start.max(first))).sum()
     }
 
     fn forget_settled(&mut self) {

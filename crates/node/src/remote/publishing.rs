@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use leveret_cluster::replication::wire::proxy::{Ask, Tell};
 use leveret_cluster::replication::{NodeId, Origin, SessionId};
+use leveret_engine::drops::DropCause;
+use leveret_engine::queue::effects::n_unconfirmed;
 use leveret_engine::queue::ops::Op;
 use leveret_engine::settings::QueueSettings;
 use leveret_engine::{
-    Block, ConfirmRun, ConnectionId, Effects, Incoming, Queue, QueueId, SettleOutcome, Settled,
-    Timestamp,
+    Block, ConfirmRun, ConnectionId, Effects, Incoming, Queue, QueueId, QueueMeta, SettleOutcome,
+    Settled, Timestamp,
 };
 use smallvec::SmallVec;
 
@@ -100,6 +102,8 @@ impl Node {
         };
         if let Some(incoming) = refused {
             let all = 0..incoming.block.len();
+            let n_dropped = n_unconfirmed(&incoming.confirms, all.clone());
+            self.record_drop_in(queue, DropCause::Refused, n_dropped, scope);
             let answers = leveret_engine::queue::effects::answers(
                 &incoming.confirms,
                 all,
@@ -267,7 +271,7 @@ impl Node {
     ) {
         let Some(far) = self.remote.far(queue) else { return };
         let mut told = Vec::new();
-        let ended = {
+        let (ended, n_dropped) = {
             let mut state = far.state.lock();
             let connection = ConnectionId(session.channel);
             let publisher = state.publishers.get_mut(&connection);
@@ -275,16 +279,28 @@ impl Node {
                 return;
             };
             publisher.settle(first, n, outcome, &mut told);
-            let ended = publisher.is_over();
+            let (ended, n_dropped) = (publisher.is_over(), publisher.take_dropped());
             if ended {
                 state.publishers.remove(&connection);
             }
-            ended
+            (ended, n_dropped)
         };
+        let is_dead_lettered =
+            || self.queue_meta(queue).is_some_and(|meta| meta.settings.dead_letters_refused());
+        if n_dropped > 0 && !is_dead_lettered() {
+            self.record_drop_in(queue, DropCause::Refused, n_dropped, scope);
+        }
         self.tell_publishers(told, scope);
         if ended {
             self.end_session_at_leader(queue, session, scope);
         }
+    }
+
+    /// Records the publishes that a deleted queue never received. Its leader records the others.
+    pub(crate) fn record_unsent_publishes(&self, queue: &QueueMeta, scope: &mut Scope<'_>) {
+        let Some(far) = self.remote.far(queue.id) else { return };
+        let n = far.state.lock().publishers.values().map(Publisher::n_unsent).sum();
+        scope.record_drop(&queue.vhost, &queue.name, DropCause::QueueDeleted, n);
     }
 
     /// Everything that a session has published to a queue is settled, and there will be no more.

@@ -5,8 +5,10 @@
 
 use std::sync::Arc;
 
+use leveret_engine::drops::DropCause;
 use leveret_engine::{Settled, Timestamp};
 
+use super::publisher::Publisher;
 use super::{Consumer, State};
 use crate::effects::Scope;
 use crate::node::Node;
@@ -29,13 +31,14 @@ impl Node {
             };
             let questions = asked.remove(&far.id).unwrap_or_default();
             let _held = (!is_reached).then(|| self.hold_consumers());
-            let (told, cancelled) = {
+            let ((told, n_dropped), cancelled) = {
                 let mut state = far.state.lock();
                 if !state.is_stuck(is_reached, !questions.is_empty(), now) {
                     continue;
                 }
                 (state.refuse_publishes(), state.cancel_consumers())
             };
+            self.record_drop_in(far.id, DropCause::Refused, n_dropped, &mut scope);
             self.tell_publishers(told, &mut scope);
             self.refuse_questions(far.id, questions, &mut scope);
             cancelled.iter().for_each(|consumer| self.tell_cancelled(consumer, &mut scope));
@@ -66,12 +69,14 @@ impl State {
         running
     }
 
-    fn refuse_publishes(&mut self) -> Vec<Settled> {
+    /// Returns the nacks, and the number of messages that have no confirm to carry one.
+    fn refuse_publishes(&mut self) -> (Vec<Settled>, u64) {
         let mut told = Vec::new();
         self.publishers.values_mut().for_each(|publisher| publisher.refuse_all(&mut told));
+        let n_dropped = self.publishers.values_mut().map(Publisher::take_dropped).sum();
         let gone = self.publishers.extract_if(|_, publisher| publisher.is_over());
         let gone: Vec<_> = gone.map(|(_, publisher)| publisher.session).collect();
         gone.into_iter().for_each(|session| self.note_ended(session));
-        told
+        (told, n_dropped)
     }
 }

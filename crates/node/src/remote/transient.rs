@@ -168,6 +168,7 @@ impl Node {
             })
         };
         for command in commands {
+            self.record_lost_queue(&command, now);
             self.follow_told(&command, now);
         }
     }

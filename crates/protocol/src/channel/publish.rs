@@ -6,6 +6,7 @@ use bytes::Bytes;
 use leveret_codec::{
     FRAME_END, Frame, FrameKind, Publish, Splitter, Summary, decode_content_header,
 };
+use leveret_engine::drops::DropCause;
 use leveret_engine::{BODY_BY_REFERENCE, Body, NewRecord, QueueId, Timestamp, names};
 use smallvec::SmallVec;
 
@@ -329,6 +330,8 @@ impl Channel {
         }
         if returned {
             self.return_message(message.address, record, context);
+        } else if targets.is_empty() {
+            context.broker.dropped(&context.shared.vhost, message.names().0, DropCause::Unroutable);
         }
         let confirm = match &mut self.mode {
             Mode::Confirm(confirms) => {

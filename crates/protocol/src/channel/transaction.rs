@@ -2,13 +2,14 @@
 
 use leveret_codec::Properties;
 use leveret_codec::amqp::{AMQPClass, tx};
+use leveret_engine::drops::DropCause;
 use leveret_engine::queue::effects::Outcome;
 use leveret_engine::{Block, NewRecord, QueueId, Record, Settled, Settlement, Timestamp};
 use smallvec::SmallVec;
 
 use crate::broker::Broker;
 use crate::channel::confirm::Confirms;
-use crate::channel::message::expiration;
+use crate::channel::message::{expiration, split_address};
 use crate::channel::unacked::{Delivered, Unacked};
 use crate::channel::{Channel, Mode};
 use crate::connection::shared::Context;
@@ -173,8 +174,13 @@ impl Channel {
             if pending.comes_back(context.broker) {
                 self.return_message(address, &record, context);
             }
-            if let Some(token) = &pending.reply {
-                context.broker.reply(token, &record);
+            let is_dropped = match &pending.reply {
+                Some(token) => !context.broker.reply(token, &record),
+                None => pending.targets.is_empty() && !pending.mandatory,
+            };
+            if is_dropped {
+                let (exchange, _) = split_address(address);
+                context.broker.dropped(&context.shared.vhost, exchange, DropCause::Unroutable);
             }
             let confirm = (!pending.targets.is_empty())
                 .then(|| (self.key, confirms.publish(0, pending.targets.len())));

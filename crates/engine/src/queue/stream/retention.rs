@@ -104,6 +104,7 @@ impl Queue {
         };
         let (first, _) = self.offsets();
         let Some(end) = segments.excess(settings, now).filter(|end| *end > first) else { return };
+        self.report_drop_op(DropReason::Truncated, end - first, fx);
         let mut ranges = Vec::new();
         push_seq_ranges(LEVEL, first..end, &mut ranges);
         for range in ranges {

@@ -2,6 +2,7 @@
 //! direct replies.
 
 use leveret_codec::{ReplyCode, Summary, put_return};
+use leveret_engine::drops::DropCause;
 use leveret_engine::{
     BrokerError, Exchange, NewRecord, Permission, QueueId, ResourceName, Routable, Routed,
 };
@@ -193,6 +194,8 @@ impl Channel {
         }
         if let Mode::Confirm(confirms) = &mut self.mode {
             confirms.refuse();
+        } else if !message.mandatory {
+            context.broker.dropped(&context.shared.vhost, message.names().0, DropCause::Refused);
         }
         self.mark_confirms(context);
     }
@@ -231,6 +234,7 @@ impl Channel {
         }
         if !context.broker.reply(token, &record) {
             self.count(context.shared, |counters| counters.drop_unroutable += 1);
+            context.broker.dropped(&context.shared.vhost, b"", DropCause::Unroutable);
         }
         self.confirm_unqueued(context);
         Ok(())
