@@ -90,6 +90,10 @@ pub trait NodeView: Send + Sync {
     fn listeners(&self) -> Vec<ListenerView>;
     /// The alarms that are on.
     fn alarms(&self) -> Vec<Alarm>;
+    /// The alarms of other nodes that block the publishers of this one.
+    fn peer_alarms(&self) -> Vec<PeerAlarm> {
+        Vec::new()
+    }
     /// Memory, disk, descriptors.
     fn resources(&self) -> Resources;
     /// Client connections at once, at most; `None` is without limit.
@@ -576,6 +580,26 @@ pub enum Alarm {
     Disk,
     /// Memory is beyond its watermark.
     Memory,
+}
+
+impl Alarm {
+    /// The name of the resource, as the HTTP API and `connection.blocked` spell it.
+    #[must_use]
+    pub const fn resource(self) -> &'static str {
+        match self {
+            Self::Disk => "disk",
+            Self::Memory => "memory",
+        }
+    }
+}
+
+/// An alarm of another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerAlarm {
+    /// The name of the node.
+    pub node: Arc<str>,
+    /// The resource that it lacks.
+    pub alarm: Alarm,
 }
 
 /// What the process uses and may use. 0 where the system does not say.

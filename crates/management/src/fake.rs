@@ -17,9 +17,9 @@ use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
 use leveret_engine::view::{
     Alarm, Alone, BoxFuture, ChannelFlows, ChannelView, Cluster, ConnectionView, ConsumerView,
     DeleteOnly, Distribution, ExchangeTotals, HandDelayed, HandGet, HandGot, HandPeek, HandPublish,
-    HandPublished, HandRefused, ListenerView, MessageStats, NodeView, Propose, PutMessage,
-    QueueFigures, Redrive, RedriveState, RedriveView, Registry, Resources, RoutedTotals, StoreView,
-    Totals, VhostTotals,
+    HandPublished, HandRefused, ListenerView, MessageStats, NodeView, PeerAlarm, Propose,
+    PutMessage, QueueFigures, Redrive, RedriveState, RedriveView, Registry, Resources,
+    RoutedTotals, StoreView, Totals, VhostTotals,
 };
 use leveret_engine::{
     AuthError, BrokerError, Command, ConnectionId, DeathReason, Deaths, QueueCounts, QueueId,
@@ -37,6 +37,7 @@ pub(crate) struct Fake {
     pub(crate) channels: Mutex<Vec<ChannelView>>,
     pub(crate) consumers: Mutex<Vec<ConsumerView>>,
     pub(crate) alarms: Mutex<Vec<Alarm>>,
+    pub(crate) peer_alarms: Mutex<Vec<PeerAlarm>>,
     pub(crate) connection_max: Mutex<Option<u64>>,
     /// Who was asked to go, and why.
     pub(crate) closed: Mutex<Vec<(ConnectionId, String)>>,
@@ -65,6 +66,7 @@ impl Fake {
             channels: Mutex::default(),
             consumers: Mutex::default(),
             alarms: Mutex::default(),
+            peer_alarms: Mutex::default(),
             connection_max: Mutex::default(),
             closed: Mutex::default(),
             by_hand: Mutex::default(),
@@ -294,6 +296,10 @@ impl NodeView for Fake {
 
     fn listeners(&self) -> Vec<ListenerView> {
         vec![ListenerView { protocol: "amqp".into(), ip: "0.0.0.0".into(), port: 5672 }]
+    }
+
+    fn peer_alarms(&self) -> Vec<PeerAlarm> {
+        self.peer_alarms.lock().unwrap().clone()
     }
 
     fn alarms(&self) -> Vec<Alarm> {

@@ -1,5 +1,6 @@
 //! The API as tools call it, over the router with a real topology behind.
 
+mod alarms;
 mod messages;
 mod redrives;
 

@@ -1,36 +1,76 @@
-//! Why publishers are held back: this node or another one lacks memory or disk. What is published on one may be kept on any.
+//! Resource alarms. A message published on one node may be stored on any, so the memory or disk
+//! alarm of one node blocks the publishers of all.
+//!
+//! The alarm of a peer applies only while that peer is live and heard from: a fenced or silent
+//! node receives no messages, and could never clear its alarm. A node repeats its alarm for as
+//! long as it lasts, so the alarm applies again when the node returns.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::replication::NodeId;
 use leveret_cluster::replication::wire::Frame;
+use leveret_cluster::replication::{FeatureLevel, Incarnation, NodeId};
+use leveret_engine::Timestamp;
+use leveret_engine::view::{Alarm, PeerAlarm};
 use leveret_protocol::Event;
 use parking_lot::Mutex;
 
 use crate::connections::Handle;
 use crate::node::Node;
+use crate::timers::{Armed, Timer};
+
+/// How often a node repeats its alarm and reviews those of its peers, in milliseconds.
+const REPEAT_MS: u64 = 500;
+
+/// How long the alarm of a peer applies without being repeated, in milliseconds.
+const SILENCE_MS: u64 = 5_000;
 
 /// The resource alarms of all nodes, as this one knows them.
 #[derive(Default)]
-pub(crate) struct Alarms(Mutex<Raised>);
+pub(crate) struct Alarms {
+    raised: Mutex<Raised>,
+    armed: Armed,
+}
 
 #[derive(Default)]
 struct Raised {
     own: Option<Arc<str>>,
-    others: BTreeMap<NodeId, Arc<str>>,
+    others: BTreeMap<NodeId, Reported>,
+    /// The process of each peer that this node last connected to.
+    incarnations: BTreeMap<NodeId, Incarnation>,
+}
+
+/// The last alarm that a peer reported.
+struct Reported {
+    reason: Arc<str>,
+    heard_at: Timestamp,
+    /// Whether it blocks the publishers of this node.
+    applies: bool,
+}
+
+impl Reported {
+    fn is_fresh(&self, now: Timestamp) -> bool {
+        now.since(self.heard_at) < SILENCE_MS
+    }
 }
 
 impl Raised {
     fn reason(&self) -> Option<Arc<str>> {
-        self.own.iter().chain(self.others.values()).next().cloned()
+        self.own.iter().chain(self.applying().map(|(_, reason)| reason)).next().cloned()
+    }
+
+    fn applying(&self) -> impl Iterator<Item = (NodeId, &Arc<str>)> {
+        self.others.iter().filter(|(_, it)| it.applies).map(|(node, it)| (*node, &it.reason))
     }
 }
 
 impl Alarms {
     /// Tells a client that has just come, if there is an alarm. Locked meanwhile: otherwise it could hear of the end first.
     pub(crate) fn tell(&self, client: &Handle) {
-        let raised = self.0.lock();
+        let raised = self.raised.lock();
         if let Some(reason) = raised.reason() {
             client.mailbox.post(Event::Alarm(Some(reason)));
         }
@@ -39,7 +79,7 @@ impl Alarms {
     /// What publishers are told, if there is an alarm.
     #[cfg(test)]
     pub(crate) fn reason(&self) -> Option<Arc<str>> {
-        self.0.lock().reason()
+        self.raised.lock().reason()
     }
 }
 
@@ -51,39 +91,106 @@ impl Node {
             if raised.own == reason {
                 return;
             }
-            for node in self.connected_nodes() {
-                self.send_frame(node, Frame::Alarm(reason.clone()));
-            }
+            self.broadcast_alarm(reason.as_ref());
             raised.own = reason;
+            if self.membership().is_some() {
+                self.timers.arm(Timer::Alarms, &self.alarms.armed, Some(Timestamp(0)));
+            }
         });
     }
 
     /// Whether this node has an alarm itself.
     #[must_use]
     pub fn has_alarm(&self) -> bool {
-        self.alarms.0.lock().own.is_some()
+        self.alarms.raised.lock().own.is_some()
     }
 
-    /// Another node has raised its alarm or cleared it, or nothing comes from it any more.
-    pub(crate) fn other_has_alarm(&self, node: NodeId, reason: Option<Arc<str>>) {
+    /// The alarms of peers that block the publishers of this node.
+    #[must_use]
+    pub fn peer_alarms(&self) -> Vec<PeerAlarm> {
+        let mut alarms = Vec::new();
+        for (node, reason) in self.alarms.raised.lock().applying() {
+            // Peers send the text of `connection.blocked`, which names the resources.
+            let resources = [Alarm::Disk, Alarm::Memory].into_iter();
+            let low = resources.filter(|alarm| reason.contains(alarm.resource()));
+            alarms.extend(low.map(|alarm| PeerAlarm { node: self.peer_name(node), alarm }));
+        }
+        alarms
+    }
+
+    /// A peer has raised, repeated or cleared its alarm, or its connection to this node has ended.
+    pub(crate) fn other_has_alarm(&self, node: NodeId, reason: Option<Arc<str>>, now: Timestamp) {
         self.change_alarms(|raised| {
-            raised.others.remove(&node);
-            raised.others.extend(reason.map(|reason| (node, reason)));
+            let applies = raised.others.remove(&node).is_some_and(|before| before.applies);
+            if let Some(reason) = reason {
+                raised.others.insert(node, Reported { reason, heard_at: now, applies });
+            }
+            self.review_alarms(raised, now);
         });
     }
 
-    /// Tells a node that is newly connected.
-    pub(crate) fn share_alarm(&self, node: NodeId) {
-        let raised = self.alarms.0.lock();
-        if raised.own.is_some() {
-            self.send_frame(node, Frame::Alarm(raised.own.clone()));
+    /// Tells a node that is newly connected, and forgets the alarm of its previous process.
+    pub(crate) fn share_alarm(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
+        self.change_alarms(|raised| {
+            if raised.own.is_some() {
+                self.send_frame(node, Frame::Alarm(raised.own.clone()));
+            }
+            let before = raised.incarnations.insert(node, incarnation);
+            if before.is_some_and(|before| before != incarnation) {
+                // A fresh report may already be from the new process.
+                raised.others.retain(|other, it| *other != node || it.is_fresh(now));
+            }
+            self.review_alarms(raised, now);
+        });
+    }
+
+    /// Repeats the alarm of this node and reviews those of its peers.
+    pub(crate) fn tick_alarms(&self, now: Timestamp) {
+        self.alarms.armed.reset();
+        self.change_alarms(|raised| {
+            if raised.own.is_some() {
+                self.broadcast_alarm(raised.own.as_ref());
+            }
+            self.review_alarms(raised, now);
+        });
+    }
+
+    /// Decides which alarms of peers apply, and schedules the next review while there is any alarm.
+    fn review_alarms(&self, raised: &mut Raised, now: Timestamp) {
+        // A 0.1.0 peer does not repeat its alarm, so at level 0 a connection to it counts as well.
+        let is_v0 = self.feature_level() < FeatureLevel::V1;
+        let connected = if is_v0 { self.connected_nodes() } else { Vec::new() };
+        let metadata = self.peers.metadata();
+        for (node, reported) in &mut raised.others {
+            let is_heard = reported.is_fresh(now) || connected.contains(node);
+            reported.applies = is_heard && metadata.is_live(*node);
+        }
+        if raised.own.is_some() || !raised.others.is_empty() {
+            self.timers.arm(Timer::Alarms, &self.alarms.armed, Some(now.plus(REPEAT_MS)));
+        }
+    }
+
+    fn broadcast_alarm(&self, reason: Option<&Arc<str>>) {
+        for node in self.connected_nodes() {
+            self.send_frame(node, Frame::Alarm(reason.cloned()));
         }
     }
 
     fn change_alarms(&self, change: impl FnOnce(&mut Raised)) {
-        let mut raised = self.alarms.0.lock();
+        let mut raised = self.alarms.raised.lock();
         let before = raised.reason();
+        let mut ended: Vec<_> = raised.applying().map(|(node, _)| node).collect();
         change(&mut raised);
+        for (node, reason) in raised.applying() {
+            if ended.extract_if(.., |before| *before == node).count() == 0 {
+                let (node, reason) = (&*self.peer_name(node), &**reason);
+                tracing::warn!(node, reason, "the alarm of a peer blocks publishers");
+            }
+        }
+        for node in ended {
+            let node = &*self.peer_name(node);
+            tracing::info!(node, "the alarm of a peer no longer blocks publishers");
+        }
         let reason = raised.reason();
         if reason == before {
             return;
@@ -91,5 +198,10 @@ impl Node {
         for handle in self.connections.all() {
             handle.mailbox.post(Event::Alarm(reason.clone()));
         }
+    }
+
+    fn peer_name(&self, node: NodeId) -> Arc<str> {
+        let name = self.peers.metadata().node(node).map(|record| Arc::clone(&record.name));
+        name.unwrap_or_else(|| node.to_string().into())
     }
 }

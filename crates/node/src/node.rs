@@ -237,6 +237,7 @@ impl Node {
             let mut scope = Scope::new(now);
             match timer {
                 Timer::Queue(queue) => self.tick_queue(queue, &mut scope),
+                Timer::Alarms => self.tick_alarms(now),
                 Timer::DropLog => self.tick_drop_log(now),
             }
             self.finish(&mut scope);

@@ -161,7 +161,7 @@ impl Node {
             Frame::Tell(tell) => self.told(from, tell, now),
             Frame::Transient(told) => self.others_have(from, told, now),
             Frame::Notified(told) => self.others_notified(&told),
-            Frame::Alarm(reason) => self.other_has_alarm(from, reason),
+            Frame::Alarm(reason) => self.other_has_alarm(from, reason, now),
             Frame::Knows { upto } => self.other_knows(from, upto),
             _ => {}
         }
@@ -173,7 +173,7 @@ impl Node {
         self.copies_reconnected(node, now);
         self.link_up(node, incarnation, now);
         self.share_told(node);
-        self.share_alarm(node);
+        self.share_alarm(node, incarnation, now);
     }
 
     /// The connection to a node has ended; frames that were sent may be lost.
@@ -188,7 +188,7 @@ impl Node {
 
     /// The connection of a node to this one has ended.
     pub fn peer_silent(&self, node: NodeId, now: Timestamp) {
-        self.other_has_alarm(node, None);
+        self.other_has_alarm(node, None, now);
         self.link_silent(node, now);
     }
 

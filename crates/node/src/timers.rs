@@ -22,6 +22,8 @@ pub(crate) enum Timer {
     Queue(QueueId),
     /// The summaries of the drop log.
     DropLog,
+    /// The repetition and review of resource alarms.
+    Alarms,
 }
 
 /// The owner's cache of its deadline, which lets [`Timers::arm`] skip the lock.

@@ -7,7 +7,8 @@ use crate::resources::{self, Readings};
 use crate::tls::Certificates;
 use leveret_cluster::RaftConsensus;
 use leveret_engine::view::{
-    AgreementView, Alarm, CertificateView, ListenerView, NodeView, Registry, Resources, StoreView,
+    AgreementView, Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, Registry, Resources,
+    StoreView,
 };
 use leveret_engine::{QueueKind, Timestamp};
 use leveret_node::{Node, distribution};
@@ -157,6 +158,10 @@ impl NodeView for ProcessView {
         let (_, alarms) = *self.last.lock();
         let all = [(Alarm::Disk, alarms.disk), (Alarm::Memory, alarms.memory)];
         all.into_iter().filter(|(_, on)| *on).map(|(alarm, _)| alarm).collect()
+    }
+
+    fn peer_alarms(&self) -> Vec<PeerAlarm> {
+        self.node.peer_alarms()
     }
 
     fn resources(&self) -> Resources {

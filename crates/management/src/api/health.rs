@@ -108,14 +108,13 @@ async fn node_named(State(app): State<App>, Path(name): Path<String>, caller: Ca
 }
 
 fn alarm_names(app: &App) -> Vec<&'static str> {
-    app.node
-        .alarms()
-        .iter()
-        .map(|alarm| match alarm {
-            Alarm::Disk => "disk",
-            Alarm::Memory => "memory",
-        })
-        .collect()
+    app.node.alarms().into_iter().map(Alarm::resource).collect()
+}
+
+/// The alarms of other nodes that block the publishers of this one.
+pub(super) fn peer_alarms(app: &App) -> Vec<Value> {
+    let alarms = app.node.peer_alarms().into_iter();
+    alarms.map(|it| json!({"node": &*it.node, "resource": it.alarm.resource()})).collect()
 }
 
 fn alarms_here(app: &App) -> Vec<Value> {
@@ -127,13 +126,18 @@ async fn local_alarms(State(app): State<App>, _caller: Caller) -> Answer {
     tell(&alarms_here(&app))
 }
 
-/// Those of all nodes. One that does not answer is looked at by other checks.
+/// The alarms of all nodes. A node that does not answer is listed while its alarm blocks publishers.
 async fn alarms(State(app): State<App>, asked: Asked, caller: Caller) -> Answer {
     let mut alarms = alarms_here(&app);
+    alarms.extend(peer_alarms(&app));
     // A node with an alarm answers 503.
     for told in app.answers(&caller, &asked).await {
         let told: Value = serde_json::from_slice(&told.body).unwrap_or_default();
-        alarms.extend(told["alarms"].as_array().cloned().unwrap_or_default());
+        for alarm in told["alarms"].as_array().into_iter().flatten() {
+            if !alarms.contains(alarm) {
+                alarms.push(alarm.clone());
+            }
+        }
     }
     tell(&alarms)
 }

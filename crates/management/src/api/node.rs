@@ -352,6 +352,7 @@ fn node(app: &App, query: &ListQuery) -> Value {
         "disk_free": resources.disk_free,
         "disk_free_limit": resources.disk_limit,
         "disk_free_alarm": alarms.contains(&Alarm::Disk),
+        "leveret_peer_alarms": super::health::peer_alarms(app),
         "rates_mode": "basic",
         "uptime": node.uptime_ms(),
         "run_queue": 0,

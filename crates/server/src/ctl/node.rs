@@ -174,18 +174,29 @@ pub(super) async fn check(options: &Options, what: &str) -> anyhow::Result<()> {
 }
 
 async fn alarms(options: &Options) -> anyhow::Result<()> {
-    let nodes = options.target.get("/api/nodes").await?;
-    let mut lines = Vec::new();
-    for node in nodes.as_array().into_iter().flatten() {
-        lines.extend(
-            alarms_of(node).map(|alarm| format!("{alarm} alarm on {}", text(&node["name"]))),
-        );
-    }
+    let mut lines = alarm_lines(&options.target.get("/api/nodes").await?);
     if lines.is_empty() {
         lines.push("No alarms, on no node".to_owned());
     }
     print(&format!("{}\n", lines.join("\n")));
     Ok(())
+}
+
+/// One line per alarm, whether its node reports it or a peer whose publishers it blocks.
+fn alarm_lines(nodes: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in nodes.as_array().into_iter().flatten() {
+        let own = alarms_of(node).map(|alarm| format!("{alarm} alarm on {}", text(&node["name"])));
+        let peers = node["leveret_peer_alarms"].as_array().into_iter().flatten();
+        let peers =
+            peers.map(|it| format!("{} alarm on {}", text(&it["resource"]), text(&it["node"])));
+        for line in own.chain(peers) {
+            if !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+    }
+    lines
 }
 
 fn alarms_of(node: &Value) -> impl Iterator<Item = &'static str> {
@@ -423,5 +434,16 @@ mod tests {
         ] {
             assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
         }
+    }
+
+    #[test]
+    fn alarm_of_a_node_that_does_not_answer_is_listed_once() {
+        let peer = |node| serde_json::json!({"node": node, "resource": "memory"});
+        let nodes = serde_json::json!([
+            {"name": "a", "mem_alarm": true, "leveret_peer_alarms": [peer("c")]},
+            {"name": "b", "leveret_peer_alarms": [peer("a"), peer("c")]},
+            {"name": "c", "running": false},
+        ]);
+        assert_eq!(alarm_lines(&nodes), ["memory alarm on a", "memory alarm on c"]);
     }
 }

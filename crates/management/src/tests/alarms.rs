@@ -1,0 +1,17 @@
+//! The alarms of peers that block this node's publishers.
+
+use super::*;
+use leveret_engine::view::PeerAlarm;
+
+#[tokio::test]
+async fn blocking_alarm_of_a_peer_that_does_not_answer_is_named() {
+    let fake = Fake::new();
+    let alarm = PeerAlarm { node: "rabbit@b".into(), alarm: Alarm::Disk };
+    fake.peer_alarms.lock().unwrap().push(alarm);
+    let named = json!([{"node": "rabbit@b", "resource": "disk"}]);
+    let failed = expect(&fake, "GET", "/api/health/checks/alarms", None, 503).await;
+    assert_eq!(failed["alarms"], named);
+    let nodes = expect(&fake, "GET", "/api/nodes", None, 200).await;
+    assert_eq!(nodes[0]["leveret_peer_alarms"], named);
+    expect(&fake, "GET", "/api/health/checks/local-alarms", None, 200).await;
+}
