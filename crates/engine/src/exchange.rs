@@ -4,7 +4,7 @@
 pub(crate) mod check;
 pub(crate) mod consistent_hash;
 pub(crate) mod counters;
-pub(crate) mod deduplication;
+pub mod deduplication;
 pub mod delay;
 pub(crate) mod direct;
 pub(crate) mod fanout;

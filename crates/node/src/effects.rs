@@ -11,13 +11,14 @@ use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::delay::Due;
 use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::{
-    Block, ChannelKey, ConnectionId, ConsumerId, DeadLetter, Effects, Exchange, Incoming, Queue,
-    QueueId, QueueMeta, Routable, Routed, SettleOutcome, Settled, Timestamp,
+    Block, ChannelKey, ConfirmRun, ConnectionId, ConsumerId, DeadLetter, Effects, Exchange,
+    Incoming, Queue, QueueId, QueueMeta, Routable, Routed, SettleOutcome, Settled, Timestamp,
 };
-use leveret_protocol::Event;
+use leveret_protocol::{Event, Screening};
 use smallvec::SmallVec;
 
 use crate::connections::Handle;
+use crate::dedup::Dedup;
 use crate::journal::Hold;
 use crate::letters::{Answered, Letter, Letters, Tries};
 use crate::mailbox::{Ready, Source};
@@ -46,6 +47,8 @@ pub(crate) struct Scope<'a> {
     serve: SmallVec<[ConsumerId; 2]>,
     /// Answers to sessions, and who gives them.
     sessions: Vec<(QueueId, SessionId, Settled)>,
+    /// Answers for publishes through deduplication exchanges.
+    pub(crate) tracked: Vec<Settled>,
 }
 
 /// What a turn brings about for the connection whose turn it is.
@@ -69,6 +72,7 @@ impl<'a> Scope<'a> {
             deletes: SmallVec::new(),
             serve: SmallVec::new(),
             sessions: Vec::new(),
+            tracked: Vec::new(),
         }
     }
 
@@ -99,9 +103,11 @@ impl Scope<'_> {
     /// Confirms a message whose queue was deleted meanwhile: that is how a deletion answers what was outstanding.
     // rabbitmq: publisher confirms
     pub(crate) fn settled_at_once(&mut self, channel: ChannelKey, tag: u64) {
-        if let Some((_, own)) = &mut self.own {
-            let outcome = SettleOutcome::Accepted;
-            own.events.push(Event::Settled(Settled { channel, first_tag: tag, n: 1, outcome }));
+        let settled = Settled { channel, first_tag: tag, n: 1, outcome: SettleOutcome::Accepted };
+        if Dedup::owns(&settled) {
+            self.tracked.push(settled);
+        } else if let Some((_, own)) = &mut self.own {
+            own.events.push(Event::Settled(settled));
         }
     }
 }
@@ -154,6 +160,8 @@ impl Node {
         for settled in scope.fx.settled.drain(..) {
             if Letters::are_told(&settled) {
                 self.letters.settled(&settled, |answered| scope.answered.push(answered));
+            } else if Dedup::owns(&settled) {
+                scope.tracked.push(settled);
             } else if let Some(session) = session_of(settled.channel) {
                 scope.sessions.push((cell.id, session, settled));
             } else {
@@ -196,6 +204,9 @@ impl Node {
             self.letters.settled(&settled, |answered| scope.answered.push(answered));
             return;
         }
+        if Dedup::owns(&settled) {
+            return scope.tracked.push(settled);
+        }
         let connection = settled.channel.connection;
         post(self, &mut scope.own, connection, Event::Settled(settled));
     }
@@ -203,6 +214,10 @@ impl Node {
     /// Ends a turn: dead letters reach their queues, queues that are to go are deleted.
     pub(crate) fn finish(&self, scope: &mut Scope<'_>) {
         loop {
+            // First, so that the dead letter of a refused publish does not meet its own claim.
+            if !scope.tracked.is_empty() {
+                self.settle_tracked(scope);
+            }
             while let Some(dead) = scope.dead.pop_front() {
                 self.dead_letter(&dead, scope);
             }
@@ -217,6 +232,9 @@ impl Node {
             scope.hold = None;
             if let Some(answered) = scope.answered.pop() {
                 self.letter_answered(answered, scope);
+                continue;
+            }
+            if !scope.tracked.is_empty() {
                 continue;
             }
             let Some(id) = scope.deletes.pop() else { break };
@@ -281,9 +299,13 @@ impl Node {
         letter: Letter,
         scope: &mut Scope<'_>,
     ) {
-        let Targets { cells, if_none } = self.targets(vhost, message, wanted, scope.now);
-        if cells.is_empty() {
-            let taken = letter.tries != Tries::UntilTaken;
+        let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, scope.now);
+        if cells.is_empty() && screening.is_duplicate && screening.ticket.is_some() {
+            // It waits for the outcome of the message that it duplicates.
+            self.record_drop_in(letter.queue, DropCause::Duplicate, 1, scope);
+        } else if cells.is_empty() {
+            self.tracked_confirm(screening, 0, None, scope);
+            let taken = letter.tries != Tries::UntilTaken || screening.is_duplicate;
             let cause = match (if_none, letter.tries) {
                 (DropCause::DeadLetterUnroutable, Tries::UntilNotRefused) => {
                     DropCause::DelayedUnroutable
@@ -296,12 +318,27 @@ impl Node {
                 dropped: taken.then_some(cause),
             });
         }
-        let confirm = self.letters.send(letter, cells.len());
+        let confirm = self.letters.send(letter, screening.n_answers(cells.len()));
+        let confirm = self.tracked_confirm(screening, cells.len(), Some(confirm), scope);
         for cell in cells {
-            let confirms = SmallVec::from_iter([confirm]);
+            let confirms = SmallVec::from_iter(confirm);
             let incoming = Incoming { block: message.block.clone(), confirms };
             self.hand_in(&cell, None, incoming, scope);
         }
+    }
+
+    /// The confirm to hand a message in with: `confirm`, unless a deduplication exchange tracks it.
+    fn tracked_confirm(
+        &self,
+        screening: Screening,
+        n_queues: usize,
+        confirm: Option<ConfirmRun>,
+        scope: &mut Scope<'_>,
+    ) -> Option<ConfirmRun> {
+        let Some(ticket) = screening.ticket else { return confirm };
+        let confirm = confirm.map(|run| (run.channel, run.first_tag));
+        let (channel, first_tag) = self.track_publish(ticket, n_queues, confirm, scope);
+        Some(ConfirmRun { first_record: 0, n: 1, channel, first_tag })
     }
 
     fn letter_answered(&self, answered: Answered, scope: &mut Scope<'_>) {
@@ -326,9 +363,11 @@ impl Node {
         wanted: impl Fn(&QueueMeta) -> bool,
         scope: &mut Scope<'_>,
     ) -> Option<DropCause> {
-        let Targets { cells, if_none } = self.targets(vhost, message, wanted, scope.now);
+        let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, scope.now);
+        let confirm = self.tracked_confirm(screening, cells.len(), None, scope);
         for cell in &cells {
-            let incoming = Incoming { block: message.block.clone(), confirms: SmallVec::new() };
+            let incoming =
+                Incoming { block: message.block.clone(), confirms: SmallVec::from_iter(confirm) };
             self.hand_in(cell, None, incoming, scope);
         }
         cells.is_empty().then_some(if_none)
@@ -341,19 +380,25 @@ impl Node {
         wanted: impl Fn(&QueueMeta) -> bool,
         now: Timestamp,
     ) -> Targets {
-        let mut targets =
-            Targets { cells: SmallVec::new(), if_none: DropCause::DeadLetterUnroutable };
+        let mut targets = Targets {
+            cells: SmallVec::new(),
+            if_none: DropCause::DeadLetterUnroutable,
+            screening: Screening::default(),
+        };
         let topology = self.topology.read();
         let Some(vhost) = topology.vhost(vhost) else { return targets };
         let routable = Routable::of_record(&message.block.record(0), message.keys);
         let mut routed = Routed::new(self.random_seed());
         let pass = |exchange: &Exchange| {
-            self.pass(exchange, routable.properties, now, || message.block.clone())
+            let keep = || message.block.clone();
+            self.screen(exchange, routable.properties, &mut targets.screening, now, keep)
         };
         vhost.route(message.exchange, &routable, pass, &mut routed);
         let queues = vhost.routed(&routed).filter(|queue| wanted(queue));
         targets.cells.extend(queues.filter_map(|queue| self.queues.get(queue.id)));
-        if !routed.is_empty() {
+        if targets.screening.is_duplicate {
+            targets.if_none = DropCause::Duplicate;
+        } else if !routed.is_empty() {
             targets.if_none = DropCause::DeadLetterCycle;
         }
         targets
@@ -365,6 +410,7 @@ struct Targets {
     cells: SmallVec<[Arc<QueueCell>; 2]>,
     /// Why a dead letter is dropped if there are none.
     if_none: DropCause,
+    screening: Screening,
 }
 
 /// A message that no client sent: a dead letter, a delayed message, a copy for the firehose.

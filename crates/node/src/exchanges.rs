@@ -7,11 +7,14 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use foldhash::HashMap;
+use leveret_cluster::replication::wire::dedup::ExchangeName;
 use leveret_engine::exchange::Kept;
+use leveret_engine::exchange::deduplication::{Candidate, SeenKeys, Stamp, StampedKey};
 use leveret_engine::{
     BindingSpec, Block, Destination, Exchange, ExchangeState, Incoming, Passage, QueueId,
     Timestamp, Topology,
 };
+use leveret_protocol::Screening;
 use leveret_store::MessageStore;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
@@ -22,7 +25,23 @@ use crate::queues::QueueCell;
 
 /// What one exchange keeps.
 pub(crate) struct ExchangeCell {
+    pub(crate) name: ExchangeName,
     state: Mutex<ExchangeState>,
+    deduplicates: bool,
+    /// Keys of peers with an earlier stamp may belong to a deleted exchange of the same name.
+    first_stamp: Stamp,
+}
+
+impl ExchangeCell {
+    /// The deduplication key that decides whether a message passes now, if there is one.
+    pub(crate) fn candidate(&self, properties: &[u8], now: Timestamp) -> Option<Candidate> {
+        self.deduplicates.then(|| self.state.lock().candidate(properties, now))?
+    }
+
+    /// Runs `work` on the deduplication keys, if the exchange has any.
+    pub(crate) fn with_keys<R>(&self, work: impl FnOnce(&mut SeenKeys) -> R) -> Option<R> {
+        self.state.lock().seen_mut().map(work)
+    }
 }
 
 /// All exchanges that keep something. Written when one comes or goes, while the topology is locked for writing.
@@ -33,30 +52,65 @@ pub(crate) struct ExchangeTable {
 
 #[derive(Default)]
 struct Inner {
-    by_name: HashMap<(Arc<str>, Arc<str>), Arc<ExchangeCell>>,
+    by_name: HashMap<ExchangeName, Arc<ExchangeCell>>,
+    /// The first stamp after the latest deletion of a deduplication exchange.
+    after_deletions: Stamp,
 }
 
 impl ExchangeTable {
     /// Notes an exchange, if it is of a type that keeps something.
     pub(crate) fn add(&self, exchange: &Exchange) {
         let Some(state) = ExchangeState::new(exchange) else { return };
-        let cell = Arc::new(ExchangeCell { state: Mutex::new(state) });
-        self.inner.write().by_name.insert(key(&exchange.vhost, &exchange.name), cell);
+        let (name, deduplicates) = (key(&exchange.vhost, &exchange.name), state.seen().is_some());
+        let mut inner = self.inner.write();
+        let (state, first_stamp) = (Mutex::new(state), inner.after_deletions);
+        let cell = ExchangeCell { name: name.clone(), state, deduplicates, first_stamp };
+        inner.by_name.insert(name, Arc::new(cell));
     }
 
-    pub(crate) fn remove(&self, exchange: &Exchange) {
+    pub(crate) fn remove(&self, exchange: &Exchange, now: Timestamp) {
         if !exchange.kind.keeps_state() {
             return;
         }
-        self.inner.write().by_name.remove(&key(&exchange.vhost, &exchange.name));
+        let mut inner = self.inner.write();
+        let removed = inner.by_name.remove(&key(&exchange.vhost, &exchange.name));
+        if removed.is_some_and(|cell| cell.deduplicates) {
+            inner.after_deletions = inner.after_deletions.max(Stamp::at(now.plus(1)));
+        }
     }
 
-    fn find(&self, vhost: &Arc<str>, name: &Arc<str>) -> Option<Arc<ExchangeCell>> {
+    /// The names of the exchanges that deduplicate.
+    pub(crate) fn deduplicating(&self) -> Vec<ExchangeName> {
+        let inner = self.inner.read();
+        let cells = inner.by_name.values().filter(|cell| cell.deduplicates);
+        cells.map(|cell| cell.name.clone()).collect()
+    }
+
+    /// Adds the keys of a peer. An exchange that is unknown here fetches its keys when it is added.
+    pub(crate) fn merge_keys(&self, name: &ExchangeName, keys: &[StampedKey], now: Timestamp) {
+        let Some(cell) = self.find(&name.0, &name.1) else { return };
+        cell.with_keys(|seen| {
+            seen.forget_expired(now);
+            let is_valid = |key: &&StampedKey| {
+                key.stamp >= cell.first_stamp && key.expires_at.is_none_or(|at| now < at)
+            };
+            keys.iter().filter(is_valid).for_each(|key| seen.merge(*key));
+        });
+    }
+
+    /// Forgets the deduplication keys of all exchanges.
+    pub(crate) fn clear_keys(&self) {
+        for cell in self.inner.read().by_name.values() {
+            cell.with_keys(SeenKeys::clear);
+        }
+    }
+
+    pub(crate) fn find(&self, vhost: &Arc<str>, name: &Arc<str>) -> Option<Arc<ExchangeCell>> {
         self.inner.read().by_name.get(&key(vhost, name)).cloned()
     }
 }
 
-fn key(vhost: &Arc<str>, name: &Arc<str>) -> (Arc<str>, Arc<str>) {
+fn key(vhost: &Arc<str>, name: &Arc<str>) -> ExchangeName {
     (Arc::clone(vhost), Arc::clone(name))
 }
 
@@ -74,7 +128,40 @@ enum ReplayTo {
 }
 
 impl Node {
-    /// Asks an exchange whether a message goes on; `keep` makes the message's one record.
+    /// Notes a new exchange. Peers that learned of it earlier may have keys for it already.
+    pub(crate) fn exchange_added(&self, exchange: &Exchange) {
+        self.exchanges.add(exchange);
+        let cell = self.exchanges.find(&exchange.vhost, &exchange.name);
+        if let Some(cell) = cell.filter(|cell| cell.deduplicates) {
+            self.fetch_keys(std::slice::from_ref(&cell.name));
+        }
+    }
+
+    /// Asks an exchange whether a message goes on; `keep` makes the message's one record. If
+    /// `screening` has a ticket after routing, the caller must call [`Node::track_publish`].
+    pub(crate) fn screen(
+        &self,
+        exchange: &Exchange,
+        properties: &[u8],
+        screening: &mut Screening,
+        now: Timestamp,
+        keep: impl FnOnce() -> Block,
+    ) -> Passage {
+        let Some(cell) = self.exchanges.find(&exchange.vhost, &exchange.name) else {
+            return Passage::Route;
+        };
+        let candidate = cell.candidate(properties, now);
+        if screening.is_preview && (candidate.is_some() || cell.state.lock().history().is_some()) {
+            screening.is_deferred = true;
+            return Passage::Route;
+        }
+        match candidate {
+            Some(candidate) => self.dedup.screen(&cell, &candidate, screening, now),
+            None => self.pass_cell(&cell, properties, now, keep),
+        }
+    }
+
+    /// Like [`Node::screen`] for a caller that cannot report the outcome: a key is safe at once.
     pub(crate) fn pass(
         &self,
         exchange: &Exchange,
@@ -85,6 +172,16 @@ impl Node {
         let Some(cell) = self.exchanges.find(&exchange.vhost, &exchange.name) else {
             return Passage::Route;
         };
+        self.pass_cell(&cell, properties, now, keep)
+    }
+
+    fn pass_cell(
+        &self,
+        cell: &ExchangeCell,
+        properties: &[u8],
+        now: Timestamp,
+        keep: impl FnOnce() -> Block,
+    ) -> Passage {
         let mut state = cell.state.lock();
         match state.pass(properties, now, keep) {
             // In a cluster every node has in memory what came its way: its publishers wait for no other.

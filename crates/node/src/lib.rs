@@ -24,6 +24,7 @@ mod answers;
 mod connections;
 mod counters;
 mod deaths;
+mod dedup;
 mod drops;
 mod effects;
 mod exchanges;

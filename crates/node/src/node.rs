@@ -18,6 +18,7 @@ use crate::alarms::Alarms;
 use crate::connections::{ConnectionTable, Handle};
 use crate::counters::Retired;
 use crate::deaths::DeathCounters;
+use crate::dedup::Dedup;
 use crate::drops::Drops;
 use crate::effects::Scope;
 use crate::exchanges::ExchangeTable;
@@ -73,6 +74,7 @@ pub struct Node {
     routing_version: Arc<AtomicU64>,
     pub(crate) queues: QueueTable,
     pub(crate) exchanges: ExchangeTable,
+    pub(crate) dedup: Dedup,
     pub(crate) journal: Arc<Journal>,
     pub(crate) letters: Letters,
     pub(crate) replicas: Replicas,
@@ -143,6 +145,7 @@ impl Node {
             peers: Peers::new(config.membership, config.metadata),
             queues: QueueTable::new(config.keeps_messages, config.membership.is_some()),
             exchanges: ExchangeTable::default(),
+            dedup: Dedup::default(),
             journal: Arc::default(),
             letters: Letters::default(),
             replicas: Replicas::default(),
@@ -238,6 +241,7 @@ impl Node {
             match timer {
                 Timer::Queue(queue) => self.tick_queue(queue, &mut scope),
                 Timer::Alarms => self.tick_alarms(now),
+                Timer::Dedup => self.tick_dedup(now),
                 Timer::DropLog => self.tick_drop_log(now),
             }
             self.finish(&mut scope);

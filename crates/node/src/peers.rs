@@ -162,6 +162,7 @@ impl Node {
             Frame::Transient(told) => self.others_have(from, told, now),
             Frame::Notified(told) => self.others_notified(&told),
             Frame::Alarm(reason) => self.other_has_alarm(from, reason, now),
+            Frame::Dedup(message) => self.dedup_message(from, message, now),
             Frame::Knows { upto } => self.other_knows(from, upto),
             _ => {}
         }
@@ -174,6 +175,7 @@ impl Node {
         self.link_up(node, incarnation, now);
         self.share_told(node);
         self.share_alarm(node, incarnation, now);
+        self.dedup_peer_up(node, now);
     }
 
     /// The connection to a node has ended; frames that were sent may be lost.
@@ -184,6 +186,7 @@ impl Node {
             outbox.frames.retain(|(to, _)| *to != node);
         }
         self.link_down(node, now);
+        self.dedup_peer_down(node, now);
     }
 
     /// The connection of a node to this one has ended.

@@ -13,7 +13,7 @@ use leveret_engine::{
     Effects, Exchange, HandOver, NewRecord, Passage, Queue, QueueDeclare, QueueId, QueueMeta,
     Settle, Timestamp, Topology, TraceContext, TraceShare, User,
 };
-use leveret_protocol::{Answer, Broker, Call, Counts, Event, Tap};
+use leveret_protocol::{Answer, Broker, Call, Counts, Event, Screening, Tap};
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
@@ -300,11 +300,26 @@ impl Broker for Ports<'_, '_> {
     }
 
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> Passage {
-        self.node.pass(exchange, record.properties, self.scope.now, || {
-            let mut block = Block::with_capacity(record.stored_len(), 1);
-            block.push(record);
-            block
-        })
+        self.node.pass(exchange, record.properties, self.scope.now, || block_of(record))
+    }
+
+    fn screen(
+        &self,
+        exchange: &Exchange,
+        record: &NewRecord<'_>,
+        screening: &mut Screening,
+    ) -> Passage {
+        self.node
+            .screen(exchange, record.properties, screening, self.scope.now, || block_of(record))
+    }
+
+    fn track(
+        &mut self,
+        ticket: u64,
+        n_queues: usize,
+        confirm: Option<(ChannelKey, u64)>,
+    ) -> Option<(ChannelKey, u64)> {
+        Some(self.node.track_publish(ticket, n_queues, confirm, self.scope))
     }
 
     fn dropped(&mut self, vhost: &Arc<str>, exchange: &[u8], cause: DropCause) {
@@ -455,6 +470,12 @@ impl Broker for Ports<'_, '_> {
     fn next_consumer_id(&mut self) -> ConsumerId {
         self.node.ids.consumer()
     }
+}
+
+fn block_of(record: &NewRecord<'_>) -> Block {
+    let mut block = Block::with_capacity(record.stored_len(), 1);
+    block.push(record);
+    block
 }
 
 #[inline]

@@ -24,6 +24,8 @@ pub(crate) enum Timer {
     DropLog,
     /// The repetition and review of resource alarms.
     Alarms,
+    /// The confirms and fetches of deduplication exchanges that wait for peers.
+    Dedup,
 }
 
 /// The owner's cache of its deadline, which lets [`Timers::arm`] skip the lock.

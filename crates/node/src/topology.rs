@@ -102,6 +102,7 @@ impl StateMachine for Node {
                 Some(topology.apply_agreed(&command, now))
             });
         }
+        self.refetch_keys();
         self.records_changed(&changes, now);
         self.forget_gone(now);
     }
@@ -219,11 +220,11 @@ impl Node {
             }
             Change::QueueChanged(queue) => Some(Aftermath::Reset(queue)),
             Change::ExchangeAdded(exchange) => {
-                self.exchanges.add(&exchange);
+                self.exchange_added(&exchange);
                 None
             }
             Change::ExchangeRemoved(exchange) => {
-                self.exchanges.remove(&exchange);
+                self.exchanges.remove(&exchange, now);
                 self.published.forget(&exchange.vhost, &exchange.name);
                 None
             }

@@ -55,6 +55,29 @@ pub trait Broker {
     /// while a message is routed.
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> Passage;
 
+    /// Like [`pass`](Broker::pass), for a node that lets the state of an exchange depend on the
+    /// outcome of the publish. One `screening` serves all exchanges on the route of a message.
+    fn screen(
+        &self,
+        exchange: &Exchange,
+        record: &NewRecord<'_>,
+        _screening: &mut Screening,
+    ) -> Passage {
+        self.pass(exchange, record)
+    }
+
+    /// Must follow the routing of a message that was given a [`Screening::ticket`]. Returns the
+    /// confirm to [`publish`](Broker::publish) it with to each of its `n_queues` queues. The node
+    /// reports `confirm` by [`Event::Settled`] exactly once, however many queues there are.
+    fn track(
+        &mut self,
+        _ticket: u64,
+        _n_queues: usize,
+        confirm: Option<(ChannelKey, u64)>,
+    ) -> Option<(ChannelKey, u64)> {
+        confirm
+    }
+
     /// Reports that a message published to `exchange` reached no queue and is not returned.
     fn dropped(&mut self, _vhost: &Arc<str>, _exchange: &[u8], _cause: DropCause) {}
 
@@ -95,6 +118,33 @@ pub trait Broker {
 
     /// A consumer id that was never used before.
     fn next_consumer_id(&mut self) -> ConsumerId;
+}
+
+/// What the stateful exchanges on the route of one message have decided; see [`Broker::screen`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Screening {
+    /// Set by the caller: the message is part of an open transaction, and no state may change.
+    pub is_preview: bool,
+    /// An exchange postponed its decision, so the message must be routed again at the commit.
+    pub is_deferred: bool,
+    /// An exchange suppressed the message as a duplicate.
+    pub is_duplicate: bool,
+    /// The node needs the outcome of the publish; see [`Broker::track`].
+    pub ticket: Option<u64>,
+}
+
+impl Screening {
+    /// Why the message is dropped if it reaches no queue.
+    #[must_use]
+    pub fn drop_cause(&self) -> DropCause {
+        if self.is_duplicate { DropCause::Duplicate } else { DropCause::Unroutable }
+    }
+
+    /// How many answers the confirm of a message for `n_queues` queues waits for.
+    #[must_use]
+    pub fn n_answers(&self, n_queues: usize) -> usize {
+        if self.ticket.is_some() { 1 } else { n_queues }
+    }
 }
 
 /// Who is told of messages besides their consumers.

@@ -29,7 +29,9 @@ mod tag_runs;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-pub use broker::{Answer, Broker, Call, Counts, Declared, Event, Tap, TapEvent, Watchers};
+pub use broker::{
+    Answer, Broker, Call, Counts, Declared, Event, Screening, Tap, TapEvent, Watchers,
+};
 pub use channel::{Put, with_returns};
 pub use config::{ConnectionConfig, Mechanism, PRODUCT_VERSION, Peer};
 pub use connection::Connection;

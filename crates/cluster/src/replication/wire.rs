@@ -8,6 +8,7 @@
 //! holds is postcard; the bytes of ops are in it as they are. A greeting has version 0 for ever, so that nodes of any two
 //! versions understand why they do not talk. Nothing in here does IO, and no bytes make it panic.
 
+pub mod dedup;
 mod greeting;
 mod proof;
 pub mod proxy;
@@ -34,7 +35,7 @@ pub const PAYLOAD_BYTES_MAX: usize = (128 << 20) + (1 << 20);
 pub const GREETING_BYTES_MAX: usize = 1 << 10;
 
 /// The kinds of frames are 1 to this.
-const KINDS: u8 = 16;
+const KINDS: u8 = 17;
 
 /// Bytes of the header of a frame.
 pub const HEADER_BYTES: usize = 16;
@@ -87,6 +88,8 @@ pub enum Frame {
     LevelQuery,
     /// The answer to [`Frame::LevelQuery`].
     LevelReport(LevelReport),
+    /// The keys of deduplication exchanges.
+    Dedup(dedup::DedupMessage),
 }
 
 /// The feature levels that one process of a node supports and allows.
@@ -180,6 +183,7 @@ impl Frame {
             Self::Knows { .. } => 14,
             Self::LevelQuery => 15,
             Self::LevelReport(_) => 16,
+            Self::Dedup(_) => 17,
         }
     }
 

@@ -1,21 +1,80 @@
-//! The deduplication exchange: a fanout exchange that lets a message pass whose deduplication
-//! header it has not seen before. What it has seen is in memory, bounded in number and in time.
+//! The deduplication exchange: a fanout exchange that routes a message only if its deduplication
+//! header is new. The keys are in memory, bounded in number and in time.
+//!
+//! A key is first *claimed* by the publish that carries it. It becomes *safe* when every queue has
+//! accepted that publish, and is released if one refuses it. Only safe keys are shared with peers.
 // rabbitmq: x-message-deduplication (community plugin)
 
 use crate::limits::SEEN_KEYS_MAX;
 use crate::time::Timestamp;
 use foldhash::HashMap;
 use leveret_codec::{Table, TableView, Value, ValueView};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 
 pub(super) const SIZE: &str = "x-cache-size";
 pub(super) const TTL: &str = "x-cache-ttl";
 pub(super) const PERSISTENCE: &str = "x-cache-persistence";
 const HEADER: &str = "x-deduplication-header";
 
+/// The low bits of a [`Stamp`], which order the keys of one millisecond.
+const STAMP_SEQUENCE_BITS: u32 = 16;
+
 /// What tells two messages apart: a digest of the header's value, so that a key has a size.
 pub(crate) type Key = [u8; 16];
+
+/// When a key was claimed. Keys are evicted in this order, which is the same on every node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Stamp(pub u64);
+
+impl Stamp {
+    /// Later than the stamp of any key.
+    pub const END: Self = Self(u64::MAX);
+
+    /// The first stamp of a millisecond.
+    #[must_use]
+    pub fn at(time: Timestamp) -> Self {
+        Self(time.0.saturating_mul(1 << STAMP_SEQUENCE_BITS))
+    }
+}
+
+/// A key with its age and lifetime. Part of the peer protocol: the fields must not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StampedKey {
+    /// The digest of the header.
+    pub key: [u8; 16],
+    /// When it was claimed.
+    pub stamp: Stamp,
+    /// When it is forgotten, unless it is evicted earlier.
+    pub expires_at: Option<Timestamp>,
+}
+
+/// The key of a message that is being routed.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate {
+    key: Key,
+    expires_at: Option<Timestamp>,
+}
+
+/// The state of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyState {
+    /// It is unknown or has expired.
+    New,
+    /// The publish with this ticket has claimed it, and its outcome is not known yet.
+    Claimed(u64),
+    /// A message with this key was accepted by its queues.
+    Safe,
+}
+
+/// A claimed key, to be passed to [`SeenKeys::commit`] or [`SeenKeys::release`].
+#[derive(Debug)]
+pub struct Claim {
+    claimed: StampedKey,
+    /// The safe key that was evicted to make room. It returns if the claim is released.
+    evicted: Option<StampedKey>,
+}
 
 /// The deduplication headers that were seen.
 #[derive(Debug)]
@@ -25,20 +84,28 @@ pub struct SeenKeys {
     /// How long they are, in milliseconds.
     ttl: Option<u64>,
     seen: HashMap<Key, Seen>,
-    /// In the order they were seen; an entry whose number is not that of its key is void.
-    order: VecDeque<(u64, Key)>,
-    next: u64,
+    /// The same keys, oldest first.
+    order: BTreeSet<(Stamp, Key)>,
+    /// The highest stamp so far, those of peers included.
+    last: Stamp,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Seen {
-    number: u64,
+    stamp: Stamp,
     expires_at: Option<Timestamp>,
+    /// The ticket of the publish that has claimed the key; `None` once the key is safe.
+    claimant: Option<u64>,
 }
 
 impl Seen {
     fn is_over(self, now: Timestamp) -> bool {
         self.expires_at.is_some_and(|at| at <= now)
+    }
+
+    fn if_safe(self, key: Key) -> Option<StampedKey> {
+        let Self { stamp, expires_at, claimant } = self;
+        claimant.is_none().then_some(StampedKey { key, stamp, expires_at })
     }
 }
 
@@ -56,59 +123,124 @@ impl SeenKeys {
             size: size.clamp(1, SEEN_KEYS_MAX),
             ttl: number(TTL),
             seen: HashMap::default(),
-            order: VecDeque::new(),
-            next: 0,
+            order: BTreeSet::new(),
+            last: Stamp::default(),
         }
     }
 
-    /// Whether a message with these headers was seen before; if not, it is now.
+    /// Whether a message with these headers was seen before; if not, its key is safe from now on.
     pub(super) fn is_duplicate(&mut self, headers: Option<TableView<'_>>, now: Timestamp) -> bool {
-        let Some(headers) = headers else { return false };
-        let Some(key) = key_of(headers) else { return false };
-        let own_ttl = headers.get(TTL).and_then(ValueView::as_i64);
-        let ttl = own_ttl.map(|ms| u64::try_from(ms).unwrap_or(0)).or(self.ttl);
-        self.forget_expired(now);
-        if self.seen.get(&key).is_some_and(|seen| !seen.is_over(now)) {
+        let Some(candidate) = self.candidate(headers, now) else { return false };
+        if self.state_of(&candidate, now) != KeyState::New {
             return true;
         }
-        self.remember(key, ttl.map(|ms| now.plus(ms)));
+        let claim = self.claim(&candidate, 0, now);
+        self.commit(claim);
         false
     }
 
-    fn remember(&mut self, key: Key, expires_at: Option<Timestamp>) {
-        let number = self.next;
-        self.next += 1;
-        self.seen.insert(key, Seen { number, expires_at });
-        self.order.push_back((number, key));
-        while self.seen.len() > self.size
-            && let Some((number, key)) = self.order.pop_front()
-        {
-            if self.is_current(number, &key) {
-                self.seen.remove(&key);
+    /// The key of a message with these headers, if it has one.
+    pub(super) fn candidate(
+        &self,
+        headers: Option<TableView<'_>>,
+        now: Timestamp,
+    ) -> Option<Candidate> {
+        let headers = headers?;
+        let own_ttl = headers.get(TTL).and_then(ValueView::as_i64);
+        let ttl = own_ttl.map(|ms| u64::try_from(ms).unwrap_or(0)).or(self.ttl);
+        Some(Candidate { key: key_of(headers)?, expires_at: ttl.map(|ms| now.plus(ms)) })
+    }
+
+    /// The state of a key at `now`.
+    #[must_use]
+    pub fn state_of(&self, candidate: &Candidate, now: Timestamp) -> KeyState {
+        match self.seen.get(&candidate.key).filter(|seen| !seen.is_over(now)) {
+            None => KeyState::New,
+            Some(seen) => seen.claimant.map_or(KeyState::Safe, KeyState::Claimed),
+        }
+    }
+
+    /// Claims a new key for the publish with `ticket`.
+    pub fn claim(&mut self, candidate: &Candidate, ticket: u64, now: Timestamp) -> Claim {
+        self.forget_expired(now);
+        let Candidate { key, expires_at } = *candidate;
+        let stamp = Stamp::at(now).max(Stamp(self.last.0.saturating_add(1)));
+        let claimed = StampedKey { key, stamp, expires_at };
+        Claim { claimed, evicted: self.insert(claimed, Some(ticket)) }
+    }
+
+    /// Makes a claimed key safe, and returns it for the peers.
+    pub fn commit(&mut self, claim: Claim) -> StampedKey {
+        let Claim { claimed, .. } = claim;
+        self.merge(claimed);
+        claimed
+    }
+
+    /// Forgets a claimed key, as if its message had never been published.
+    pub fn release(&mut self, claim: Claim) {
+        let Claim { claimed: StampedKey { key, stamp, .. }, evicted } = claim;
+        if self.seen.get(&key).is_some_and(|seen| seen.stamp == stamp && seen.claimant.is_some()) {
+            self.remove(&key);
+        }
+        if let Some(evicted) = evicted.filter(|it| !self.seen.contains_key(&it.key)) {
+            self.insert(evicted, None);
+        }
+    }
+
+    /// Adds a safe key, unless a later entry for it exists.
+    pub fn merge(&mut self, safe: StampedKey) {
+        if self.seen.get(&safe.key).is_none_or(|seen| seen.stamp <= safe.stamp) {
+            self.insert(safe, None);
+        }
+    }
+
+    /// The safe keys among the newest `n` or so before a stamp, and where the next page begins.
+    #[must_use]
+    pub fn page(&self, before: Stamp, n: usize) -> (Vec<StampedKey>, Option<Stamp>) {
+        let (mut keys, mut next) = (Vec::new(), before);
+        for (n_visited, (stamp, key)) in self.order.range(..(before, [0; 16])).rev().enumerate() {
+            // Keys from different nodes can have equal stamps; they stay on one page.
+            if n_visited >= n && *stamp != next {
+                return (keys, Some(next));
             }
+            keys.extend(self.seen.get(key).and_then(|seen| seen.if_safe(*key)));
+            next = *stamp;
         }
-        // Void entries are swept out before they are more than the others.
-        if self.order.len() > 2 * self.seen.len() {
-            let Self { order, seen, .. } = self;
-            order.retain(|(number, key)| seen.get(key).is_some_and(|seen| seen.number == *number));
+        (keys, None)
+    }
+
+    /// Forgets every key.
+    pub fn clear(&mut self) {
+        self.seen.clear();
+        self.order.clear();
+    }
+
+    /// Adds or replaces a key, and returns the key that was evicted for it if that was safe.
+    fn insert(&mut self, new: StampedKey, claimant: Option<u64>) -> Option<StampedKey> {
+        let StampedKey { key, stamp, expires_at } = new;
+        self.last = self.last.max(stamp);
+        if let Some(before) = self.seen.insert(key, Seen { stamp, expires_at, claimant }) {
+            self.order.remove(&(before.stamp, key));
         }
+        self.order.insert((stamp, key));
+        debug_assert_eq!(self.order.len(), self.seen.len(), "each key is ordered once");
+        let (_, oldest) = *self.order.first().filter(|_| self.seen.len() > self.size)?;
+        self.remove(&oldest)?.if_safe(oldest)
+    }
+
+    fn remove(&mut self, key: &Key) -> Option<Seen> {
+        let seen = self.seen.remove(key)?;
+        self.order.remove(&(seen.stamp, *key));
+        Some(seen)
     }
 
     /// Forgets from the oldest on, up to the first that still counts.
-    fn forget_expired(&mut self, now: Timestamp) {
-        while let Some((number, key)) = self.order.front().copied() {
-            if self.is_current(number, &key) {
-                if self.seen.get(&key).is_some_and(|seen| !seen.is_over(now)) {
-                    return;
-                }
-                self.seen.remove(&key);
-            }
-            self.order.pop_front();
+    pub fn forget_expired(&mut self, now: Timestamp) {
+        while let Some((_, key)) = self.order.first().copied()
+            && self.seen.get(&key).is_some_and(|seen| seen.is_over(now))
+        {
+            self.remove(&key);
         }
-    }
-
-    fn is_current(&self, number: u64, key: &Key) -> bool {
-        self.seen.get(key).is_some_and(|seen| seen.number == number)
     }
 
     /// How many are remembered.
@@ -229,5 +361,47 @@ mod tests {
             keys.sees_key(Value::Long(now as i64), now);
             assert!(keys.len() <= 10 && keys.order.len() <= 20);
         }
+    }
+
+    fn claim(keys: &mut SeenKeys, number: u8, now: u64) -> Claim {
+        keys.claim(&Candidate { key: [number; 16], expires_at: None }, 7, Timestamp(now))
+    }
+
+    fn state(keys: &SeenKeys, number: u8) -> KeyState {
+        keys.state_of(&Candidate { key: [number; 16], expires_at: None }, Timestamp(0))
+    }
+
+    #[test]
+    fn a_released_claim_gives_its_place_back_to_the_key_it_evicted() {
+        let mut keys = seen_keys(&[(SIZE, Value::Int(1))]);
+        let first = claim(&mut keys, 1, 0);
+        keys.commit(first);
+        let second = claim(&mut keys, 2, 0);
+        assert_eq!([state(&keys, 1), state(&keys, 2)], [KeyState::New, KeyState::Claimed(7)]);
+        keys.release(second);
+        assert_eq!([state(&keys, 1), state(&keys, 2)], [KeyState::Safe, KeyState::New]);
+    }
+
+    #[test]
+    fn pages_hold_each_safe_key_once_and_do_not_evict_newer_keys() {
+        let mut keys = seen_keys(&[(SIZE, Value::Int(100))]);
+        for number in 0..10 {
+            let claim = claim(&mut keys, number, 1);
+            if number != 8 {
+                keys.commit(claim);
+            }
+        }
+        let mut peer = seen_keys(&[(SIZE, Value::Int(4))]);
+        let own = claim(&mut peer, 99, 2);
+        peer.commit(own);
+        let (mut next, mut paged) = (Some(Stamp::END), Vec::new());
+        while let Some(before) = next {
+            let (page, rest) = keys.page(before, 3);
+            paged.extend(page.iter().map(|it| it.key[0]));
+            page.into_iter().for_each(|key| peer.merge(key));
+            next = rest;
+        }
+        assert_eq!(paged, [9, 7, 6, 5, 4, 3, 2, 1, 0]);
+        assert_eq!(peer.order.iter().map(|(_, key)| key[0]).collect::<Vec<_>>(), [6, 7, 9, 99]);
     }
 }

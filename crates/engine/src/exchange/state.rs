@@ -2,7 +2,7 @@
 //! part of the topology: it lives where the messages are, and dies with the exchange.
 
 use super::Exchange;
-use super::deduplication::SeenKeys;
+use super::deduplication::{Candidate, SeenKeys};
 use super::delay::delay_of;
 use super::history::History;
 use super::{ExchangeKind, check};
@@ -61,7 +61,17 @@ impl ExchangeState {
         }
     }
 
+    /// The deduplication key that decides whether a message passes now, if there is one. A node
+    /// claims it through [`Self::seen_mut`] and does not call [`Self::pass`].
+    #[must_use]
+    pub fn candidate(&self, properties: &[u8], now: Timestamp) -> Option<Candidate> {
+        let (seen, headers) = (self.seen.as_ref()?, Properties::new(properties).headers());
+        let is_held = self.delays && delay_of(headers).is_some();
+        if is_held { None } else { seen.candidate(headers, now) }
+    }
+
     /// Lets a message pass, or not. `keep` makes the one record of the message, should it be kept.
+    /// A deduplication key is remembered at once, whatever becomes of the message.
     pub fn pass(
         &mut self,
         properties: &[u8],
@@ -103,5 +113,10 @@ impl ExchangeState {
     #[must_use]
     pub fn seen(&self) -> Option<&SeenKeys> {
         self.seen.as_ref()
+    }
+
+    /// The same, to claim and merge keys.
+    pub fn seen_mut(&mut self) -> Option<&mut SeenKeys> {
+        self.seen.as_mut()
     }
 }

@@ -6,11 +6,10 @@ use bytes::Bytes;
 use leveret_codec::{
     FRAME_END, Frame, FrameKind, Publish, Splitter, Summary, decode_content_header,
 };
-use leveret_engine::drops::DropCause;
 use leveret_engine::{BODY_BY_REFERENCE, Body, NewRecord, QueueId, Timestamp, names};
 use smallvec::SmallVec;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, Screening};
 use crate::channel::content::{Content, Pieces, expect_header};
 use crate::channel::message::{self, Message};
 use crate::channel::routes::Place;
@@ -306,7 +305,7 @@ impl Channel {
             }
             _ => {
                 let targets = SmallVec::<[QueueId; 4]>::from_slice(targets);
-                self.enqueue(message, &record, &targets, context);
+                self.enqueue(message, &record, &targets, Screening::default(), context);
             }
         }
     }
@@ -317,6 +316,7 @@ impl Channel {
         message: &Message<'_>,
         record: &NewRecord<'_>,
         targets: &[QueueId],
+        screening: Screening,
         context: &mut Context<'_, B>,
     ) {
         let returned = targets.is_empty() && message.mandatory;
@@ -325,25 +325,33 @@ impl Channel {
             self.flows.unroutable(returned);
         }
         if let Mode::Tx(transaction) = &mut self.mode {
-            transaction.publish(record, targets, message.mandatory);
+            transaction.publish(record, targets, message.mandatory, screening);
             return;
         }
         if returned {
             self.return_message(message.address, record, context);
         } else if targets.is_empty() {
-            context.broker.dropped(&context.shared.vhost, message.names().0, DropCause::Unroutable);
+            context.broker.dropped(
+                &context.shared.vhost,
+                message.names().0,
+                screening.drop_cause(),
+            );
         }
-        let confirm = match &mut self.mode {
+        let mut confirm = match &mut self.mode {
             Mode::Confirm(confirms) => {
-                let exchange = self.flows.exchange();
-                context.shared.unconfirmed += u64::from(!targets.is_empty());
-                if targets.is_empty() {
+                let (exchange, n_answers) =
+                    (self.flows.exchange(), screening.n_answers(targets.len()));
+                context.shared.unconfirmed += u64::from(n_answers > 0);
+                if n_answers == 0 {
                     self.flows.confirmed(exchange, 1);
                 }
-                Some((self.key, confirms.publish(exchange, targets.len())))
+                Some((self.key, confirms.publish(exchange, n_answers)))
             }
             _ => None,
         };
+        if let Some(ticket) = screening.ticket {
+            confirm = context.broker.track(ticket, targets.len(), confirm);
+        }
         for queue in targets {
             context.broker.publish(*queue, record, confirm);
         }

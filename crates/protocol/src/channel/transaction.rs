@@ -1,15 +1,18 @@
 //! tx: publishes and acks kept until commit. Routing happens at publish time, returns at commit.
+//! A message for a deduplication or recent-history exchange is routed again at the commit, since a
+//! transaction that rolls back must leave no trace in the exchange.
 
 use leveret_codec::Properties;
 use leveret_codec::amqp::{AMQPClass, tx};
-use leveret_engine::drops::DropCause;
 use leveret_engine::queue::effects::Outcome;
-use leveret_engine::{Block, NewRecord, QueueId, Record, Settled, Settlement, Timestamp};
+use leveret_engine::{
+    Block, Exchange, NewRecord, QueueId, Record, Routable, Settled, Settlement, Timestamp,
+};
 use smallvec::SmallVec;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, Screening};
 use crate::channel::confirm::Confirms;
-use crate::channel::message::{expiration, split_address};
+use crate::channel::message::{Scratch, expiration, split_address};
 use crate::channel::unacked::{Delivered, Unacked};
 use crate::channel::{Channel, Mode};
 use crate::connection::shared::Context;
@@ -41,9 +44,41 @@ struct Pending {
     waits: bool,
     /// The direct reply-to consumer it goes to instead.
     reply: Option<Box<str>>,
+    /// Whether it is routed again at the commit.
+    is_deferred: bool,
 }
 
 impl Pending {
+    fn new(targets: &[QueueId], mandatory: bool, screening: Screening) -> Self {
+        let (targets, is_deferred) = (SmallVec::from_slice(targets), screening.is_deferred);
+        Self { targets, mandatory, waits: false, reply: None, is_deferred }
+    }
+
+    /// Routes a deferred message for good. If its exchange is gone, the earlier route stands.
+    fn route_again<B: Broker>(
+        &mut self,
+        (stored, record): (&Record<'_>, &NewRecord<'_>),
+        context: &mut Context<'_, B>,
+    ) -> Screening {
+        let mut screening = Screening::default();
+        let scratch = context.shared.scratch.take();
+        let mut scratch =
+            scratch.unwrap_or_else(|| Box::new(Scratch::new(context.broker.random())));
+        let name = String::from_utf8_lossy(split_address(stored.address()).0);
+        let keys = stored.routing_keys();
+        let (routable, routed) = (Routable::of_record(stored, &keys), &mut scratch.routed);
+        let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
+        let topology = context.broker.topology();
+        let vhost = topology.vhost(&context.shared.vhost);
+        if vhost.is_some_and(|vhost| vhost.route(&name, &routable, pass, routed)) {
+            self.targets = SmallVec::from_slice(routed.queues());
+            self.waits = routed.only_waits();
+        }
+        drop(topology);
+        context.shared.scratch = Some(scratch);
+        screening
+    }
+
     /// Whether the message is to come back: also when its queues were deleted before the commit.
     // rabbitmq: seen with 3.10
     fn comes_back<B: Broker>(&self, broker: &B) -> bool {
@@ -57,15 +92,25 @@ impl Pending {
 
 impl Transaction {
     /// Keeps a routed message.
-    pub(crate) fn publish(&mut self, record: &NewRecord<'_>, targets: &[QueueId], mandatory: bool) {
-        let targets = SmallVec::from_slice(targets);
-        self.keep(record, Pending { targets, mandatory, waits: false, reply: None });
+    pub(crate) fn publish(
+        &mut self,
+        record: &NewRecord<'_>,
+        targets: &[QueueId],
+        mandatory: bool,
+        screening: Screening,
+    ) {
+        self.keep(record, Pending::new(targets, mandatory, screening));
     }
 
     /// Keeps a message that will only be in its exchange's own queue.
-    pub(crate) fn wait(&mut self, record: &NewRecord<'_>, targets: &[QueueId], mandatory: bool) {
-        let targets = SmallVec::from_slice(targets);
-        self.keep(record, Pending { targets, mandatory, waits: true, reply: None });
+    pub(crate) fn wait(
+        &mut self,
+        record: &NewRecord<'_>,
+        targets: &[QueueId],
+        mandatory: bool,
+        screening: Screening,
+    ) {
+        self.keep(record, Pending { waits: true, ..Pending::new(targets, mandatory, screening) });
     }
 
     /// A message was refused; the commit fails.
@@ -76,8 +121,7 @@ impl Transaction {
     /// Keeps a message for a direct reply-to consumer.
     pub(crate) fn reply(&mut self, record: &NewRecord<'_>, token: &str) {
         let reply = Some(Box::from(token));
-        let targets = SmallVec::new();
-        self.keep(record, Pending { targets, mandatory: false, waits: false, reply });
+        self.keep(record, Pending { reply, ..Pending::new(&[], false, Screening::default()) });
     }
 
     fn keep(&mut self, record: &NewRecord<'_>, pending: Pending) {
@@ -130,10 +174,10 @@ impl Transaction {
         confirms.outstanding() == 0
     }
 
-    fn records(&self) -> impl Iterator<Item = (Record<'_>, &Pending)> {
+    fn records(&mut self) -> impl Iterator<Item = (Record<'_>, &mut Pending)> {
         let records =
             self.blocks.iter().flat_map(|block| (0..block.len()).map(|at| block.record(at)));
-        records.zip(&self.published)
+        records.zip(&mut self.published)
     }
 }
 
@@ -168,9 +212,14 @@ impl Channel {
         }
         let mut transaction = std::mem::take(slot);
         let mut confirms = Confirms::default();
-        for (record, pending) in transaction.records() {
-            let address = record.address();
-            let record = copy_of(&record, context.now);
+        for (stored, pending) in transaction.records() {
+            let address = stored.address();
+            let record = copy_of(&stored, context.now);
+            let screening = if pending.is_deferred {
+                pending.route_again((&stored, &record), context)
+            } else {
+                Screening::default()
+            };
             if pending.comes_back(context.broker) {
                 self.return_message(address, &record, context);
             }
@@ -180,10 +229,13 @@ impl Channel {
             };
             if is_dropped {
                 let (exchange, _) = split_address(address);
-                context.broker.dropped(&context.shared.vhost, exchange, DropCause::Unroutable);
+                context.broker.dropped(&context.shared.vhost, exchange, screening.drop_cause());
             }
-            let confirm = (!pending.targets.is_empty())
-                .then(|| (self.key, confirms.publish(0, pending.targets.len())));
+            let n_answers = screening.n_answers(pending.targets.len());
+            let mut confirm = (n_answers > 0).then(|| (self.key, confirms.publish(0, n_answers)));
+            if let Some(ticket) = screening.ticket {
+                confirm = context.broker.track(ticket, pending.targets.len(), confirm);
+            }
             for queue in &pending.targets {
                 context.broker.publish(*queue, &record, confirm);
             }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use leveret_engine::{BODY_BY_REFERENCE, Body, QueueId};
 
 use super::Checked;
-use crate::broker::Broker;
+use crate::broker::{Broker, Screening};
 use crate::channel::Channel;
 use crate::channel::message::{self, Message};
 use crate::connection::shared::Context;
@@ -46,7 +46,7 @@ impl Channel {
         let record = checked.record(&message);
         let bytes = put.body.len() as u64;
         self.count(context.shared, |counters| counters.note_publish(bytes));
-        self.enqueue(&message, &record, &[put.queue], context);
+        self.enqueue(&message, &record, &[put.queue], Screening::default(), context);
         Ok(())
     }
 }

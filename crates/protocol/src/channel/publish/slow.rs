@@ -9,7 +9,7 @@ use leveret_engine::{
 use smallvec::SmallVec;
 
 use super::Checked;
-use crate::broker::{Broker, Watchers};
+use crate::broker::{Broker, Screening, Watchers};
 use crate::channel::deliver::put_content;
 use crate::channel::message::{self, Message, Scratch};
 use crate::channel::{Channel, Mode};
@@ -96,7 +96,7 @@ impl Channel {
             record.properties = properties;
             record.address = message::hidden_address(message.address, bcc, address);
         }
-        let traced = self.route(message, checked, &record, routed, context)?;
+        let (traced, screening) = self.route(message, checked, &record, routed, context)?;
         let targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
         if traced || checked.followed {
             let watchers = Watchers { firehose: traced, traces: context.broker.followed() };
@@ -116,18 +116,22 @@ impl Channel {
             self.routes.put(message.address, &targets, exchange);
         }
         if routed.is_refused() {
+            if let Some(ticket) = screening.ticket {
+                context.broker.track(ticket, 0, None);
+            }
             self.refuse(message, &record, context);
         } else if routed.only_waits() {
-            self.enqueue_waiting(message, &record, &targets, context);
+            self.enqueue_waiting(message, &record, &targets, screening, context);
         } else {
             context.shared.copies.n += targets.len() as u64;
             self.flows.routed(&targets, 1);
-            self.enqueue(message, &record, &targets, context);
+            self.enqueue(message, &record, &targets, screening, context);
         }
         Ok(())
     }
 
-    /// Finds the queues of a message, and says whether its vhost copies messages to the firehose.
+    /// Finds the queues of a message, and says whether its vhost copies messages to the firehose
+    /// and what stateful exchanges have decided.
     fn route<B: Broker>(
         &self,
         message: &Message<'_>,
@@ -135,7 +139,7 @@ impl Channel {
         record: &NewRecord<'_>,
         routed: &mut Routed,
         context: &Context<'_, B>,
-    ) -> Result<bool, Fault> {
+    ) -> Result<(bool, Screening), Fault> {
         let (exchange, routing_key) = message.names();
         let mut keys = SmallVec::<[&[u8]; 4]>::new();
         keys.push(routing_key);
@@ -152,9 +156,11 @@ impl Channel {
         }
         let (headers, properties) = (checked.summary.headers, message.properties);
         let routable = Routable { routing_keys: &keys, headers, properties };
-        let pass = |exchange: &Exchange| context.broker.pass(exchange, record);
+        let is_preview = matches!(self.mode, Mode::Tx(_));
+        let mut screening = Screening { is_preview, ..Screening::default() };
+        let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
         access.route(&name, &routable, pass, routed);
-        Ok(context.shared.is_traced(&topology))
+        Ok((context.shared.is_traced(&topology), screening))
     }
 
     /// Hands a message on that is only in its exchange's own queue: to its publisher it has reached none.
@@ -164,16 +170,23 @@ impl Channel {
         message: &Message<'_>,
         record: &NewRecord<'_>,
         targets: &[QueueId],
+        screening: Screening,
         context: &mut Context<'_, B>,
     ) {
         if let Mode::Tx(transaction) = &mut self.mode {
-            transaction.wait(record, targets, message.mandatory);
+            transaction.wait(record, targets, message.mandatory, screening);
             return;
         }
         if message.mandatory {
             self.return_message(message.address, record, context);
         }
-        self.enqueue(&Message { mandatory: false, ..*message }, record, targets, context);
+        self.enqueue(
+            &Message { mandatory: false, ..*message },
+            record,
+            targets,
+            screening,
+            context,
+        );
     }
 
     /// Gives a message up that an exchange has no room for: it is in no queue, and its publisher

@@ -1,0 +1,99 @@
+//! Ties the keys of deduplication exchanges to the outcome of their publishes.
+//!
+//! ```text
+//!  routed ──▶ key claimed ──▶ all queues accept ──▶ key safe ──▶ peers have it ──▶ confirm
+//!                         └─▶ a queue refuses, or there is none ──▶ key released
+//! ```
+//!
+//! The queues answer to this module instead of the publisher, so the outcome is known even without
+//! publisher confirms or after the connection is gone. A duplicate of a claimed key is not routed,
+//! and shares the outcome of the publish that holds the claim.
+//!
+//! *Lock order:* topology, then the tracker, then one exchange. No queue is locked under them.
+
+mod sharing;
+#[cfg(test)]
+mod tests;
+mod tracker;
+
+use std::sync::Arc;
+
+use leveret_engine::drops::{DropCause, DropSite, Dropped};
+use leveret_engine::exchange::deduplication::Candidate;
+use leveret_engine::{ChannelKey, ConnectionId, Passage, SettleOutcome, Settled, Timestamp};
+use leveret_protocol::Screening;
+use parking_lot::Mutex;
+
+use self::sharing::Sharing;
+use self::tracker::{Finished, Tracker};
+use crate::effects::Scope;
+use crate::exchanges::ExchangeCell;
+use crate::node::Node;
+use crate::timers::Armed;
+
+/// The channel that tracked publishes are confirmed to. No client has connection 0.
+const TRACKER: ChannelKey = ChannelKey { connection: ConnectionId(0), number: 1, incarnation: 0 };
+
+/// The publishes through deduplication exchanges that are not confirmed yet.
+#[derive(Default)]
+pub(crate) struct Dedup {
+    tracker: Mutex<Tracker>,
+    sharing: Mutex<Sharing>,
+    armed: Armed,
+}
+
+impl Dedup {
+    /// Whether an answer of a queue is for a tracked publish.
+    #[inline]
+    pub(crate) fn owns(settled: &Settled) -> bool {
+        settled.channel == TRACKER
+    }
+
+    /// Decides whether a message with a key passes an exchange.
+    pub(crate) fn screen(
+        &self,
+        exchange: &Arc<ExchangeCell>,
+        candidate: &Candidate,
+        screening: &mut Screening,
+        now: Timestamp,
+    ) -> Passage {
+        let passage = self.tracker.lock().screen(exchange, candidate, &mut screening.ticket, now);
+        screening.is_duplicate |= passage == Passage::Duplicate;
+        passage
+    }
+}
+
+impl Node {
+    /// Takes over the confirm of a routed message that has a ticket, and returns the confirm to
+    /// publish it with to each of its queues.
+    pub(crate) fn track_publish(
+        &self,
+        ticket: u64,
+        n_queues: usize,
+        confirm: Option<(ChannelKey, u64)>,
+        scope: &mut Scope<'_>,
+    ) -> (ChannelKey, u64) {
+        self.dedup.tracker.lock().routed(ticket, n_queues, confirm);
+        // Routing counts as one answer, so that a publish without queues finishes too.
+        let outcome = SettleOutcome::Accepted;
+        scope.tracked.push(Settled { channel: TRACKER, first_tag: ticket, n: 1, outcome });
+        (TRACKER, ticket)
+    }
+
+    /// Applies the answers that a turn has collected for tracked publishes.
+    pub(crate) fn settle_tracked(&self, scope: &mut Scope<'_>) {
+        let mut finished = Finished::default();
+        {
+            let mut tracker = self.dedup.tracker.lock();
+            scope.tracked.drain(..).for_each(|settled| tracker.settle(&settled, &mut finished));
+        }
+        let Finished { keys, acks, nacks, refused } = finished;
+        for (vhost, exchange) in refused {
+            let (site, cause) = (DropSite::Exchange(exchange), DropCause::Refused);
+            scope.dropped().push(Dropped { vhost, site, cause, n: 1 });
+        }
+        for settled in self.share_keys(keys, acks, scope.now).into_iter().chain(nacks) {
+            self.tell_publisher(settled, scope);
+        }
+    }
+}

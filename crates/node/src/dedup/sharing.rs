@@ -1,0 +1,229 @@
+//! Replicates the safe keys of deduplication exchanges to every node, from feature level 1 on.
+//!
+//! New keys are sent to all connected peers, and their publishes are confirmed once the live ones
+//! have answered. A node that may have missed keys fetches them from each peer, one page at a time.
+//! A key that fails to arrive lets a duplicate through, and never loses a message.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use leveret_cluster::replication::wire::Frame;
+use leveret_cluster::replication::wire::dedup::{DedupMessage, ExchangeName};
+use leveret_cluster::replication::{FeatureLevel, NodeId};
+use leveret_engine::exchange::deduplication::{Stamp, StampedKey};
+use leveret_engine::{Settled, Timestamp};
+use smallvec::SmallVec;
+
+use crate::effects::Scope;
+use crate::node::Node;
+use crate::timers::Timer;
+
+/// How long a confirm waits for a peer to take its key, in milliseconds. Then it is sent anyway.
+pub(super) const PEER_WAIT_MS: u64 = 2_000;
+
+/// How long a fetch waits for its page before it is repeated, in milliseconds.
+const FETCH_RETRY_MS: u64 = 500;
+
+/// Keys per page, about 130 kB. One page per peer is in flight.
+pub(super) const PAGE_KEYS: usize = 4096;
+
+/// The key traffic with peers that is under way.
+#[derive(Default)]
+pub(super) struct Sharing {
+    last_batch: u64,
+    /// Oldest first; none stays longer than [`PEER_WAIT_MS`].
+    batches: VecDeque<Batch>,
+    fetches: BTreeMap<NodeId, Fetch>,
+}
+
+/// Confirms that wait until peers have their keys.
+struct Batch {
+    number: u64,
+    deadline: Timestamp,
+    awaited: SmallVec<[NodeId; 4]>,
+    acks: Vec<Settled>,
+}
+
+/// The keys that are still to be fetched from one peer.
+#[derive(Default)]
+struct Fetch {
+    /// Where the next page of each exchange begins. The first exchange is being fetched.
+    cursors: BTreeMap<ExchangeName, Stamp>,
+    /// When the next request is due.
+    due: Timestamp,
+}
+
+impl Sharing {
+    /// Stops waiting for `peer` in the batches up to `batch`.
+    fn answered(&mut self, peer: NodeId, batch: u64) {
+        for waiting in self.batches.iter_mut().take_while(|it| it.number <= batch) {
+            waiting.awaited.retain(|node| *node != peer);
+        }
+    }
+
+    /// Fetches exchanges from `peer`, from their newest key on.
+    fn fetch(&mut self, peer: NodeId, exchanges: &[ExchangeName]) {
+        if !exchanges.is_empty() {
+            let fetch = self.fetches.entry(peer).or_default();
+            fetch.cursors.extend(exchanges.iter().map(|name| (name.clone(), Stamp::END)));
+            fetch.due = Timestamp(0);
+        }
+    }
+
+    /// Moves past a page, unless it answers a repeated or outdated request.
+    fn paged(&mut self, peer: NodeId, exchange: ExchangeName, before: Stamp, next: Option<Stamp>) {
+        let fetch = self.fetches.get_mut(&peer);
+        if let Some(fetch) = fetch.filter(|it| it.cursors.get(&exchange) == Some(&before)) {
+            fetch.cursors.remove(&exchange);
+            fetch.cursors.extend(next.map(|next| (exchange, next)));
+            fetch.due = Timestamp(0);
+        }
+        self.fetches.retain(|_, fetch| !fetch.cursors.is_empty());
+    }
+}
+
+impl Node {
+    /// Sends safe keys to the peers. Returns `acks` if they need not wait for an answer.
+    pub(super) fn share_keys(
+        &self,
+        keys: Vec<(ExchangeName, Vec<StampedKey>)>,
+        acks: Vec<Settled>,
+        now: Timestamp,
+    ) -> Vec<Settled> {
+        if keys.is_empty() || !self.shares_keys() {
+            return acks;
+        }
+        // Under the lock, so that batches leave in order and a lost link finds its batch listed.
+        let mut sharing = self.dedup.sharing.lock();
+        sharing.last_batch += 1;
+        let (number, peers) = (sharing.last_batch, self.connected_nodes());
+        let message = DedupMessage::Remember { batch: number, keys };
+        peers.iter().for_each(|peer| self.send_frame(*peer, Frame::Dedup(message.clone())));
+        let awaited: SmallVec<_> =
+            self.with_metadata(|it| peers.into_iter().filter(|peer| it.is_live(*peer)).collect());
+        if awaited.is_empty() || acks.is_empty() {
+            return acks;
+        }
+        let deadline = now.plus(PEER_WAIT_MS);
+        sharing.batches.push_back(Batch { number, deadline, awaited, acks });
+        self.timers.arm(Timer::Dedup, &self.dedup.armed, Some(deadline));
+        Vec::new()
+    }
+
+    /// Handles a message of a peer.
+    pub(crate) fn dedup_message(&self, from: NodeId, message: DedupMessage, now: Timestamp) {
+        match message {
+            DedupMessage::Remember { batch, keys } => {
+                keys.iter().for_each(|(name, keys)| self.exchanges.merge_keys(name, keys, now));
+                return self.send_frame(from, Frame::Dedup(DedupMessage::Remembered { batch }));
+            }
+            DedupMessage::Fetch { exchange, before } => {
+                return self.send_page(from, exchange, before, now);
+            }
+            DedupMessage::Remembered { batch } => self.dedup.sharing.lock().answered(from, batch),
+            DedupMessage::Resync => {
+                let exchanges = self.exchanges.deduplicating();
+                self.dedup.sharing.lock().fetch(from, &exchanges);
+            }
+            DedupMessage::Page { exchange, before, keys, next } => {
+                self.exchanges.merge_keys(&exchange, &keys, now);
+                self.dedup.sharing.lock().paged(from, exchange, before, next);
+            }
+        }
+        self.advance_sharing(now);
+    }
+
+    /// A link to `peer` is up. Keys may have been missed in both directions.
+    pub(crate) fn dedup_peer_up(&self, peer: NodeId, now: Timestamp) {
+        let exchanges = self.exchanges.deduplicating();
+        if exchanges.is_empty() {
+            return;
+        }
+        if self.shares_keys() {
+            self.send_frame(peer, Frame::Dedup(DedupMessage::Resync));
+        }
+        self.dedup.sharing.lock().fetch(peer, &exchanges);
+        self.advance_sharing(now);
+    }
+
+    /// The link to `peer` is down, so no confirm waits for it.
+    pub(crate) fn dedup_peer_down(&self, peer: NodeId, now: Timestamp) {
+        self.dedup.sharing.lock().answered(peer, u64::MAX);
+        self.advance_sharing(now);
+    }
+
+    /// Schedules a fetch of exchanges from every connected peer. Takes no lock of the topology.
+    pub(crate) fn fetch_keys(&self, exchanges: &[ExchangeName]) {
+        let mut sharing = self.dedup.sharing.lock();
+        self.connected_nodes().into_iter().for_each(|peer| sharing.fetch(peer, exchanges));
+        if !sharing.fetches.is_empty() {
+            self.timers.arm(Timer::Dedup, &self.dedup.armed, Some(Timestamp(0)));
+        }
+    }
+
+    /// Replaces the keys of this node by those of its peers. A Raft snapshot does not show that an
+    /// exchange was deleted and declared again, and keys of the old one must not suppress messages.
+    pub(crate) fn refetch_keys(&self) {
+        self.exchanges.clear_keys();
+        self.fetch_keys(&self.exchanges.deduplicating());
+    }
+
+    /// Handles the timer.
+    pub(crate) fn tick_dedup(&self, now: Timestamp) {
+        self.dedup.armed.reset();
+        self.advance_sharing(now);
+    }
+
+    /// Sends the confirms and the fetches that are due.
+    fn advance_sharing(&self, now: Timestamp) {
+        let mut scope = Scope::new(now);
+        let mut acks = Vec::new();
+        {
+            let mut sharing = self.dedup.sharing.lock();
+            let is_done = |it: &mut Batch| it.awaited.is_empty() || it.deadline <= now;
+            while let Some(batch) = sharing.batches.pop_front_if(is_done) {
+                acks.extend(batch.acks);
+            }
+            let deadline = sharing.batches.front().map(|batch| batch.deadline);
+            let due = deadline.into_iter().chain(self.send_fetches(&mut sharing, now)).min();
+            self.timers.arm(Timer::Dedup, &self.dedup.armed, due);
+        }
+        acks.into_iter().for_each(|settled| self.tell_publisher(settled, &mut scope));
+        self.finish(&mut scope);
+    }
+
+    /// Returns when the next request is due. Below level 1 requests wait for the level to rise.
+    fn send_fetches(&self, sharing: &mut Sharing, now: Timestamp) -> Option<Timestamp> {
+        if sharing.fetches.is_empty() {
+            return None;
+        }
+        // A peer that connects again is fetched from the start.
+        let connected = self.connected_nodes();
+        sharing.fetches.retain(|peer, _| connected.contains(peer));
+        for (peer, fetch) in sharing.fetches.iter_mut().filter(|(_, it)| it.due <= now) {
+            fetch.due = now.plus(FETCH_RETRY_MS);
+            if let Some((exchange, before)) = fetch.cursors.first_key_value()
+                && self.shares_keys()
+            {
+                let request = DedupMessage::Fetch { exchange: exchange.clone(), before: *before };
+                self.send_frame(*peer, Frame::Dedup(request));
+            }
+        }
+        sharing.fetches.values().map(|fetch| fetch.due).min()
+    }
+
+    /// Answers a fetch. A node that is not current may hold the keys of a deleted exchange, and
+    /// leaves the request to be repeated.
+    fn send_page(&self, to: NodeId, exchange: ExchangeName, before: Stamp, now: Timestamp) {
+        if !self.is_current(now) {
+            return;
+        }
+        let cell = self.exchanges.find(&exchange.0, &exchange.1);
+        let page = cell.and_then(|cell| cell.with_keys(|keys| keys.page(before, PAGE_KEYS)));
+        let (keys, next) = page.unwrap_or_default();
+        self.send_frame(to, Frame::Dedup(DedupMessage::Page { exchange, before, keys, next }));
+    }
+
+    fn shares_keys(&self) -> bool {
+        self.membership().is_some() && self.feature_level() >= FeatureLevel::V1
+    }
+}

@@ -1,0 +1,196 @@
+//! Follows each publish that claimed a key, or duplicates a claimed one, until its outcome is known.
+
+use std::sync::Arc;
+
+use leveret_cluster::replication::wire::dedup::ExchangeName;
+use leveret_engine::exchange::deduplication::{Candidate, Claim, KeyState, StampedKey};
+use leveret_engine::{ChannelKey, Passage, SettleOutcome, Settled, Timestamp};
+use smallvec::SmallVec;
+
+use crate::exchanges::ExchangeCell;
+use crate::id_map::IdMap;
+
+/// How many publishes are tracked at once, about 60 MB. Beyond it, a message whose key is not safe
+/// is routed without a claim, which may let a duplicate through.
+pub(super) const TRACKED_MAX: usize = 1 << 18;
+
+/// The publishes whose outcome is not known, by ticket.
+#[derive(Default)]
+pub(super) struct Tracker {
+    last_ticket: u64,
+    publishes: IdMap<u64, Tracked>,
+}
+
+struct Tracked {
+    /// The first deduplication exchange on its route.
+    exchange: Arc<ExchangeCell>,
+    claims: SmallVec<[(Arc<ExchangeCell>, Claim); 1]>,
+    /// Answers to come: one for routing, one per queue, and one per publish that it duplicates.
+    n_open: usize,
+    has_queues: bool,
+    /// Whether a queue refused it.
+    is_refused: bool,
+    /// Whether it was suppressed in favour of a publish that then failed.
+    is_orphaned: bool,
+    confirm: Option<(ChannelKey, u64)>,
+    /// The tickets of the duplicates that share its outcome.
+    duplicates: Vec<u64>,
+}
+
+/// The results of publishes whose outcome has become known.
+#[derive(Default)]
+pub(super) struct Finished {
+    /// The keys that became safe.
+    pub(super) keys: Vec<(ExchangeName, Vec<StampedKey>)>,
+    pub(super) acks: Vec<Settled>,
+    pub(super) nacks: Vec<Settled>,
+    /// The exchange of each refused publish that has no confirm.
+    pub(super) refused: Vec<ExchangeName>,
+}
+
+impl Tracker {
+    /// Decides whether a message passes an exchange, and gives it a ticket if it must be tracked.
+    pub(super) fn screen(
+        &mut self,
+        exchange: &Arc<ExchangeCell>,
+        candidate: &Candidate,
+        ticket: &mut Option<u64>,
+        now: Timestamp,
+    ) -> Passage {
+        let passage = exchange.with_keys(|keys| {
+            let state = keys.state_of(candidate, now);
+            if state == KeyState::Safe {
+                return Passage::Duplicate;
+            }
+            if ticket.is_none() && self.publishes.len() >= TRACKED_MAX {
+                return Passage::Route;
+            }
+            let own = *ticket.get_or_insert_with(|| self.begin(exchange));
+            let KeyState::Claimed(first) = state else {
+                let claim = keys.claim(candidate, own, now);
+                self.get(own).claims.push((Arc::clone(exchange), claim));
+                return Passage::Route;
+            };
+            // Waiting only for older tickets rules out a cycle across several exchanges.
+            if first >= own {
+                return Passage::Route;
+            }
+            self.get(first).duplicates.push(own);
+            self.get(own).n_open += 1;
+            Passage::Duplicate
+        });
+        passage.unwrap_or(Passage::Route)
+    }
+
+    /// Notes where a message goes. Without a queue its keys are released at once, so that the next
+    /// message of the same batch is not taken for a duplicate.
+    pub(super) fn routed(
+        &mut self,
+        ticket: u64,
+        n_queues: usize,
+        confirm: Option<(ChannelKey, u64)>,
+    ) {
+        let tracked = self.get(ticket);
+        tracked.n_open += n_queues;
+        tracked.has_queues = n_queues > 0;
+        tracked.confirm = confirm;
+        if n_queues == 0 {
+            tracked.release_claims();
+        }
+    }
+
+    /// Takes an answer for a run of tickets.
+    pub(super) fn settle(&mut self, settled: &Settled, finished: &mut Finished) {
+        for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
+            let Some(tracked) = self.publishes.get_mut(&ticket) else {
+                debug_assert!(false, "ticket {ticket} is answered more often than it has queues");
+                continue;
+            };
+            tracked.is_refused |= settled.outcome != SettleOutcome::Accepted;
+            self.count_down(ticket, finished);
+        }
+    }
+
+    /// Counts one answer, and finishes the publish and its duplicates if it was the last.
+    fn count_down(&mut self, ticket: u64, finished: &mut Finished) {
+        let mut answered = SmallVec::<[u64; 2]>::from_slice(&[ticket]);
+        while let Some(ticket) = answered.pop() {
+            let tracked = self.get(ticket);
+            tracked.n_open -= 1;
+            if tracked.n_open == 0
+                && let Some(mut tracked) = self.publishes.remove(&ticket)
+            {
+                let is_safe = tracked.finish(finished);
+                for duplicate in tracked.duplicates {
+                    self.get(duplicate).is_orphaned |= !is_safe;
+                    answered.push(duplicate);
+                }
+            }
+        }
+    }
+
+    fn begin(&mut self, exchange: &Arc<ExchangeCell>) -> u64 {
+        self.last_ticket += 1;
+        let tracked = Tracked {
+            exchange: Arc::clone(exchange),
+            claims: SmallVec::new(),
+            n_open: 1,
+            has_queues: false,
+            is_refused: false,
+            is_orphaned: false,
+            confirm: None,
+            duplicates: Vec::new(),
+        };
+        self.publishes.insert(self.last_ticket, tracked);
+        self.last_ticket
+    }
+
+    #[expect(clippy::expect_used, reason = "claims and answers end before their ticket is removed")]
+    fn get(&mut self, ticket: u64) -> &mut Tracked {
+        self.publishes.get_mut(&ticket).expect("a ticket with open answers is tracked")
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.publishes.len()
+    }
+}
+
+impl Tracked {
+    /// Commits or releases the claims and answers the publisher. Returns whether the keys are safe.
+    fn finish(&mut self, finished: &mut Finished) -> bool {
+        let is_accepted = !self.is_refused && !self.is_orphaned;
+        if is_accepted {
+            self.commit_claims(&mut finished.keys);
+        } else {
+            self.release_claims();
+        }
+        if let Some((channel, first_tag)) = self.confirm {
+            let (answers, outcome) = if is_accepted {
+                (&mut finished.acks, SettleOutcome::Accepted)
+            } else {
+                (&mut finished.nacks, SettleOutcome::Rejected)
+            };
+            answers.push(Settled { channel, first_tag, n: 1, outcome });
+        } else if self.is_refused {
+            finished.refused.push(self.exchange.name.clone());
+        }
+        is_accepted && self.has_queues
+    }
+
+    fn commit_claims(&mut self, safe: &mut Vec<(ExchangeName, Vec<StampedKey>)>) {
+        for (exchange, claim) in self.claims.drain(..) {
+            let key = exchange.with_keys(|keys| keys.commit(claim));
+            match safe.last_mut().filter(|(name, _)| *name == exchange.name) {
+                Some((_, keys)) => keys.extend(key),
+                None => safe.push((exchange.name.clone(), Vec::from_iter(key))),
+            }
+        }
+    }
+
+    fn release_claims(&mut self) {
+        for (exchange, claim) in self.claims.drain(..) {
+            exchange.with_keys(|keys| keys.release(claim));
+        }
+    }
+}
