@@ -7,6 +7,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
 use super::*;
+use crate::consensus::bytes::{Ballot, Batch, Origin, Stamped};
 use crate::consensus::raft::messages::{self, Answered, Question};
 use crate::replication::Changes;
 use crate::replication::wire::{ClusterId, Frame, Hello, Refused, VERSION, VERSION_MAX};
@@ -232,10 +233,25 @@ fn an_older_release_cannot_join_once_the_level_has_risen() {
 }
 
 #[test]
+fn an_older_release_that_connected_before_the_rise_cannot_register_after_it() {
+    let cluster = Cluster::new(1, Release::Held);
+    let old = cluster.caller(identity(7, 2, "n2"), VERSION);
+    assert!(matches!(cluster.ask(&old, &Question::Applied(0)), Answered::Noted));
+    cluster.running(1).consensus.set_feature_level_max(FeatureLevel::V1);
+    cluster.wait("the level rises", async || (cluster.level(1) == FeatureLevel::V1).then_some(()));
+    let register = ClusterCommand::Register { node: NodeId(2), store: StoreMark(2), durable: 0 };
+    let mut changes = [Stamped { at: NOW, change: Agreed::Cluster(register) }].into_iter();
+    let batch = Batch::gather(Origin::default(), &mut changes, 1, usize::MAX).unwrap();
+    let answered = cluster.ask(&old, &Question::Propose(batch.bytes().into()));
+    let is_clear = |text: &str| text.contains("feature level 1");
+    assert!(matches!(&answered, Answered::Refused(text) if is_clear(text)), "{answered:?}");
+}
+
+#[test]
 fn an_entry_that_cannot_be_decoded_stops_a_running_node() {
     let cluster = Cluster::new(1, Release::New);
     let leader = cluster.caller(identity(7, 2, "n2"), VERSION_MAX);
-    let ballot = crate::consensus::bytes::Ballot { term: 9, node: 2, committed: true };
+    let ballot = Ballot { term: 9, node: 2, committed: true };
     let entries = vec![[200, 0, 0].into()];
     let append = Question::Append { ballot, prev: None, entries, commit: None };
     assert!(matches!(cluster.ask(&leader, &append), Answered::Refused(_)));
