@@ -4,6 +4,7 @@ LEVERET_RELEASED_BIN names the released broker, LEVERET_BIN this build."""
 import json
 import os
 import time
+from pathlib import Path
 
 from messages import assert_queue_holds, confirming_channel, message, publish
 from nodes import BINARY, Broker, curl, form_cluster, free_port, running, until
@@ -89,6 +90,7 @@ def check_release_refuses_data(nodes, node, released):
     node.binary = released
     node.start()
     assert node.process.wait(60) > 0, "the released broker must exit with an error"
+    assert "of the format is not known" in Path(node.log.name).read_text()
     node.binary = BINARY
     node.start()
     node.await_service()
