@@ -109,6 +109,12 @@ pub trait Frames: Send + Sync {
     /// What is to be sent, in order per node; the waker is woken when there is more.
     fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)>;
 
+    /// Like [`Frames::take`], but holds back the frames of nodes whose connections have no room.
+    /// The transport calls it again when they have. The default holds nothing back.
+    fn take_for(&self, waker: &Waker, _has_room: &dyn Fn(NodeId) -> bool) -> Vec<(NodeId, Frame)> {
+        self.take(waker)
+    }
+
     /// A frame of a node, in the order in which it was sent.
     fn frame(&self, from: NodeId, frame: Frame);
 

@@ -64,6 +64,10 @@ pub const DELAYED_RETRY_MIN_DEFAULT_MS: u64 = 1000;
 /// a group commit, few enough that what no target takes does not fill other queues' way.
 pub const DEAD_LETTERS_SENT_MAX: u64 = 1024;
 
+/// Bytes of their bodies. Further dead letters wait in their queue until targets have confirmed
+/// these. The last one may exceed the limit, so a message of any size gets through.
+pub const DEAD_LETTERS_SENT_BYTES_MAX: u64 = 16 << 20;
+
 /// How long dead letters that nobody took rest before they are sent again, in milliseconds.
 pub const DEAD_LETTER_RETRY_MS: u64 = 1000;
 

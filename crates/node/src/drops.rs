@@ -164,12 +164,14 @@ impl Node {
     }
 }
 
-/// Reports the messages of a queue that is being deleted, if this replica leads it.
+/// Sends on the dead letters of a queue that is being deleted and reports its other messages, if
+/// this replica leads it.
 pub(crate) fn report_deletion(cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
     if queue.leads() {
         let is_unused = cell.leaving.load(Ordering::Relaxed);
         let cause = if is_unused { DropCause::QueueUnused } else { DropCause::QueueDeleted };
-        queue.report_drop(cause, queue.n_messages(), fx);
+        let n_saved = queue.flush_letters(fx);
+        queue.report_drop(cause, queue.n_messages() - n_saved, fx);
     }
 }
 

@@ -27,6 +27,13 @@ use crate::queues::QueueCell;
 use crate::remote::session_of;
 use crate::timers::Timer;
 
+/// Unconfirmed bytes that the node itself may have for one queue before messages that no queue
+/// holds are slowed down (dead letters of refused publishes) or dropped (traces and events).
+pub(crate) const OWN_BACKLOG_BYTES_MAX: usize = 64 << 20;
+
+/// How long a connection is not read when its dead letters exceed that, in milliseconds.
+const BACKLOG_THROTTLE_MS: u64 = 1_000;
+
 /// What one turn of a connection (or of the timers) brings about beyond the queue it touches.
 pub(crate) struct Scope<'a> {
     pub(crate) now: Timestamp,
@@ -159,6 +166,9 @@ impl Node {
         }
         for settled in scope.fx.settled.drain(..) {
             if Letters::are_told(&settled) {
+                if settled.outcome == SettleOutcome::Rejected && !self.leads(cell.id) {
+                    self.letters.retry_if_refused(&settled);
+                }
                 self.letters.settled(&settled, |answered| scope.answered.push(answered));
             } else if Dedup::owns(&settled) {
                 scope.tracked.push(settled);
@@ -299,6 +309,10 @@ impl Node {
         letter: Letter,
         scope: &mut Scope<'_>,
     ) {
+        if !self.is_current(scope.now) {
+            // This node may be missing a binding. The queue sends the message again later.
+            return scope.answered.push(Answered { letter, taken: false, dropped: None });
+        }
         let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, scope.now);
         if cells.is_empty() && screening.is_duplicate && screening.ticket.is_some() {
             // It waits for the outcome of the message that it duplicates.
@@ -363,14 +377,34 @@ impl Node {
         wanted: impl Fn(&QueueMeta) -> bool,
         scope: &mut Scope<'_>,
     ) -> Option<DropCause> {
-        let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, scope.now);
-        let confirm = self.tracked_confirm(screening, cells.len(), None, scope);
-        for cell in &cells {
+        let targets = self.targets(vhost, message, wanted, scope.now);
+        if targets.cells.iter().any(|cell| self.own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX) {
+            scope.rest = scope.rest.max(BACKLOG_THROTTLE_MS);
+        }
+        let dropped = targets.cells.is_empty().then_some(targets.if_none);
+        self.send_to(targets, message, scope);
+        dropped
+    }
+
+    /// Publishes a trace or an event. Watching the broker must not block its clients, so the
+    /// message is dropped for a queue whose leader has fallen too far behind.
+    pub(crate) fn send_diagnostic(&self, vhost: &str, message: &Unsent<'_>, scope: &mut Scope<'_>) {
+        let mut targets = self.targets(vhost, message, |_| true, scope.now);
+        targets.cells.retain(|cell| {
+            let is_full = self.own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX;
+            self.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), scope);
+            !is_full
+        });
+        self.send_to(targets, message, scope);
+    }
+
+    fn send_to(&self, targets: Targets, message: &Unsent<'_>, scope: &mut Scope<'_>) {
+        let confirm = self.tracked_confirm(targets.screening, targets.cells.len(), None, scope);
+        for cell in &targets.cells {
             let incoming =
                 Incoming { block: message.block.clone(), confirms: SmallVec::from_iter(confirm) };
             self.hand_in(cell, None, incoming, scope);
         }
-        cells.is_empty().then_some(if_none)
     }
 
     fn targets(

@@ -14,7 +14,7 @@ impl Node {
         let Some(copy) = self.copy(tap, &connection) else { return };
         let keys = [copy.routing_key.as_slice()];
         let message = Unsent { exchange: EXCHANGE, keys: &keys, block: &copy.block };
-        self.send(tap.vhost, &message, |_| true, scope);
+        self.send_diagnostic(tap.vhost, &message, scope);
     }
 
     fn copy(&self, tap: &Tap<'_>, connection: &str) -> Option<Copy> {

@@ -73,6 +73,17 @@ impl Letters {
         settled.channel == INSIDE
     }
 
+    /// Marks letters whose target refused them only because its leader changed.
+    pub(crate) fn retry_if_refused(&self, settled: &Settled) {
+        let mut inner = self.inner.lock();
+        for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
+            let waiting = inner.waiting.get_mut(&ticket);
+            if let Some(waiting) = waiting.filter(|it| it.letter.tries == Tries::Once) {
+                waiting.letter.tries = Tries::UntilNotRefused;
+            }
+        }
+    }
+
     /// Takes in answers; those that were the last of their letters are told.
     pub(crate) fn settled(&self, settled: &Settled, mut told: impl FnMut(Answered)) {
         let mut inner = self.inner.lock();

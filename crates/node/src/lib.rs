@@ -32,6 +32,7 @@ mod firehose;
 mod id_map;
 mod journal;
 mod letters;
+mod links;
 mod logins;
 mod mailbox;
 mod node;

@@ -40,7 +40,7 @@ impl Watched {
 impl Node {
     pub(crate) fn notify(&self, vhost: &str, notice: Option<Notice>, scope: &mut Scope<'_>) {
         let Some(Notice { exchange, key, block }) = notice else { return };
-        self.send(vhost, &Unsent { exchange, keys: &[&key], block: &block }, |_| true, scope);
+        self.send_diagnostic(vhost, &Unsent { exchange, keys: &[&key], block: &block }, scope);
     }
 
     /// Tells whoever listens what happened.

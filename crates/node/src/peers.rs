@@ -2,7 +2,6 @@
 //!
 //! A node that is alone has no membership; nothing in here costs it more than a look at that.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Waker;
 
@@ -12,8 +11,10 @@ use leveret_cluster::replication::{
 };
 use leveret_engine::command::Change;
 use leveret_engine::{QueueId, Timestamp, Topology};
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{RwLock, RwLockReadGuard};
 
+use crate::effects::Scope;
+use crate::links::{Links, Sender};
 use crate::node::Node;
 
 /// That a node is in a cluster: its number, and the start of its process.
@@ -43,16 +44,7 @@ pub(crate) struct Peers {
     metadata: RwLock<Metadata>,
     /// The feature level of `metadata`, readable without its lock.
     feature_level: AtomicU8,
-    outbox: Mutex<Outbox>,
-}
-
-/// Frames that wait for whoever sends them.
-#[derive(Default)]
-struct Outbox {
-    frames: Vec<(NodeId, Frame)>,
-    waker: Option<Waker>,
-    /// Nodes that are connected, in which start. What is for others is dropped: the protocols above send again.
-    up: BTreeMap<NodeId, Incarnation>,
+    pub(crate) links: Links,
 }
 
 impl Peers {
@@ -60,12 +52,7 @@ impl Peers {
         // A standalone broker whose data directory came from a cluster has that cluster's level in its metadata.
         let level = membership.map_or(FeatureLevel::V0, |_| metadata.feature_level());
         let feature_level = AtomicU8::new(level.0);
-        Self {
-            membership,
-            metadata: RwLock::new(metadata),
-            feature_level,
-            outbox: Mutex::default(),
-        }
+        Self { membership, metadata: RwLock::new(metadata), feature_level, links: Links::default() }
     }
 
     fn note_feature_level(&self, metadata: &Metadata) {
@@ -141,11 +128,29 @@ impl Node {
 
     /// What is to be sent to other nodes, in order per node; `waker` is woken when there is more.
     pub fn take_frames(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
-        let mut outbox = self.peers.outbox.lock();
-        if !outbox.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
-            outbox.waker = Some(waker.clone());
+        self.take_frames_for(waker, &|_| true)
+    }
+
+    /// Like [`Node::take_frames`], but frames for a node whose connection has no room stay here,
+    /// which makes their senders wait. [`Node::resume_senders`] is to be called afterwards.
+    pub fn take_frames_for(
+        &self,
+        waker: &Waker,
+        has_room: &dyn Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, Frame)> {
+        self.peers.links.take(waker, has_room)
+    }
+
+    /// Lets the senders go on that were waiting for room on a link, until it is full again.
+    pub fn resume_senders(&self, now: Timestamp) {
+        while let Some(sender) = self.peers.links.next_sender() {
+            let mut scope = Scope::new(now);
+            match sender {
+                Sender::Publishes(queue) => self.resume_publishes(queue, &mut scope),
+                Sender::Deliveries(consumer) => self.serve_consumer(consumer, &mut scope),
+            }
+            self.finish(&mut scope);
         }
-        std::mem::take(&mut outbox.frames)
     }
 
     /// A frame from a node that has proved who it is, in the order in which it was sent. Frames that are not for a node but
@@ -170,7 +175,7 @@ impl Node {
 
     /// A node is connected: frames reach it from now on.
     pub fn peer_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
-        self.peers.outbox.lock().up.insert(node, incarnation);
+        self.peers.links.open(node);
         self.copies_reconnected(node, now);
         self.link_up(node, incarnation, now);
         self.share_told(node);
@@ -180,11 +185,7 @@ impl Node {
 
     /// The connection to a node has ended; frames that were sent may be lost.
     pub fn peer_down(&self, node: NodeId, now: Timestamp) {
-        {
-            let mut outbox = self.peers.outbox.lock();
-            outbox.up.remove(&node);
-            outbox.frames.retain(|(to, _)| *to != node);
-        }
+        self.peers.links.close(node);
         self.link_down(node, now);
         self.dedup_peer_down(node, now);
     }
@@ -197,22 +198,12 @@ impl Node {
 
     /// The nodes that frames reach now.
     pub(crate) fn connected_nodes(&self) -> Vec<NodeId> {
-        self.peers.outbox.lock().up.keys().copied().collect()
+        self.peers.links.connected()
     }
 
     /// Sends a frame, if the node is connected. It may be lost all the same.
     pub(crate) fn send_frame(&self, to: NodeId, frame: Frame) {
-        let waker = {
-            let mut outbox = self.peers.outbox.lock();
-            if !outbox.up.contains_key(&to) {
-                return;
-            }
-            outbox.frames.push((to, frame));
-            outbox.waker.take()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        self.peers.links.send(to, frame);
     }
 
     /// Who leads a queue. Costs nothing on a node that is alone.

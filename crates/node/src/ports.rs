@@ -348,7 +348,7 @@ impl Broker for Ports<'_, '_> {
         block.push(record);
         match self.node.replies.find(token) {
             Some(channel) => self.node.reply_to(channel, block),
-            None => self.node.reply_far(token, &block),
+            None => self.node.reply_far(token, &block, self.handle),
         }
     }
 

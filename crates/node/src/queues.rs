@@ -42,7 +42,7 @@ impl QueueCell {
             meta.settings.clone(),
             now,
         );
-        if clustered && meta.settings.durable {
+        if clustered {
             queue.let_letters_stay();
         }
         let keep = keep(meta).filter(|_| keeps);

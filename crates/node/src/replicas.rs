@@ -24,7 +24,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::{
     self, Bug, ClusterCommand, Entry, Epoch, Fatal, Happened, Known, Message, NodeId, Payload,
     SessionId, Ticket,
@@ -116,6 +115,7 @@ impl Node {
         self.tell_operators(now);
         self.refuse_stuck(now);
         self.review_roll_calls(now);
+        self.resume_senders(now);
         self.retry_unfit(now);
         self.tell_held_up();
         self.journal.loads.try_again();
@@ -232,7 +232,12 @@ impl Node {
 
     /// Looks after a copy whose time has come.
     pub(crate) fn tick_copy(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
-        self.with_copy(cell, scope, |replica, now, fx| replica.tick(now, fx));
+        self.with_copy(cell, scope, |replica, now, fx| {
+            for node in self.peers.links.parked_for(cell.id) {
+                replica.postpone_resend(node, now);
+            }
+            replica.tick(now, fx);
+        });
     }
 
     /// Lets the copy of a queue work, if it is here, and does what it wants done.
@@ -355,7 +360,7 @@ impl Node {
         if committed && copy.sending.as_ref().is_some_and(|sending| sending.waits_for_commit()) {
             self.journal.want_checkpoints();
         }
-        self.send_copies(sends);
+        self.send_copies(cell.id, sends);
         for alteration in alterations {
             // The record tells whether it was done; until then it is asked for again.
             self.decide(ClusterCommand::Alter(alteration), now, Box::new(|_| {}));
@@ -386,9 +391,9 @@ impl Node {
         self.journal.want_checkpoints();
     }
 
-    fn send_copies(&self, sends: Vec<(NodeId, Message)>) {
+    fn send_copies(&self, queue: QueueId, sends: Vec<(NodeId, Message)>) {
         for (to, messages) in frames_of(sends) {
-            self.send_frame(to, Frame::Copies(messages));
+            self.peers.links.send_replication(to, queue, messages);
         }
     }
 }

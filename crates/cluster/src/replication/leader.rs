@@ -322,6 +322,15 @@ impl Replica {
         self.repeat(node, now, fx);
     }
 
+    /// Restarts the resend timeout of a follower whose messages still wait for room on its link.
+    pub fn postpone_resend(&mut self, node: NodeId, now: Timestamp) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(peer) = leader.peer(node)
+        {
+            peer.sent_at = now;
+        }
+    }
+
     /// Sends again what was not answered.
     fn repeat(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
         let natural = self.is_natural(node);

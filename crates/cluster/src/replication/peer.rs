@@ -17,8 +17,7 @@ pub const APPEND_BYTES_MAX: usize = 256 << 10;
 /// needs.
 pub const WINDOW_ENTRIES_MAX: u64 = 1024;
 
-/// Bytes of them, or of parts of a copy, after which none follows: a connection that has too much to send ends, and serves
-/// all queues.
+/// Bytes of them, or of parts of a copy, after which none follows: one connection serves all queues.
 const WINDOW_BYTES_MAX: usize = 4 << 20;
 
 /// How long a leader waits for an answer before it sends again, in milliseconds. A message is lost only with its
@@ -45,7 +44,7 @@ pub(super) struct Peer {
     pub(super) progress_at: Timestamp,
     /// Until when it is not asked for again, since it was not taken in.
     pub(super) not_before: Option<Timestamp>,
-    sent_at: Timestamp,
+    pub(super) sent_at: Timestamp,
     /// What it knows to be committed, as it has said in this epoch.
     commit: OpIndex,
     flow: Flow,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use std::future::poll_fn;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, timeout};
@@ -16,9 +16,9 @@ use super::{Frames, Transport};
 use crate::replication::wire::{Frame, PAYLOAD_BYTES_MAX};
 use crate::replication::{Incarnation, NodeId};
 
-/// Bytes that wait to be sent to one node, at most. A node that takes no more is not waited for: its connection ends, and
-/// what it misses is sent again when it is back.
-const OUTBOX_BYTES_MAX: usize = 256 << 20;
+/// Encoded bytes for one node beyond which no more frames are taken for it until they are written. A node that stops reading
+/// is disconnected after [`DEAD_AFTER`].
+pub(super) const OUTBOX_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes that the buffer of a connection keeps when it is empty.
 const KEPT_BYTES: usize = 1 << 20;
@@ -37,7 +37,10 @@ pub(super) struct Outbox {
 struct Inner {
     bytes: Vec<u8>,
     open: bool,
-    full: bool,
+    /// Whether a frame could not be encoded.
+    broken: bool,
+    /// The task that waits for room.
+    filler: Option<Waker>,
     /// The protocol version of the connection.
     version: u16,
 }
@@ -50,12 +53,23 @@ impl Outbox {
 
     /// It is not any more; what waits is dropped.
     pub(super) fn close(&self) {
-        *self.inner.lock() = Inner::default();
+        let before = std::mem::take(&mut *self.inner.lock());
+        before.filler.into_iter().for_each(Waker::wake);
+    }
+
+    /// Whether it takes no more frames now; `waker` is woken when it does.
+    fn is_full(&self, waker: &Waker) -> bool {
+        let mut inner = self.inner.lock();
+        let is_full = inner.bytes.len() >= OUTBOX_BYTES_MAX;
+        if is_full {
+            inner.filler = Some(waker.clone());
+        }
+        is_full
     }
 
     fn push(&self, to: NodeId, frame: &Frame) {
         let mut inner = self.inner.lock();
-        if !inner.open || inner.full {
+        if !inner.open || inner.broken {
             return;
         }
         // A frame that is too large or too new is a defect of whoever made it; the node gets nothing more until it begins again.
@@ -63,7 +77,7 @@ impl Outbox {
         if let Err(error) = &written {
             tracing::error!(node = %to, "cannot send {error}; the connection is reset");
         }
-        inner.full = written.is_err() || inner.bytes.len() > OUTBOX_BYTES_MAX;
+        inner.broken = written.is_err();
         drop(inner);
         self.more.notify_one();
     }
@@ -71,11 +85,12 @@ impl Outbox {
     /// What waits, in exchange for an empty buffer.
     fn take(&self, mut empty: Vec<u8>) -> Result<Vec<u8>, StreamError> {
         let mut inner = self.inner.lock();
-        if inner.full {
+        if inner.broken {
             return Err(StreamError::Silent);
         }
         empty.clear();
         empty.shrink_to(KEPT_BYTES);
+        inner.filler.take().into_iter().for_each(Waker::wake);
         Ok(std::mem::replace(&mut inner.bytes, empty))
     }
 }
@@ -84,7 +99,9 @@ impl Outbox {
 pub(super) async fn distribute(transport: Weak<Transport>, frames: Arc<dyn Frames>) {
     loop {
         let taken = poll_fn(|context| {
-            let taken = frames.take(context.waker());
+            let full = transport.upgrade().map(|it| full_outboxes(&it, context.waker()));
+            let full = full.unwrap_or_default();
+            let taken = frames.take_for(context.waker(), &|node| !full.contains(&node));
             if taken.is_empty() { Poll::Pending } else { Poll::Ready(taken) }
         });
         let taken = taken.await;
@@ -96,7 +113,16 @@ pub(super) async fn distribute(transport: Weak<Transport>, frames: Arc<dyn Frame
                 outbox.push(to, &frame);
             }
         }
+        drop(transport);
+        // The writers run on this runtime, too.
+        tokio::task::coop::consume_budget().await;
     }
+}
+
+fn full_outboxes(transport: &Transport, waker: &Waker) -> Vec<NodeId> {
+    let peers = transport.peers.lock();
+    let full = peers.iter().filter(|(_, peer)| peer.outbox().is_some_and(|it| it.is_full(waker)));
+    full.map(|(node, _)| *node).collect()
 }
 
 /// Sends what waits until the connection ends, or the other side no longer says that it is there.

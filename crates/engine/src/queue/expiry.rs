@@ -135,6 +135,7 @@ impl Queue {
         let expires = self.settings.expires?;
         // A leader without a lease may have been replaced, and its successor may have consumers.
         let knows_consumers = self.may_deliver && self.consumer_wait == ConsumerWait::None;
-        (knows_consumers && self.counts().consumers == 0).then(|| self.last_used.plus(expires))
+        (knows_consumers && self.counts().consumers == 0 && !self.owes_letters())
+            .then(|| self.last_used.plus(expires))
     }
 }

@@ -13,10 +13,12 @@ use crate::dead_letter::DeadLetter;
 use crate::drops::DropCause;
 use crate::exchange::delay::{Due, delay_of};
 use crate::ids::{Seq, SeqRange};
-use crate::limits::{DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_MAX, DELAYED_MESSAGES_MAX};
+use crate::limits::{
+    DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_BYTES_MAX, DEAD_LETTERS_SENT_MAX, DELAYED_MESSAGES_MAX,
+};
 use crate::record::Record;
 use crate::seq::RangeSet;
-use crate::settings::DeadLetterTarget;
+use crate::settings::{DeadLetterStrategy, DeadLetterTarget};
 use crate::time::Timestamp;
 use leveret_codec::Properties;
 use std::collections::{BTreeSet, VecDeque};
@@ -37,6 +39,8 @@ pub(super) struct Held {
     passing: VecDeque<Seq>,
     /// How many dead letters, or messages whose time has come, are on their way.
     n_sent: u64,
+    /// The bytes of their bodies.
+    bytes_sent: u64,
     /// When dead letters are sent again; nothing is sent before.
     retry_at: Option<Timestamp>,
 }
@@ -54,6 +58,19 @@ struct Letters {
 }
 
 impl Held {
+    /// Whether another dead letter or due message may be sent now.
+    fn may_send(&self) -> bool {
+        self.retry_at.is_none()
+            && self.n_sent < DEAD_LETTERS_SENT_MAX
+            && self.bytes_sent < DEAD_LETTERS_SENT_BYTES_MAX
+    }
+
+    /// Takes `n` messages off those on their way.
+    fn returned(&mut self, n: u64, bytes: u64) {
+        self.n_sent -= n;
+        self.bytes_sent = if self.n_sent == 0 { 0 } else { self.bytes_sent.saturating_sub(bytes) };
+    }
+
     fn letters(&mut self, priority: u8) -> &mut Letters {
         let at = self.letters.iter().position(|letters| letters.priority == priority);
         let at = at.unwrap_or_else(|| {
@@ -149,7 +166,7 @@ impl Queue {
         let letters = held.letters(range.first.level());
         letters.waiting.remove(positions(range));
         let gone = letters.sent.remove(positions(range));
-        held.n_sent -= gone;
+        held.returned(gone, 0);
     }
 
     /// Hands dead letters out to be published, as many as may be on their way.
@@ -166,10 +183,7 @@ impl Queue {
             return self.drop_letters(fx);
         };
         let mut at = 0;
-        while held.retry_at.is_none()
-            && held.n_sent < DEAD_LETTERS_SENT_MAX
-            && at < held.letters.len()
-        {
+        while held.may_send() && at < held.letters.len() {
             let letters = &mut held.letters[at];
             let Some(range) = letters.next(DEAD_LETTERS_SENT_MAX - held.n_sent) else {
                 at += 1;
@@ -182,10 +196,13 @@ impl Queue {
                 at += 1;
                 continue;
             }
-            let Some(letter) = self.letter(index, range.clone(), &target) else {
+            let Some(mut letter) = self.letter(index, range.clone(), &target) else {
                 letters.waiting.remove(range.start..range.start + 1);
                 continue;
             };
+            let room = DEAD_LETTERS_SENT_BYTES_MAX - held.bytes_sent;
+            letter.n = letter.block.fill(letter.first..letter.first + letter.n, room);
+            held.bytes_sent += letter.block.body_bytes(letter.first..letter.first + letter.n);
             let sent = range.start..range.start + u64::from(letter.n);
             letters.waiting.remove(sent.clone());
             letters.sent.insert(sent.clone());
@@ -194,6 +211,41 @@ impl Queue {
             fx.dead_letters.push(letter);
         }
         self.held = Some(held);
+    }
+
+    /// Whether dead letters wait only for their targets to have room or to be reachable.
+    /// At-least-once dead letters also wait for a route, and go with their queue as in RabbitMQ.
+    pub(super) fn owes_letters(&self) -> bool {
+        self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce
+            && self.held.as_ref().is_some_and(|held| held.dead.n > 0)
+    }
+
+    /// Hands out all waiting dead letters that are in memory, since the queue is being deleted.
+    /// Returns how many dead letters are on their way now; the others are lost with the queue.
+    pub fn flush_letters(&self, fx: &mut Effects) -> u64 {
+        let owes = self.leads && self.owes_letters();
+        let Some(target) = self.settings.dead_letter.clone().filter(|_| owes) else { return 0 };
+        let mut n_lost = 0;
+        for letters in self.held.iter().flat_map(|held| &held.letters) {
+            let Some(at) = self.level_index(letters.priority) else { continue };
+            for mut range in letters.waiting.iter() {
+                while !range.is_empty() {
+                    let letter = self.letter(
+                        at,
+                        range.start..range.end.min(range.start + DEAD_LETTERS_SENT_MAX),
+                        &target,
+                    );
+                    range.start += letter.as_ref().map_or(1, |letter| u64::from(letter.n));
+                    match letter {
+                        Some(letter) => {
+                            fx.dead_letters.push(DeadLetter { held_at: None, ..letter })
+                        }
+                        None => n_lost += 1,
+                    }
+                }
+            }
+        }
+        self.counts().dead - n_lost
     }
 
     /// What became of a dead letter that was handed out with its position: every target has it, or
@@ -205,14 +257,15 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let Some(held) = &mut self.held else { return };
-        let letters = held.letters(position.level());
         let index = position.index();
+        let level = self.level_index(position.level()).map(|at| &self.levels[at]);
+        let Some((held, level)) = self.held.as_mut().zip(level) else { return };
+        let letters = held.letters(position.level());
         let n = letters.sent.remove(index..index + 1);
         if n == 0 {
             return;
         }
-        held.n_sent -= n;
+        held.returned(n, level.amount(index..index + 1).bytes);
         match (taken, self.why_held(position)) {
             (true, Some(reason)) => {
                 self.count_arrival(reason, fx);
@@ -296,6 +349,7 @@ impl Queue {
             let (block, record) = (piece.block.clone(), piece.first);
             held.letters(position.level()).sent.insert(index..index + 1);
             held.n_sent += 1;
+            held.bytes_sent += piece.amount().bytes;
             fx.due.push(Due {
                 block,
                 record,
@@ -309,8 +363,8 @@ impl Queue {
 
     /// The next message whose time has come, and the index of its level, if it may be handed out.
     fn next_due(&self) -> Option<(Seq, usize)> {
-        let held = self.held.as_ref().filter(|held| held.retry_at.is_none())?;
-        let position = *held.passing.front().filter(|_| held.n_sent < DEAD_LETTERS_SENT_MAX)?;
+        let held = self.held.as_ref().filter(|held| held.may_send())?;
+        let position = *held.passing.front()?;
         Some((position, self.level_index(position.level())?))
     }
 

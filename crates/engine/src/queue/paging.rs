@@ -314,7 +314,7 @@ impl Queue {
         reason: DropReason,
         fx: &mut Effects,
     ) {
-        if self.is_dead_lettered(reason) && self.holds_letters(reason) {
+        if self.is_dead_lettered(reason) && self.holds_letters() {
             self.hold_dead(at, range, reason, fx);
         } else if self.is_dead_lettered(reason) && self.levels[at].has_away() {
             let mut parts = Vec::new();
@@ -343,10 +343,9 @@ impl Queue {
 
     /// Whether dead letters stay until their targets have them: if that is asked for, and if there are other copies, which
     /// may hear that a message has left before others hear that it has arrived.
-    fn holds_letters(&self, reason: DropReason) -> bool {
-        // What a length limit has dropped must not pile up.
+    fn holds_letters(&self) -> bool {
         self.copied
-            || (self.letters_stay && reason != DropReason::MaxLength)
+            || self.letters_stay
             || self.settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce
     }
 

@@ -16,6 +16,7 @@ use super::consumer::weight;
 use super::home_of;
 use super::settling::{requeued, settle_earlier, settle_of};
 use crate::effects::Scope;
+use crate::links::Sender;
 use crate::node::Node;
 use crate::ports::told_counts;
 use crate::queues::QueueCell;
@@ -424,6 +425,9 @@ impl Node {
         while more {
             more = self.with_queue(&cell, scope, |queue, fx| {
                 let Some(room) = self.remote.subscribers.room(consumer) else { return false };
+                if !self.peers.links.admits(node, Sender::Deliveries(consumer)) {
+                    return false;
+                }
                 let bytes = u32::try_from(room).unwrap_or(u32::MAX).min(TURN_BYTES);
                 let budget = Budget { records: TURN_RECORDS, bytes };
                 let more = queue.take_in_order(consumer, budget, now, &mut taken, fx);

@@ -19,9 +19,6 @@ use crate::connections::Handle;
 /// it the connection is not read until some are settled: as much as a fast network and a fast disk have under way.
 pub(crate) const UNSETTLED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Bytes that the node itself (dead letters, replays) may have under way to one queue: what comes beyond it is refused.
-const OWN_BYTES_MAX: usize = 64 * 1024 * 1024;
-
 /// What an entry takes besides its messages.
 const ENTRY_BYTES: usize = 128;
 
@@ -103,13 +100,10 @@ impl Publisher {
         }
     }
 
-    /// Takes messages; gives back those that there is no room for.
-    pub(crate) fn push(&mut self, incoming: Incoming) -> Option<Incoming> {
+    /// Takes messages. It never refuses: each sender stops at a limit of its own.
+    pub(crate) fn push(&mut self, incoming: Incoming) {
         let n = incoming.block.len();
         let bytes = incoming.block.memory() + ENTRY_BYTES;
-        if self.handle.is_none() && self.bytes + bytes > OWN_BYTES_MAX {
-            return Some(incoming);
-        }
         let first = self.next;
         self.next += u64::from(n);
         self.open.insert(first..self.next);
@@ -119,7 +113,11 @@ impl Publisher {
         }
         let Incoming { block, confirms } = incoming;
         self.sent.push_back(Sent { first, block: Arc::new(block), confirms, bytes });
-        None
+    }
+
+    /// The bytes of the messages that are not settled.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The next messages that the leader has not been sent: one run, or several where some between them are settled.
@@ -294,7 +292,7 @@ mod tests {
     }
 
     fn push(publisher: &mut Publisher, n: u32, first_tag: u64) {
-        assert!(publisher.push(incoming(n, first_tag)).is_none());
+        publisher.push(incoming(n, first_tag));
     }
 
     fn handed(publisher: &mut Publisher) -> Vec<(u64, u64, u32)> {
@@ -338,14 +336,6 @@ mod tests {
         push(&mut publisher, 1, 3);
         publisher.begin_again();
         assert_eq!(handed(&mut publisher), [(0, 3, 1)]);
-    }
-
-    #[test]
-    fn what_the_node_itself_has_under_way_is_limited() {
-        let mut publisher = Publisher::new(SESSION, None);
-        publisher.bytes = OWN_BYTES_MAX;
-        assert!(publisher.push(incoming(1, 1)).is_some());
-        assert!(publisher.is_done());
     }
 
     #[test]

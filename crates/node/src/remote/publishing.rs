@@ -6,7 +6,6 @@ use std::sync::Arc;
 use leveret_cluster::replication::wire::proxy::{Ask, Tell};
 use leveret_cluster::replication::{NodeId, Origin, SessionId};
 use leveret_engine::drops::DropCause;
-use leveret_engine::queue::effects::n_unconfirmed;
 use leveret_engine::queue::ops::Op;
 use leveret_engine::settings::QueueSettings;
 use leveret_engine::{
@@ -20,6 +19,7 @@ use super::serving::{Admitted, Missing};
 use super::{Far, State, home_of, session_connection};
 use crate::connections::Handle;
 use crate::effects::Scope;
+use crate::links::Sender;
 use crate::node::Node;
 use crate::peers::Leads;
 use crate::queues::QueueCell;
@@ -84,7 +84,7 @@ impl Node {
         let Some(me) = self.membership() else { return };
         let connection = session_connection(me, publisher);
         let far = self.far_to_ask(queue);
-        let refused = {
+        {
             let mut state = far.state.lock();
             let state = &mut *state;
             let session = SessionId { incarnation: me.incarnation, channel: connection.0 };
@@ -94,25 +94,20 @@ impl Node {
                 }
                 Publisher::new(session, publisher.cloned())
             });
-            let refused = known.push(incoming);
-            if refused.is_none() && !state.waiting.contains(&connection) {
+            known.push(incoming);
+            if !state.waiting.contains(&connection) {
                 state.waiting.push_back(connection);
             }
-            refused
-        };
-        if let Some(incoming) = refused {
-            let all = 0..incoming.block.len();
-            let n_dropped = n_unconfirmed(&incoming.confirms, all.clone());
-            self.record_drop_in(queue, DropCause::Refused, n_dropped, scope);
-            let answers = leveret_engine::queue::effects::answers(
-                &incoming.confirms,
-                all,
-                SettleOutcome::Rejected,
-            );
-            self.tell_publishers(answers.collect(), scope);
         }
         self.hand_over(&far, scope);
         self.end_if_deleted(&far, scope);
+    }
+
+    /// The bytes that this node itself has published to a queue and its leader has not confirmed.
+    pub(crate) fn own_backlog(&self, queue: QueueId) -> usize {
+        let found = self.membership().and_then(|me| Some((me, self.remote.far(queue)?)));
+        let Some((me, far)) = found else { return 0 };
+        far.state.lock().publishers.get(&session_connection(me, None)).map_or(0, Publisher::bytes)
     }
 
     /// Hands over what waits for the leader of a queue, in its order.
@@ -154,6 +149,11 @@ impl Node {
             state.waiting.pop_front();
             return Step::Sent;
         };
+        if there.is_some_and(|node| !self.peers.links.admits(node, Sender::Publishes(far.id))) {
+            // Another connection goes first when the link has room.
+            state.waiting.rotate_left(1);
+            return Step::Done;
+        }
         let runs = publisher.hand_over();
         if !publisher.has_more() {
             state.waiting.pop_front();
@@ -162,11 +162,36 @@ impl Node {
             state.sending = true;
             return Step::Here(runs);
         };
+        self.send_runs(node, far.id, runs);
+        Step::Sent
+    }
+
+    fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[Outgoing; 1]>) {
         for Outgoing { session, after, first, block, records } in runs {
             let block = block.pack(records).into();
-            self.ask(node, Ask::Publish { queue: far.id, session, after, first, block });
+            self.ask(leader, Ask::Publish { queue, session, after, first, block });
         }
-        Step::Sent
+    }
+
+    /// The link to the leader of a queue has room again.
+    pub(crate) fn resume_publishes(&self, queue: QueueId, scope: &mut Scope<'_>) {
+        if let Some(far) = self.remote.far(queue) {
+            self.hand_over(&far, scope);
+        }
+    }
+
+    /// Sends a connection's waiting publishes past the link's budget, so that its get, purge or
+    /// delete does not overtake them. The connection's own limit bounds them.
+    pub(super) fn flush_publishes(
+        &self,
+        (leader, queue): (NodeId, QueueId),
+        state: &mut State,
+        connection: ConnectionId,
+    ) {
+        let Some(publisher) = state.publishers.get_mut(&connection) else { return };
+        while publisher.has_more() {
+            self.send_runs(leader, queue, publisher.hand_over());
+        }
     }
 
     /// Takes in publishes as the leader: from a node, or `None` from this one.

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use leveret_cluster::replication::NodeId;
+use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::Tell;
 use leveret_engine::{Block, ChannelKey};
 use leveret_protocol::Event;
 
+use crate::connections::Handle;
 use crate::node::Node;
 use crate::replies::Replies;
 
@@ -25,10 +27,11 @@ impl Node {
     }
 
     /// Sends a reply to the node of its address; false if there is none.
-    pub(crate) fn reply_far(&self, token: &str, block: &Block) -> bool {
+    pub(crate) fn reply_far(&self, token: &str, block: &Block, publisher: &Arc<Handle>) -> bool {
         let Some(node) = self.far_reply_node(token) else { return false };
         let block = block.pack(0..block.len()).into();
-        self.tell_node(node, Tell::Reply { token: Arc::from(token), block });
+        let reply = Frame::Tell(Tell::Reply { token: Arc::from(token), block });
+        self.peers.links.send_reply(node, reply, publisher);
         true
     }
 

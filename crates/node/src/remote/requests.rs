@@ -119,13 +119,13 @@ impl Requests {
         self.inner.lock().open.remove(&number).map(|open| open.question)
     }
 
-    /// Notes who is asked; what to ask, if the question is open and was not asked of that node.
-    fn asking(&self, number: u64, node: NodeId, may_resume: bool) -> Option<Ask> {
+    /// Notes who is asked; the asking connection and the request, if the question is open.
+    fn asking(&self, number: u64, node: NodeId, may_resume: bool) -> Option<(ConnectionId, Ask)> {
         let mut inner = self.inner.lock();
         let open = inner.open.get_mut(&number)?;
         open.asked = Some(node);
         let queue = open.question.queue;
-        Some(match &open.question.wanted {
+        let ask = match &open.question.wanted {
             Wanted::Consuming { consumer, .. } => {
                 consumer.attach(Some(node));
                 let (held, was_active) = (consumer.held(), consumer.was_active());
@@ -147,7 +147,8 @@ impl Requests {
             Wanted::Counts { .. } | Wanted::Declared { .. } | Wanted::Deleted { .. } => {
                 Ask::Counts { request: number, queue }
             }
-        })
+        };
+        Some((open.question.handle.id, ask))
     }
 
     /// Takes out what a connection asked.
@@ -238,8 +239,15 @@ impl Node {
                 Leads::There(node) if self.remote.is_linked(node) => {
                     let (far, may_resume) = (self.remote.far(queue), self.uses_rosters());
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
-                    let _state = far.as_ref().map(|far| far.state.lock());
-                    if let Some(ask) = self.remote.requests.asking(number, node, may_resume) {
+                    let mut state = far.as_ref().map(|far| far.state.lock());
+                    if let Some((connection, ask)) =
+                        self.remote.requests.asking(number, node, may_resume)
+                    {
+                        let follows_publishes =
+                            !matches!(ask, Ask::Consume { .. } | Ask::Resume { .. });
+                        if let Some(state) = state.as_mut().filter(|_| follows_publishes) {
+                            self.flush_publishes((node, queue), state, connection);
+                        }
                         self.ask(node, ask);
                     }
                 }

@@ -1,5 +1,6 @@
 //! Clients on one node that work with queues of another.
 
+mod backpressure;
 mod credit;
 mod failover;
 mod seeds;

@@ -230,7 +230,7 @@ impl Node {
         }
         let _queue = cell.queue.lock();
         if let Some(copy) = cell.copy.lock().as_mut() {
-            self.send_copies(copy.snapshot_stored(number).into_iter().collect());
+            self.send_copies(cell.id, copy.snapshot_stored(number).into_iter().collect());
             self.journal.want();
         }
     }

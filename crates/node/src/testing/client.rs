@@ -201,9 +201,9 @@ impl Client {
                 let mut scope = Scope::of(self.handle.id, &mut self.own, self.now);
                 match &ready.source {
                     Source::Queue(cell) => {
-                        self.node.with_queue(cell, &mut scope, |queue, fx| {
+                        while self.node.with_queue(cell, &mut scope, |queue, fx| {
                             queue.take(ready.consumer, budget, self.now, &mut taken, fx)
-                        });
+                        }) {}
                     }
                     Source::Far(consumer) => {
                         self.node.take_far(consumer, budget, &mut taken);

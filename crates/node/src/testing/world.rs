@@ -696,7 +696,9 @@ impl World {
 
     fn send(&mut self, of: usize) {
         let Some(node) = self.node(of) else { return };
-        for (to, mut frame) in node.take_frames(Waker::noop()) {
+        let frames = node.take_frames(Waker::noop());
+        node.resume_senders(self.time());
+        for (to, mut frame) in frames {
             let Some(to) = self.machines.iter().position(|machine| machine.id == to) else {
                 continue;
             };

@@ -54,7 +54,13 @@ pub(crate) struct Peering {
 
 impl Frames for Peering {
     fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
-        self.node.take_frames(waker)
+        self.take_for(waker, &|_| true)
+    }
+
+    fn take_for(&self, waker: &Waker, has_room: &dyn Fn(NodeId) -> bool) -> Vec<(NodeId, Frame)> {
+        let frames = self.node.take_frames_for(waker, has_room);
+        self.node.resume_senders(self.clock.now());
+        frames
     }
 
     fn frame(&self, from: NodeId, frame: Frame) {

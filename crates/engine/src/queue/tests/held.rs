@@ -393,7 +393,7 @@ impl Holding {
 }
 
 #[test]
-fn letters_that_are_to_stay_do_so_whatever_the_strategy_but_for_those_of_a_length_limit() {
+fn letters_that_are_to_stay_do_so_whatever_the_strategy_and_the_reason() {
     let mut holding = Holding::new(|settings| {
         settings.dead_letter_strategy = DeadLetterStrategy::AtMostOnce;
         settings.max_length = Some(2);
@@ -405,8 +405,7 @@ fn letters_that_are_to_stay_do_so_whatever_the_strategy_but_for_those_of_a_lengt
     holding.answer(letters[0].0, true);
     assert_eq!(holding.dead(), 1);
     holding.bench.publish(2..5);
-    assert_eq!(holding.bench.deaths(), [(2, "maxlen")]);
-    assert_eq!(holding.dead(), 1);
+    assert_eq!((numbers(&holding.letters()), holding.dead()), (vec![2], 2));
 }
 
 #[test]

@@ -138,6 +138,7 @@ impl Cluster {
                 self.node(to.0).frame(NodeId(at as u64 + 1), frame, NOW);
                 any = true;
             }
+            node.resume_senders(NOW);
         }
         any
     }
