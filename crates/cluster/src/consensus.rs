@@ -50,6 +50,14 @@ pub struct Settled {
     pub next: Vec<Command>,
 }
 
+impl Settled {
+    /// The result of a deletion that is [superseded](Metadata::supersedes).
+    #[must_use]
+    pub fn skipped() -> Self {
+        Self { outcome: Ok(Outcome::Deleted { existed: false }), next: Vec::new() }
+    }
+}
+
 impl From<Result<Applied, BrokerError>> for Settled {
     fn from(applied: Result<Applied, BrokerError>) -> Self {
         match applied {
@@ -82,6 +90,18 @@ pub trait StateMachine: Send + Sync {
     /// Replaces the durable state, on a node that was away for so long that the log no longer has what it missed. `now` is
     /// the time of the last change that was applied.
     fn restore(&self, state: &State, now: Timestamp);
+
+    /// Like [`StateMachine::restore`], and checks the result.
+    ///
+    /// # Errors
+    /// The difference, if the durable state is not the snapshot's afterwards. The node has to stop then.
+    fn try_restore(&self, state: &State, now: Timestamp) -> Result<(), String> {
+        self.restore(state, now);
+        Ok(())
+    }
+
+    /// The log is applied up to and including the entry `index`. Called after each entry and snapshot, and once on attaching.
+    fn entry_applied(&self, _index: u64, _now: Timestamp) {}
 
     /// Looks at nodes and copies.
     fn with_metadata(&self, look: &mut dyn FnMut(&Metadata));

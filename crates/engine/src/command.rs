@@ -201,6 +201,16 @@ pub enum Command {
         /// What.
         command: Box<Self>,
     },
+
+    // ---- from cluster feature level 1 on ------------------------------------------------------
+    /// A [`Command::DeleteQueue`] that the queue's leader decided on by itself. The cluster skips it
+    /// if the queue has had another leader since, which may have accepted consumers and messages.
+    InEpoch {
+        /// The epoch of that leader.
+        epoch: u64,
+        /// The deletion.
+        command: Box<Self>,
+    },
 }
 
 impl Command {
@@ -214,7 +224,7 @@ impl Command {
     #[must_use]
     pub fn deed(&self) -> &Self {
         match self {
-            Self::By { command, .. } => command.deed(),
+            Self::By { command, .. } | Self::InEpoch { command, .. } => command.deed(),
             deed => deed,
         }
     }

@@ -10,6 +10,7 @@ mod access;
 mod agreement;
 mod bindings;
 mod copy;
+mod deleting;
 mod exchanges;
 mod parameters;
 mod policies;

@@ -12,6 +12,7 @@ use leveret_protocol::{Answer, Counts, Declared, Event};
 
 use crate::connections::Handle;
 use crate::effects::Scope;
+use crate::mailbox::Retry;
 use crate::node::Node;
 use crate::ports::told_counts;
 use crate::queues::QueueCell;
@@ -39,11 +40,17 @@ impl Node {
             return None;
         }
         let shape_later = shape.clone();
+        // It is applied later if it has to wait for a deletion.
+        let is_transient = matches!(command.deed(), Command::DeclareExchange(it) if !it.durable);
         let (told, client) = (self.remote.told_upto(), handle);
         let (node, handle) = (self.weak(), Arc::clone(handle));
         let later = Box::new(move |proposed: Proposed| {
             if let Some(node) = node.upgrade()
                 && let Some(answer) = shape_later(&node, proposed, now)
+                && let Some(answer) = match is_transient {
+                    true => node.once_known(told, (&handle, channel), answer),
+                    false => Some(answer),
+                }
             {
                 handle.mailbox.post(Event::Answer { channel, answer });
             }
@@ -72,7 +79,15 @@ impl Node {
         }
         // rabbitmq: who deletes a stream is not told how much was in it
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };
-        self.propose_for(handle, channel, Self::delete_command(meta), now, move |_, proposed, _| {
+        let (command, id) = (Self::delete_command(meta), meta.id);
+        let is_doomed = (if_unused || if_empty) && self.leads(id);
+        if is_doomed {
+            self.doom_for_client(meta);
+        }
+        self.propose_for(handle, channel, command, now, move |node, proposed, now| {
+            if is_doomed && proposed.is_err() {
+                node.spare(id, now);
+            }
             Some(Answer::Deleted(proposed.map(|_| n)))
         })
     }
@@ -92,10 +107,16 @@ impl Node {
         self.queues.churn().declared();
         let empty = |queue| Declared { queue, ready: 0, consumers: 0 };
         if self.leads(queue.id) {
-            let declared = match self.queues.get(queue.id) {
-                Some(cell) => self.declared(queue, &cell, now),
+            let cell = self.queues.get(queue.id);
+            let declared = match &cell {
+                Some(cell) => self.declared(queue, cell, now),
                 None => empty(queue),
             };
+            // Checked after the declare has restarted `x-expires`. A new queue may expire each time before it gets here.
+            if !created && cell.is_none_or(|cell| cell.is_leaving()) {
+                handle.mailbox.retry(Retry::Declare { channel, declare: Arc::clone(declare) });
+                return None;
+            }
             return self.once_named((handle, channel), declare, declared);
         }
         if created {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use leveret_engine::{ConnectionId, QueueId, Timestamp};
 use leveret_protocol::{
@@ -27,6 +27,8 @@ pub(crate) struct Handle {
     pub(crate) unsettled: Unsettled,
     /// The queues that it works with by way of their leaders.
     far: Mutex<BTreeSet<QueueId>>,
+    /// Whether it has used `basic.get` on a non-durable queue of this node.
+    polls_transient: AtomicBool,
     /// Written by the connection's own task at the end of a turn, read by whoever asks.
     shown: Mutex<Shown>,
 }
@@ -92,8 +94,20 @@ impl Handle {
             endpoints,
             unsettled: Unsettled::default(),
             far: Mutex::default(),
+            polls_transient: AtomicBool::new(false),
             shown: Mutex::default(),
         }
+    }
+
+    /// Notes a `basic.get` on a queue that this node leads.
+    pub(crate) fn note_get(&self, queue: QueueId) {
+        if queue.is_transient() {
+            self.polls_transient.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn polls_transient(&self) -> bool {
+        self.polls_transient.load(Ordering::Relaxed)
     }
 
     /// Notes that it works with a queue by way of its leader.

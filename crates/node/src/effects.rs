@@ -26,6 +26,7 @@ use crate::node::Node;
 use crate::queues::QueueCell;
 use crate::remote::session_of;
 use crate::timers::Timer;
+use crate::topology::Deletion;
 
 /// Unconfirmed bytes that the node itself may have for one queue before messages that no queue
 /// holds are slowed down (dead letters of refused publishes) or dropped (traces and events).
@@ -49,7 +50,7 @@ pub(crate) struct Scope<'a> {
     answered: Vec<Answered>,
     /// Holds the journal's open group until the dead letters are in their queues.
     hold: Option<Hold>,
-    deletes: SmallVec<[QueueId; 1]>,
+    pub(crate) deletes: SmallVec<[Deletion; 1]>,
     /// Consumers of other nodes that have something to take.
     serve: SmallVec<[ConsumerId; 2]>,
     /// Answers to sessions, and who gives them.
@@ -143,6 +144,9 @@ impl Node {
                     self.journal.append(cell, &mut scope.fx.ops);
                 }
             }
+            if scope.fx.delete.take().is_some() {
+                scope.deletes.extend(self.decide_deletion(cell));
+            }
             let deadline = queue.next_deadline();
             (result, if cell.copy.is_here() { cell.copy.deadline(deadline) } else { deadline })
         };
@@ -201,11 +205,6 @@ impl Node {
         for deaths in scope.fx.deaths.drain(..) {
             self.deaths.add(deaths);
         }
-        // To delete a durable queue takes until the disk has it.
-        let unwanted = scope.fx.delete.take().is_some() && self.leads(cell.id);
-        if unwanted && !cell.leaving.swap(true, Ordering::Relaxed) {
-            scope.deletes.push(cell.id);
-        }
     }
 
     /// Tells a publisher what became of its messages: a client of this node, or letters.
@@ -247,18 +246,12 @@ impl Node {
             if !scope.tracked.is_empty() {
                 continue;
             }
-            let Some(id) = scope.deletes.pop() else { break };
-            self.delete_unused(id, scope.now);
+            let Some(deletion) = scope.deletes.pop() else { break };
+            self.delete_unused(deletion, scope.now);
         }
         for dropped in scope.fx.dropped.drain(..) {
             self.record_drop(dropped, scope.now);
         }
-    }
-
-    fn delete_unused(&self, id: QueueId, now: Timestamp) {
-        let Some(meta) = self.queue_meta(id) else { return };
-        // Nobody waits for the outcome; a queue that is gone already is what was wanted.
-        let _ = self.propose(Self::delete_command(&meta), now, Box::new(|_| {}));
     }
 
     fn dead_letter(&self, dead: &DeadLetter, scope: &mut Scope<'_>) {

@@ -38,6 +38,7 @@ use crate::session::Session;
 use crate::spans::SpanTable;
 use crate::stages::Stages;
 use crate::timers::{Timer, Timers};
+use crate::topology::FailedDeletions;
 use crate::views::Endpoints;
 
 /// What a node is made with.
@@ -98,6 +99,7 @@ pub struct Node {
     /// The settings of connections that the process itself makes for a user who has proved who it is.
     inside_config: Mutex<Arc<ConnectionConfig>>,
     pub(crate) alarms: Alarms,
+    pub(crate) failed_deletions: FailedDeletions,
     random: Mutex<StdRng>,
     meta: Arc<dyn MetaConsensus>,
 }
@@ -168,10 +170,12 @@ impl Node {
             inside_config: Mutex::new(Arc::new(inside(&config.connection))),
             connection_config: Mutex::new(Arc::new(config.connection)),
             alarms: Alarms::default(),
+            failed_deletions: FailedDeletions::default(),
             random: Mutex::new(StdRng::from_seed(config.seed)),
             meta: config.meta,
         });
         node.open_queues(now);
+        node.open_transients(now);
         let machine: Weak<dyn StateMachine> = node.weak();
         node.meta.attach(machine);
         node
@@ -296,8 +300,11 @@ impl Node {
 
     /// Proposes a change of the topology. `Some` is the outcome; with `None` it is told to `done`, later.
     pub fn propose(&self, command: Command, now: Timestamp, done: Done) -> Option<Proposed> {
-        let names = matches!(command.deed(), Command::DeclareQueue(it) if !it.effective_durable());
-        let _held = names.then(|| self.hold_names());
+        let pending = self.topology.read().pending_deletion(&command);
+        if let Some(deletion) = pending {
+            self.declare_after(deletion, command, now, done);
+            return None;
+        }
         self.meta.propose(command, now, done)
     }
 

@@ -165,6 +165,7 @@ impl Node {
             Frame::Ask(epoch, ask) => self.asked(from, epoch, ask, now),
             Frame::Tell(tell) => self.told(from, tell, now),
             Frame::Transient(told) => self.others_have(from, told, now),
+            Frame::Routing(message) => self.routing_received(from, message, now),
             Frame::Notified(told) => self.others_notified(&told),
             Frame::Alarm(reason) => self.other_has_alarm(from, reason, now),
             Frame::Dedup(message) => self.dedup_message(from, message, now),

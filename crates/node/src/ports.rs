@@ -1,6 +1,7 @@
 //! What a connection asks of its node: the [`Broker`] of the protocol layer, for the length of one turn. Hot path.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use leveret_cluster::Proposed;
@@ -113,8 +114,7 @@ impl<'n, 's> Ports<'n, 's> {
         if_empty: bool,
     ) -> Option<Answer> {
         let counts = if self.node.leads(meta.id) {
-            let counts = self.with(meta.id, |queue, _| queue.counts()).unwrap_or_default();
-            Counts { ready: counts.ready, consumers: counts.consumers }
+            self.counts_to_delete(meta.id, (if_unused, if_empty))
         } else {
             match self.node.nobody_leads(meta.id) {
                 Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
@@ -137,6 +137,32 @@ impl<'n, 's> Ports<'n, 's> {
         )
     }
 
+    /// The counts of a queue that this node leads. If they meet the conditions of a delete, its deletion is decided.
+    fn counts_to_delete(&mut self, queue: QueueId, (if_unused, if_empty): (bool, bool)) -> Counts {
+        let Some(cell) = self.node.queues.get(queue) else { return Counts::default() };
+        self.node.with_queue(&cell, self.scope, |queue, _| {
+            let counts = queue.counts();
+            let is_refused = if_unused && counts.consumers > 0 || if_empty && counts.ready > 0;
+            if (if_unused || if_empty) && !is_refused {
+                cell.leaving.store(true, Ordering::Relaxed);
+            }
+            Counts { ready: counts.ready, consumers: counts.consumers }
+        })
+    }
+
+    /// Runs `work` on a queue that is still there, or refuses the client if its deletion is decided.
+    fn with_staying<R>(
+        &mut self,
+        queue: QueueId,
+        work: impl FnOnce(&mut Queue, &mut Effects) -> Result<R, BrokerError>,
+    ) -> Option<Result<R, BrokerError>> {
+        let cell = self.node.queues.get(queue)?;
+        Some(self.node.with_queue(&cell, self.scope, |queue, fx| {
+            cell.check_staying(queue)?;
+            work(queue, fx)
+        }))
+    }
+
     /// Asks the leader of a queue, which is another node.
     fn question(&self, queue: QueueId, wanted: Wanted) -> Option<Answer> {
         let handle = Arc::clone(self.handle);
@@ -147,7 +173,7 @@ impl<'n, 's> Ports<'n, 's> {
     fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
         let (now, channel, consumer) = (self.scope.now, spec.channel, spec.id);
         let told = self.node.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
-        let taken = self.with(queue, |queue, fx| queue.consume(spec, now, fx));
+        let taken = self.with_staying(queue, |queue, fx| queue.consume(spec, now, fx));
         if let (Some((meta, spec)), Some(Ok(()))) = (told, &taken) {
             self.node.tell_of(self.handle, self.scope, |client| client.consumes(&meta.name, &spec));
         }
@@ -187,6 +213,10 @@ impl<'n, 's> Ports<'n, 's> {
             queue.cancel(consumer, hand_over, now, fx);
             gone
         });
+        // The deletion is proposed at the end of the turn, and the client's next frame may be part of this one.
+        if let Some(deletion) = self.scope.deletes.last().filter(|it| it.queue == queue) {
+            self.node.doom(*deletion);
+        }
         if let Some(spec) = gone.flatten() {
             self.node.tell_of_cancel(self.handle, (queue, &spec), hand_over, self.scope);
         }
@@ -233,7 +263,11 @@ impl<'n, 's> Ports<'n, 's> {
                 None => self.question(cell.id, Wanted::Got { channel, no_ack }),
             };
         }
+        handle.note_get(cell.id);
         node.with_queue(cell, self.scope, |queue, fx| {
+            if let Err(error) = cell.check_staying(queue) {
+                return Some(Answer::Got(Err(error)));
+            }
             let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
             let get = |queue: &mut Queue| {
                 if no_ack { queue.get_no_ack(now, fx) } else { queue.get(now, fx) }
@@ -249,10 +283,11 @@ impl<'n, 's> Ports<'n, 's> {
 
     fn counts(&mut self, queue: QueueId) -> Option<Counts> {
         let now = self.scope.now;
-        self.with(queue, |queue, _| {
+        let counts = self.with_staying(queue, |queue, _| {
             queue.touch(now);
-            told_counts(queue)
-        })
+            Ok(told_counts(queue))
+        });
+        counts?.ok()
     }
 }
 
@@ -433,7 +468,8 @@ impl Broker for Ports<'_, '_> {
                 return self.question(queue, Wanted::Purged { channel });
             }
             Call::Purge { queue } => {
-                Answer::Purged(Ok(self.with(queue, |queue, fx| queue.purge(fx)).unwrap_or(0)))
+                let purged = self.with_staying(queue, |queue, fx| Ok(queue.purge(fx)));
+                Answer::Purged(purged.unwrap_or(Ok(0)))
             }
             Call::Counts { queue } if !self.node.leads(queue) => {
                 if let Some(error) = self.node.nobody_leads(queue) {

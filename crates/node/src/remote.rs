@@ -18,8 +18,7 @@
 //! other nodes as it knows its own.
 //!
 //! *Invariants:* what is published by one connection to one queue is handed over in its order, by one thread at a time. No
-//! queue is locked while a lock of this module is held, but for [`Node::hold_names`] and [`Node::hold_consumers`], which
-//! come before all others, in this order.
+//! queue is locked while a lock of this module is held, but for [`Node::hold_consumers`], which comes before all others.
 
 mod asked;
 mod consumer;
@@ -28,7 +27,9 @@ mod credit;
 mod expected;
 mod failover;
 mod following;
+mod gossip;
 mod known;
+mod numbers;
 mod publisher;
 mod publishing;
 mod purges;
@@ -41,7 +42,6 @@ mod stuck;
 mod subscribers;
 mod told;
 mod transient;
-mod unfit;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -70,7 +70,8 @@ pub(crate) use requests::{Question, Wanted};
 use roll_call::RollCalls;
 use serving::Serving;
 use subscribers::Subscribers;
-use unfit::Unfit;
+use transient::Transients;
+pub(crate) use transient::Turn;
 
 /// Where the number of a node begins in the ids of its connections and consumers.
 const NODE_SHIFT: u32 = 48;
@@ -101,8 +102,9 @@ pub(crate) struct Remote {
     subscribers: Subscribers,
     roll_calls: Mutex<RollCalls>,
     purges: Purges,
-    unfit: Unfit,
+    transients: Mutex<Transients>,
     spread: Spread,
+    numbers: numbers::PublishNumbers,
     /// The nodes that this node's frames reach, with their starts.
     linked: RwLock<IdMap<NodeId, Incarnation>>,
     /// The nodes whose frames come here.

@@ -110,13 +110,13 @@ impl Node {
 
     /// This node may serve clients, and deliver from queues with other copies, until then: a heartbeat was answered.
     pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
+        self.renew_transients(until, now);
         let before = self.replicas.lease_until.swap(until.0, Ordering::Relaxed);
-        self.expect_others(now);
         self.tell_operators(now);
         self.refuse_stuck(now);
         self.review_roll_calls(now);
         self.resume_senders(now);
-        self.retry_unfit(now);
+        self.retry_deletions(now);
         self.tell_held_up();
         self.journal.loads.try_again();
         if before > now.plus(LAPSES_MS).0 {

@@ -1,6 +1,11 @@
 //! The topology on this node: commands are applied, and what they changed is acted on before anyone can see it.
 
+mod deletions;
 mod difference;
+mod registry;
+mod subscribers;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -9,7 +14,7 @@ use leveret_cluster::{Agreed, Answer, Settled, State, StateMachine};
 use leveret_engine::command::{Change, Outcome};
 use leveret_engine::notice::Event;
 use leveret_engine::notice::changes::Deed;
-use leveret_engine::{Applied, BrokerError, Command, QueueMeta, Timestamp, Topology};
+use leveret_engine::{Applied, BindingSpec, BrokerError, Command, QueueMeta, Timestamp, Topology};
 
 use crate::connections::Shape;
 use crate::drops::report_deletion;
@@ -18,9 +23,11 @@ use crate::exchanges::Replay;
 use crate::node::Node;
 use crate::operators::forgotten;
 use crate::queues::{Delivered, QueueCell, add_delivered};
+use crate::remote::Turn;
 use crate::timers::Timer;
 
-use self::difference::difference;
+pub(crate) use self::deletions::{Deletion, FailedDeletions};
+pub(crate) use self::registry::{Member, Registry, is_of};
 
 /// What is left to do of a command's changes once the topology is unlocked.
 enum Aftermath {
@@ -42,10 +49,6 @@ enum Given {
     Here,
     /// It is agreed on, and was proposed on this node.
     Agreed(NodeId),
-    /// From another node, which it concerns alone.
-    Told,
-    /// It is agreed on, and its copies are known already.
-    Restored,
 }
 
 enum Who {
@@ -60,12 +63,21 @@ impl StateMachine for Node {
 
     fn apply(&self, agreed: &Agreed, from: NodeId, now: Timestamp) -> Answer {
         match agreed {
+            Agreed::Topology(command) if self.with_metadata(|all| all.supersedes(command)) => {
+                self.change_transients(now, |turn| turn.committed(command, from, None));
+                Answer::Topology(Settled::skipped())
+            }
             Agreed::Topology(command) => {
-                let settled = self.keeping_bindings(command, now, |note| {
-                    self.change(command, Given::Agreed(from), now, |topology| {
-                        Some(topology.apply_agreed(command, now).inspect(note))
-                    })
+                let mut collected = None;
+                let settled = self.change(command, Given::Agreed(from), now, |topology| {
+                    let applied = topology.apply_agreed(command, now);
+                    collected =
+                        applied.as_ref().ok().and_then(|it| it.collected_too_early(command));
+                    Some(applied)
                 });
+                if let Some((declare, bindings)) = collected {
+                    self.keep_exchange(declare, bindings, now);
+                }
                 let gone = || Err(BrokerError::ShuttingDown).into();
                 Answer::Topology(settled.unwrap_or_else(gone))
             }
@@ -75,11 +87,14 @@ impl StateMachine for Node {
                 self.records_changed(&changes, now);
                 self.note_fenced(command, now);
                 self.announce(&changes.notices, forgotten.as_ref(), now);
-                // What is noted of nodes takes none away, and comes together with that one is taken back.
-                if !matches!(command, ClusterCommand::NoteDurable { .. }) {
-                    self.forget_gone(now);
+                if !changes.touched.is_empty() {
+                    self.spare_superseded(&mut self.topology.write());
                 }
-                self.share_again(command);
+                let mut is_fenced = false;
+                self.change_transients(now, |turn| is_fenced = turn.cluster_changed(command));
+                if is_fenced {
+                    self.disconnect_subscribers();
+                }
                 if let (ClusterCommand::Forget { node }, Ok(_)) = (command, &reply) {
                     self.forget_sessions_of(*node, now);
                 }
@@ -94,17 +109,31 @@ impl StateMachine for Node {
     }
 
     fn restore(&self, state: &State, now: Timestamp) {
-        let changes = self.peers.replace(&state.metadata);
-        let present = self.topology.read().snapshot_commands();
-        for command in difference(&present, &state.commands) {
-            // What does not fit is refused here as it was where the state comes from.
-            let _ = self.change(&command, Given::Restored, now, |topology| {
-                Some(topology.apply_agreed(&command, now))
-            });
+        if let Err(difference) = self.try_restore(state, now) {
+            panic!("the topology differs from the Raft snapshot after installing it: {difference}");
         }
+    }
+
+    fn try_restore(&self, state: &State, now: Timestamp) -> Result<(), String> {
+        let mut records = Changes::default();
+        let mut verdict = Ok(());
+        self.change_quietly(now, |topology| {
+            records = self.peers.replace(&state.metadata);
+            let steps = difference::install(topology, &state.commands, now);
+            verdict = difference::verify(topology, &state.commands);
+            self.spare_superseded(topology);
+            let repairs = self.with_transients(topology, now, |turn| turn.restored(&steps));
+            steps.into_iter().flat_map(|(_, applied)| applied.changes).chain(repairs).collect()
+        });
+        verdict?;
         self.refetch_keys();
-        self.records_changed(&changes, now);
-        self.forget_gone(now);
+        self.records_changed(&records, now);
+        self.disconnect_subscribers();
+        Ok(())
+    }
+
+    fn entry_applied(&self, index: u64, now: Timestamp) {
+        self.change_transients(now, |turn| turn.entry_applied(index));
     }
 
     fn with_metadata(&self, look: &mut dyn FnMut(&Metadata)) {
@@ -113,19 +142,35 @@ impl StateMachine for Node {
 }
 
 impl Node {
-    /// Applies what another node says of what it has that is not durable; `None` if nothing follows from it.
-    pub(crate) fn follow_told(
-        &self,
-        command: &Command,
-        now: Timestamp,
-    ) -> Option<Result<Outcome, BrokerError>> {
-        let change = |topology: &mut Topology| Some(topology.follow(command, now));
-        self.change(command, Given::Told, now, change).map(|settled| settled.outcome)
+    /// Runs `work` on the registry of non-durable topology, and acts on the changes of the routing table that follow.
+    pub(crate) fn change_transients(&self, now: Timestamp, work: impl FnOnce(&mut Turn<'_>)) {
+        if self.membership().is_some() {
+            self.change_quietly(now, |topology| self.with_transients(topology, now, work));
+            self.answer_held();
+        }
     }
 
-    /// Makes a binding of this node again that went with its exchange, and tells the others of it.
-    pub(crate) fn bind_again(&self, bind: &Command, now: Timestamp) {
-        self.change(bind, Given::Here, now, |topology| Some(topology.follow(bind, now)));
+    /// Like [`Node::change`], for changes that another node reports on the event exchange.
+    fn change_quietly(&self, now: Timestamp, change: impl FnOnce(&mut Topology) -> Vec<Change>) {
+        let aftermath: Vec<_> = {
+            let mut topology = self.topology.write();
+            let changes = change(&mut topology);
+            self.watched.follow(&topology);
+            changes.into_iter().filter_map(|change| self.note(change, None, now)).collect()
+        };
+        for rest in aftermath {
+            self.follow_up(rest, now);
+        }
+    }
+
+    /// Declares a durable auto-delete exchange again that another node took for unused while this one bound something
+    /// non-durable to it. The bindings wait in the registry of every node meanwhile.
+    fn keep_exchange(&self, declare: Command, bindings: Vec<BindingSpec>, now: Timestamp) {
+        let is_own = |spec| self.far_transient(&Command::Bind(spec)).is_none();
+        if self.membership().is_some() && bindings.into_iter().any(is_own) {
+            // Nobody waits for the outcome.
+            let _ = self.propose(declare, now, Box::new(|_| {}));
+        }
     }
 
     /// Changes the topology and acts on it: before anyone can see it what must be, the rest at once afterwards.
@@ -140,21 +185,21 @@ impl Node {
             let mut topology = self.topology.write();
             let applied = change(&mut topology)?;
             let records = match (given, &applied) {
-                (Given::Agreed(from), Ok(applied)) => {
-                    self.share_losses(command, applied);
-                    self.peers.follow(&applied.changes, from)
-                }
-                (Given::Here, Ok(applied)) => {
-                    self.share(&topology, command, applied);
-                    Changes::default()
-                }
+                (Given::Agreed(from), Ok(applied)) => self.peers.follow(&applied.changes, from),
                 _ => Changes::default(),
             };
+            let repairs =
+                self.with_transients(&mut topology, now, |turn| match (given, &applied) {
+                    (Given::Agreed(from), _) => {
+                        turn.committed(command, from, applied.as_ref().ok())
+                    }
+                    (Given::Here, Ok(applied)) => turn.local(command, applied),
+                    (Given::Here, Err(_)) => {}
+                });
             // What follows of it on one node alone.
             let is_own = match given {
                 Given::Here => true,
                 Given::Agreed(from) => self.membership().is_none_or(|me| me.node == from),
-                Given::Told | Given::Restored => false,
             };
             let changes = applied.as_ref().map(|applied| applied.changes.clone());
             let changes = changes.unwrap_or_default();
@@ -164,6 +209,7 @@ impl Node {
             }
             let mut aftermath: Vec<_> = changes
                 .into_iter()
+                .chain(repairs)
                 .filter_map(|change| self.note(change, command.actor(), now))
                 .collect();
             let was_listened = self.watched.is_listened();
@@ -246,6 +292,9 @@ impl Node {
         match rest {
             Aftermath::Close(cell, meta, by) => {
                 self.timers.retire(Timer::Queue(cell.id), &cell.armed);
+                if self.has_lost_home(&meta) {
+                    self.record_lost_queue(&Self::delete_command(&meta), now);
+                }
                 self.record_unsent_publishes(&meta, &mut scope);
                 self.far_queue_gone(cell.id, &mut scope);
                 let (mut delivered, mut consumers) = (Delivered::default(), Vec::new());

@@ -362,6 +362,10 @@ pub struct Cluster {
     /// Addresses that a seed's name must have before a cluster is founded, if it has several. Default 3: a node that sees
     /// fewer waits for the others.
     pub seed_nodes: usize,
+    /// Milliseconds that a node may be silent before the cluster fences it: its queues fail over, and the clients of its
+    /// non-durable queues are disconnected. Default 4000, which is also the minimum; at most 3600000. Raise it to ride out
+    /// longer pauses, at the cost of slower failover. The Raft leader's value applies, so set it on all nodes.
+    pub node_timeout: u64,
     /// `data` (default), or `witness`: a node that votes and holds no messages, so that two data nodes
     /// survive the loss of one.
     pub role: ClusterRole,
@@ -381,6 +385,7 @@ impl Default for Cluster {
             secret_file: String::new(),
             seeds: Vec::new(),
             seed_nodes: 3,
+            node_timeout: leveret_cluster::replication::FENCE_AFTER_MS,
             role: ClusterRole::default(),
             feature_level_max: u8::MAX,
             tls: ClusterTls::default(),

@@ -14,8 +14,15 @@ use leveret_engine::view::{
 use leveret_engine::{AuthError, BrokerError, Command, ConnectionId, QueueId, Timestamp};
 use leveret_node::Node;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::warn;
+
+/// How long a change waits for the other nodes of a cluster before its caller is told that the outcome is open.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
+
+const UNACKNOWLEDGED_TEXT: &str = "the change was not acknowledged by every node and may still be applied; \
+                                   check the current state before retrying";
 
 /// A node and the clock of the process.
 pub(crate) struct Door {
@@ -37,10 +44,13 @@ impl Door {
             // Whoever asked may have gone.
             let _unheard = answer.send(outcome);
         });
-        match self.node.propose(command, self.clock.now(), done) {
-            Some(outcome) => outcome,
-            None => later.await.unwrap_or(Err(BrokerError::ShuttingDown)),
+        self.node.propose_known(command, self.clock.now(), done);
+        let outcome = async { later.await.unwrap_or(Err(BrokerError::ShuttingDown)) };
+        if self.node.membership().is_none() {
+            return outcome.await;
         }
+        let unsettled = |_| Err(BrokerError::Unsettled(UNACKNOWLEDGED_TEXT.into()));
+        tokio::time::timeout(ACKNOWLEDGED_WITHIN, outcome).await.unwrap_or_else(unsettled)
     }
 
     /// Applies a command; a vhost that it makes begins as the configuration says.

@@ -66,6 +66,16 @@ pub(super) struct SnapshotRefused {
     reason: String,
 }
 
+impl Metadata {
+    /// Whether a command is a deletion that an earlier leader of its queue decided on. Applying it changes nothing.
+    #[must_use]
+    pub fn supersedes(&self, command: &Command) -> bool {
+        let Command::InEpoch { epoch, command } = command else { return false };
+        let Command::DeleteQueue { id: Some(queue), .. } = **command else { return false };
+        self.queue(queue).is_some_and(|record| record.epoch.0 > *epoch)
+    }
+}
+
 /// Both halves of the state, for whoever has both.
 #[derive(Debug)]
 pub struct AgreedState {
@@ -95,6 +105,9 @@ impl AgreedState {
     pub fn apply(&mut self, agreed: &Agreed, from: NodeId, now: Timestamp) -> Answer {
         let mut changes = Changes::default();
         match agreed {
+            Agreed::Topology(command) if self.metadata.supersedes(command) => {
+                Answer::Topology(Settled::skipped())
+            }
             Agreed::Topology(command) => {
                 let applied = self.topology.apply_agreed(command, now);
                 if let Ok(applied) = &applied {

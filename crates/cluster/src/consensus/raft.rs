@@ -215,6 +215,18 @@ impl RaftConsensus {
         Timestamp(self.lease.load(Ordering::Acquire))
     }
 
+    /// Sets how long a node may be silent before it is fenced, while this node is the Raft leader. A time below
+    /// [`FENCE_AFTER_MS`](crate::replication::FENCE_AFTER_MS) counts as that.
+    pub fn set_node_timeout(&self, timeout_ms: u64) {
+        self.shared.node_timeout_ms.store(timeout_ms, Ordering::Relaxed);
+    }
+
+    /// How long a node may be silent before it is fenced, in milliseconds.
+    pub fn node_timeout_ms(&self) -> u64 {
+        let timeout_ms = self.shared.node_timeout_ms.load(Ordering::Relaxed);
+        timeout_ms.max(crate::replication::FENCE_AFTER_MS)
+    }
+
     /// Who leads the agreement and who votes.
     pub fn standing(&self) -> Standing {
         self.proposals.standing()

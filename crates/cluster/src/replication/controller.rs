@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub const HEARTBEAT_MS: u64 = 500;
 
 /// How long a node is not heard of before it is fenced, in milliseconds: longer than [`LEASE_MS`](super::LEASE_MS), so that
-/// it has stopped delivering by itself.
+/// it has stopped delivering by itself. It is the default and the minimum of [`Controller::set_node_timeout`].
 pub const FENCE_AFTER_MS: u64 = 4_000;
 
 /// The same for a node whose machine says that nobody listens there any more, so that its process is gone. It may be a firewall
@@ -39,6 +39,8 @@ const NOTE_DURABLE_AFTER_MS: u64 = 10_000;
 #[derive(Clone, Debug, Default)]
 pub struct Controller {
     heard: BTreeMap<NodeId, Heard>,
+    /// How much longer than [`FENCE_AFTER_MS`] a node may be silent, in milliseconds.
+    patience_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +68,12 @@ impl Controller {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Sets how long a node may be silent before it is fenced. A time below [`FENCE_AFTER_MS`] counts as that. The lease is the
+    /// same on all nodes and releases, so it is over by then whichever node is the controller.
+    pub fn set_node_timeout(&mut self, timeout_ms: u64) {
+        self.patience_ms = timeout_ms.saturating_sub(FENCE_AFTER_MS);
     }
 
     /// A node has sent a heartbeat. `durable` is the last group commit that it has on disk.
@@ -108,11 +116,13 @@ impl Controller {
             }
             let silent = now.since(heard.last);
             let lease_over = silent >= FENCE_AFTER_MS;
-            if node.is_live() && (lease_over || silent >= GONE_AFTER_MS && is_gone(id)) {
+            let overdue = silent.saturating_sub(self.patience_ms);
+            let timed_out = overdue >= FENCE_AFTER_MS;
+            if node.is_live() && (timed_out || silent >= GONE_AFTER_MS && is_gone(id)) {
                 // It has to be heard of anew.
                 heard.alive = false;
                 commands.push(ClusterCommand::Fence { node: id, incarnation, lease_over });
-            } else if !node.is_live() && !node.replaced && silent >= REPLACE_AFTER_MS {
+            } else if !node.is_live() && !node.replaced && overdue >= REPLACE_AFTER_MS {
                 commands.push(ClusterCommand::Replace { node: id });
             }
             let steady = heard.alive
@@ -221,6 +231,22 @@ mod tests {
         // It was a firewall, which is mended.
         let done = runs(&mut controller, &mut agreed, &[1, 2, 3], 8_000..10_500);
         assert!(done.contains(&"10000 unfence 3".to_owned()), "{done:?}");
+    }
+
+    #[test]
+    fn the_node_timeout_delays_fencing_of_a_silent_node_and_never_undercuts_the_lease() {
+        let fenced = |timeout_ms, is_gone: bool| {
+            let (mut agreed, mut controller) = (Agreed::of(NODES), Controller::new());
+            controller.set_node_timeout(timeout_ms);
+            assert!(runs(&mut controller, &mut agreed, &[1, 2, 3], 0..5_000).is_empty());
+            let gone = |id| is_gone && id == NodeId(3);
+            let mut done = runs_while(&mut controller, &mut agreed, &[1, 2], 5_000..60_000, gone);
+            done.retain(|line| line.contains("fence"));
+            done
+        };
+        assert_eq!(fenced(30_000, false), ["34500 fence 3"]);
+        assert_eq!(fenced(30_000, true), ["5500 fence early 3"]);
+        assert_eq!(fenced(1, false), ["8500 fence 3"]);
     }
 
     #[test]

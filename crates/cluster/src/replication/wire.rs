@@ -12,6 +12,7 @@ pub mod dedup;
 mod greeting;
 mod proof;
 pub mod proxy;
+pub mod routing;
 pub mod samples;
 mod versions;
 
@@ -35,7 +36,7 @@ pub const PAYLOAD_BYTES_MAX: usize = (128 << 20) + (1 << 20);
 pub const GREETING_BYTES_MAX: usize = 1 << 10;
 
 /// The kinds of frames are 1 to this.
-const KINDS: u8 = 17;
+const KINDS: u8 = 18;
 
 /// Bytes of the header of a frame.
 pub const HEADER_BYTES: usize = 16;
@@ -90,6 +91,8 @@ pub enum Frame {
     LevelReport(LevelReport),
     /// The keys of deduplication exchanges.
     Dedup(dedup::DedupMessage),
+    /// Non-durable queues, exchanges and bindings, from feature level 1 on.
+    Routing(routing::Routing),
 }
 
 /// The feature levels that one process of a node supports and allows.
@@ -184,6 +187,7 @@ impl Frame {
             Self::LevelQuery => 15,
             Self::LevelReport(_) => 16,
             Self::Dedup(_) => 17,
+            Self::Routing(_) => 18,
         }
     }
 

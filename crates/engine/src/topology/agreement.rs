@@ -177,6 +177,18 @@ impl Topology {
         Ok(applied)
     }
 
+    /// Whether a command would change the durable part, and so needs consensus.
+    #[must_use]
+    pub fn is_durable_change(&self, command: &Command) -> bool {
+        self.is_kept(command.deed())
+    }
+
+    /// Whether both ends of a binding exist and are durable.
+    #[must_use]
+    pub fn has_durable_ends(&self, spec: &BindingSpec) -> bool {
+        self.vhost(&spec.vhost).is_some_and(|vhost| vhost.has_durable_ends(spec))
+    }
+
     /// Whether a command changes what is kept, as things are.
     fn is_kept(&self, command: &Command) -> bool {
         match command {
@@ -189,9 +201,7 @@ impl Topology {
             Command::DeleteExchange { vhost, name, .. } => {
                 self.exchange(vhost, name).is_some_and(|exchange| exchange.durable)
             }
-            Command::Bind(spec) | Command::Unbind(spec) => {
-                self.vhost(&spec.vhost).is_some_and(|vhost| vhost.has_durable_ends(spec))
-            }
+            Command::Bind(spec) | Command::Unbind(spec) => self.has_durable_ends(spec),
             _ => true,
         }
     }

@@ -142,6 +142,7 @@ impl Vhost {
         }
         let Identity { source, target, .. } = identity;
         let Some(from) = self.exchanges.at_mut(source) else { return false };
+        from.unused = false;
         let number = from.index.add(spec, target);
         let at_source = from.outgoing.len() as u32;
         let at_target = self.incoming_mut(target).map_or(0, |list| list.len() as u32);
@@ -207,10 +208,11 @@ impl Vhost {
             let unused = |entry: &super::vhost::ExchangeEntry| {
                 entry.meta.auto_delete && entry.outgoing.is_empty()
             };
-            let Some(entry) = self.exchanges.at(exchange).filter(|entry| unused(entry)) else {
+            let Some(entry) = self.exchanges.at_mut(exchange).filter(|entry| unused(entry)) else {
                 continue;
             };
             if entry.meta.durable {
+                entry.unused = true;
                 changes.push(Change::ExchangeUnused(entry.meta.clone()));
             } else {
                 candidates.extend(self.remove_exchange(exchange, changes));
@@ -250,6 +252,17 @@ impl Topology {
     /// [`BrokerError::DefaultExchange`], [`BrokerError::NotFound`], the source first, or
     /// [`BrokerError::InvalidArgument`].
     pub fn examine_bind(&self, spec: &BindingSpec) -> Result<bool, BrokerError> {
+        let exists = self.check_bind(spec)?;
+        if let Destination::Queue(name) = &spec.destination
+            && self.known_vhost(&spec.vhost)?.queue_deletion(name).is_some()
+        {
+            return Err(BrokerError::NotFound(ResourceName::queue(&spec.vhost, name.clone())));
+        }
+        Ok(exists)
+    }
+
+    /// Like [`Topology::examine_bind`], without the pending deletions that only this node knows.
+    fn check_bind(&self, spec: &BindingSpec) -> Result<bool, BrokerError> {
         check_default(spec)?;
         let vhost = self.known_vhost(&spec.vhost)?;
         let missing = |resource| Err(BrokerError::NotFound(resource));
@@ -278,7 +291,7 @@ impl Topology {
     }
 
     pub(super) fn bind(&mut self, spec: &BindingSpec) -> Result<Outcome, BrokerError> {
-        if self.examine_bind(spec)? {
+        if self.check_bind(spec)? {
             return Ok(Outcome::Bound { created: false });
         }
         Ok(Outcome::Bound { created: self.vhost_mut(&spec.vhost)?.add_binding(spec) })

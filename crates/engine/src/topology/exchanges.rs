@@ -105,6 +105,7 @@ impl Vhost {
             meta: meta.clone(),
             index,
             keeps_state: meta.kind.keeps_state(),
+            unused: false,
             outgoing: Vec::new(),
             incoming: Vec::new(),
         };
@@ -161,7 +162,9 @@ impl Topology {
         }
         let kind = exchange_kind(&declare.kind)?;
         let vhost = self.known_vhost(&declare.vhost)?;
-        if let Some(exchange) = vhost.exchange(&declare.name) {
+        if let Some(exchange) = vhost.exchange(&declare.name)
+            && vhost.exchange_deletion(&declare.name).is_none()
+        {
             equivalent(exchange, declare)?;
             return Ok(Examined::Existing(exchange.clone()));
         }

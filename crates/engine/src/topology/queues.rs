@@ -120,6 +120,7 @@ impl Vhost {
             }
         }
         self.queues.remove(&meta.name);
+        self.doomed.remove(&slot);
         n
     }
 }
@@ -192,7 +193,9 @@ impl Topology {
     ) -> Result<Examined<Arc<QueueMeta>>, BrokerError> {
         declare.check_name()?;
         let vhost = self.known_vhost(&declare.vhost)?;
-        if let Some(queue) = vhost.declared(declare)? {
+        if vhost.queue_deletion(&declare.name).is_none()
+            && let Some(queue) = vhost.declared(declare)?
+        {
             return Ok(Examined::Existing(queue.clone()));
         }
         vhost.queue_kind(declare)?;

@@ -154,31 +154,47 @@ impl Vhost {
     }
 }
 
+impl Exchange {
+    /// The declare that makes the exchange again.
+    #[must_use]
+    pub fn declaration(&self) -> ExchangeDeclare {
+        ExchangeDeclare {
+            vhost: self.vhost.clone(),
+            name: self.name.clone(),
+            kind: self.kind.name().into(),
+            durable: self.durable,
+            auto_delete: self.auto_delete,
+            internal: self.internal,
+            arguments: self.arguments.clone(),
+            user: self.created_by.clone(),
+        }
+    }
+}
+
+impl QueueMeta {
+    /// The declare that makes the queue again, with its id.
+    #[must_use]
+    pub fn declaration(&self) -> QueueDeclare {
+        QueueDeclare {
+            vhost: self.vhost.clone(),
+            name: self.name.clone(),
+            server_named: names::is_reserved(&self.name),
+            durable: self.durable,
+            exclusive_owner: self.exclusive_owner,
+            auto_delete: self.auto_delete,
+            arguments: self.arguments.clone(),
+            user: self.created_by.clone(),
+            id: Some(self.id),
+        }
+    }
+}
+
 /// The command that makes an exchange again.
 pub(super) fn declare_exchange(exchange: &Exchange) -> Command {
-    Command::DeclareExchange(ExchangeDeclare {
-        vhost: exchange.vhost.clone(),
-        name: exchange.name.clone(),
-        kind: exchange.kind.name().into(),
-        durable: exchange.durable,
-        auto_delete: exchange.auto_delete,
-        internal: exchange.internal,
-        arguments: exchange.arguments.clone(),
-        user: exchange.created_by.clone(),
-    })
+    Command::DeclareExchange(exchange.declaration())
 }
 
 /// The command that makes a queue again.
 pub(super) fn declare(queue: &QueueMeta) -> Command {
-    Command::DeclareQueue(QueueDeclare {
-        vhost: queue.vhost.clone(),
-        name: queue.name.clone(),
-        server_named: names::is_reserved(&queue.name),
-        durable: queue.durable,
-        exclusive_owner: queue.exclusive_owner,
-        auto_delete: queue.auto_delete,
-        arguments: queue.arguments.clone(),
-        user: queue.created_by.clone(),
-        id: Some(queue.id),
-    })
+    Command::DeclareQueue(queue.declaration())
 }

@@ -5,6 +5,7 @@ mod names;
 
 use super::bindings::Bindings;
 use crate::auth::{Permissions, TopicPermissions};
+use crate::command::Command;
 use crate::exchange::targets::Target;
 use crate::exchange::{Exchange, Index, Passage};
 use crate::ids::QueueId;
@@ -27,6 +28,8 @@ pub struct Vhost {
     pub(super) queues: Names<QueueEntry>,
     /// The ids of the queues by slot, side by side for routing to many.
     pub(super) queue_ids: Vec<QueueId>,
+    /// The queues whose deletion is decided, by slot, with the command that deletes each.
+    pub(super) doomed: BTreeMap<u32, Command>,
     /// Those of the queue that was looked at last. Most queues have the same, and then share them.
     pub(super) last_settings: Arc<QueueSettings>,
     pub(super) bindings: Bindings,
@@ -80,6 +83,8 @@ pub(super) struct ExchangeEntry {
     pub(super) index: Index,
     /// Whether it is asked before it routes a message.
     pub(super) keeps_state: bool,
+    /// Whether it is a durable auto-delete exchange that has lost its last binding.
+    pub(super) unused: bool,
     pub(super) outgoing: Vec<u32>,
     pub(super) incoming: Vec<u32>,
 }
@@ -92,6 +97,7 @@ impl Vhost {
             exchanges: Names::default(),
             queues: Names::default(),
             queue_ids: Vec::new(),
+            doomed: BTreeMap::new(),
             last_settings: Arc::default(),
             bindings: Bindings::default(),
             policies: PolicySet::default(),
@@ -280,6 +286,9 @@ impl Vhost {
         } else {
             entry.index.route(message, out)
         };
+        if !self.doomed.is_empty() {
+            out.targets.retain(|to| to.is_exchange() || !self.doomed.contains_key(&to.slot()));
+        }
         if !out.targets.is_empty() {
             out.accept(repeated);
         } else if let Some(alternate) = &entry.meta.alternate

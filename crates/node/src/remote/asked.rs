@@ -212,13 +212,16 @@ impl Node {
 
     fn asked_counts(&self, from: NodeId, (request, queue): (u64, QueueId), scope: &mut Scope<'_>) {
         let now = scope.now;
-        let counts = self.cell(queue).map(|cell| {
-            let counts = self.with_queue(&cell, scope, |queue, _| {
-                queue.touch(now);
-                told_counts(queue)
-            });
-            (counts.ready, counts.consumers)
+        // It may answer a declare. For a deleted queue the node hears nothing: it learns of the deletion, and declares a new one.
+        let Some(cell) = self.cell(queue) else { return };
+        let counts = self.with_queue(&cell, scope, |queue, _| {
+            queue.touch(now);
+            told_counts(queue)
         });
+        if cell.is_leaving() {
+            return self.remote.serving.turn_away(queue, from);
+        }
+        let counts = Some((counts.ready, counts.consumers));
         let tell = Tell::Answer { request, queue, told: Told::Counts(counts) };
         if queue.is_transient() {
             // It may answer a declare, and until then the queue may lose its name.
@@ -297,6 +300,9 @@ impl Node {
         // The frame may have overtaken the thread that applies the election.
         self.call_roll_if_elected(queue, now);
         self.with_queue(&cell, scope, |queue, fx| {
+            if let Err(error) = cell.check_staying(queue) {
+                return answer(Err(error));
+            }
             let is_new = resumed.is_none() && subscribers.queue_of(id).is_none();
             if is_new && self.defers_consumers(cell.id) {
                 // Its node is called back when the existing consumers have resumed.

@@ -306,6 +306,7 @@ impl Node {
         let consumers = {
             let mut state = far.state.lock();
             state.publishers.values_mut().for_each(|it| it.settle_all(far.id, &mut told));
+            state.publishers.values().for_each(|it| self.remote.numbers.retire(far.id, it));
             std::mem::take(&mut state.consumers)
         };
         self.tell_publishers(told, scope);
@@ -321,7 +322,7 @@ impl Node {
             self.suspend_node(node, &mut scope);
         }
         self.know_anew(node);
-        self.share_all(node);
+        self.share_all(node, incarnation, now);
         let earlier = |session: SessionId| {
             home_of(session.channel) == node && session.incarnation < incarnation
         };
@@ -355,7 +356,6 @@ impl Node {
     pub(crate) fn link_silent(&self, node: NodeId, now: Timestamp) {
         self.remote.heard.write().remove(&node);
         self.forget_known(node);
-        self.remote.unfit.forget(node);
         let mut scope = Scope::new(now);
         self.suspend_node(node, &mut scope);
         self.finish(&mut scope);

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leveret_cluster::replication::NodeId;
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::Tell;
-use leveret_cluster::replication::{NodeId, NodeState};
-use leveret_engine::{ChannelKey, QueueDeclare, Timestamp};
+use leveret_cluster::{Done, Proposed};
+use leveret_engine::{ChannelKey, Command, QueueDeclare, Timestamp};
 use leveret_protocol::{Answer, Declared, Event};
 use parking_lot::Mutex;
 
 use super::Remote;
-use super::expected::Expected;
 use crate::connections::Handle;
 use crate::mailbox::Retry;
 use crate::node::Node;
@@ -37,8 +37,10 @@ struct Inner {
     others: BTreeMap<NodeId, u64>,
     /// How far this node knows what others have told it.
     of_others: BTreeMap<NodeId, u64>,
-    /// `None` until this node has a lease, and while it is fenced: the others have forgotten its queues then.
-    expected: Option<Expected>,
+    /// The [nodes to wait for](super::expected). `None` while this node is fenced: the others ignore its queues then.
+    expected: Option<Vec<NodeId>>,
+    /// Whether acknowledgements need no direct connection, as from feature level 1 on.
+    is_relayed: bool,
     held: Vec<Held>,
 }
 
@@ -66,6 +68,8 @@ enum HeldAnswer {
         node: NodeId,
         tell: Tell,
     },
+    /// For a caller of [`Node::propose_known`].
+    Outcome(Done, Proposed),
 }
 
 impl Remote {
@@ -86,14 +90,39 @@ impl Remote {
         (known.last > before && !self.is_known(known, known.last)).then_some(known.last)
     }
 
-    /// Whether all nodes know it that can say so, and none is missing that is expected.
+    /// Whether every node knows it that may be serving clients.
     fn is_known(&self, known: &Inner, upto: u64) -> bool {
+        let Some(expected) = &known.expected else { return false };
+        let knows = |node: &NodeId| known.others.get(node).is_some_and(|has| *has >= upto);
+        if known.is_relayed {
+            return expected.iter().all(knows);
+        }
         let heard = self.heard.read();
         let linked = self.linked.read();
         let can_say = |node: &&NodeId| linked.contains_key(*node) && heard.contains(*node);
-        let expected = known.expected.iter().flat_map(|expected| &expected.nodes);
-        let mut others = linked.keys().filter(can_say).chain(expected);
-        others.all(|node| can_say(&node) && known.others.get(node).is_some_and(|has| *has >= upto))
+        linked.keys().filter(can_say).chain(expected).all(|node| can_say(&node) && knows(node))
+    }
+
+    /// Sets the nodes to wait for; `None` while this node is fenced.
+    pub(super) fn set_expected(&self, nodes: Option<Vec<NodeId>>) {
+        let mut known = self.spread.inner.lock();
+        self.spread.has_met.fetch_and(nodes.is_some(), Ordering::AcqRel);
+        known.expected = nodes;
+    }
+
+    /// This node serves no client until every peer has acknowledged it anew.
+    pub(super) fn forget_acks(&self) {
+        let mut known = self.spread.inner.lock();
+        self.spread.has_met.store(false, Ordering::Release);
+        known.others.clear();
+    }
+
+    /// From now on only the acknowledgements of feature level 1 count.
+    pub(super) fn begin_relayed_acks(&self) {
+        let mut known = self.spread.inner.lock();
+        known.is_relayed = true;
+        known.others.clear();
+        known.of_others.clear();
     }
 }
 
@@ -102,23 +131,6 @@ impl Node {
     #[inline]
     pub fn has_met_others(&self) -> bool {
         self.remote.spread.has_met.load(Ordering::Acquire)
-    }
-
-    /// Looks at which nodes are up, and gives up those that are missing for too long. To be called with each lease.
-    pub(crate) fn expect_others(&self, now: Timestamp) {
-        let Some(me) = self.membership() else { return };
-        let up = self.with_metadata(|metadata| {
-            metadata.node(me.node).filter(|own| own.state != NodeState::Fenced)?;
-            let up = metadata.nodes().filter(|(id, node)| *id != me.node && node.is_live());
-            Some(up.map(|(id, node)| (id, node.incarnation)).collect())
-        });
-        {
-            let mut known = self.remote.spread.inner.lock();
-            let before = known.expected.take().unwrap_or_default();
-            known.expected = up.map(|up| before.next(up, |node| self.remote.is_linked(node), now));
-            self.remote.spread.has_met.fetch_and(known.expected.is_some(), Ordering::AcqRel);
-        }
-        self.answer_held();
     }
 
     /// Gives an answer back if all nodes know what they were told after `before`; otherwise the client has it once they do.
@@ -136,7 +148,7 @@ impl Node {
     }
 
     /// The same for a declare of a queue that is led here. Another node may have given the name of one that is not durable away at
-    /// the same time; it tells of that before it says that it knows this one, so then it is clear [who has it](super::unfit).
+    /// the same time; it tells of that before it says that it knows this one, so then it is clear who has it.
     pub(crate) fn once_named(
         &self,
         (handle, channel): (&Arc<Handle>, ChannelKey),
@@ -164,21 +176,52 @@ impl Node {
         self.tell_node(node, tell);
     }
 
-    /// A node says how far it knows what this one has told.
+    /// Like [`Node::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
+    /// `done` is called exactly once, possibly before this returns.
+    pub fn propose_known(&self, command: Command, now: Timestamp, done: Done) {
+        let (node, before) = (self.weak(), self.remote.told_upto());
+        let waits = !self.topology.read().is_durable_change(&command);
+        let then = move |outcome| match node.upgrade().filter(|_| waits) {
+            Some(node) => node.report_once_known(before, done, outcome),
+            None => done(outcome),
+        };
+        self.propose_then(command, now, Box::new(then));
+    }
+
+    fn report_once_known(&self, before: u64, done: Done, outcome: Proposed) {
+        let mut known = self.remote.spread.inner.lock();
+        if let Some(upto) = self.remote.unknown_since(&known, before) {
+            return known.held.push(Held { upto, answer: HeldAnswer::Outcome(done, outcome) });
+        }
+        drop(known);
+        done(outcome);
+    }
+
+    /// A node at feature level 0 says how far it knows what this one has told.
     pub(crate) fn other_knows(&self, node: NodeId, upto: u64) {
-        self.remote.spread.inner.lock().others.insert(node, upto);
+        if !self.remote.spread.inner.lock().is_relayed {
+            self.acknowledged(node, upto);
+        }
+    }
+
+    /// A node routes by the changes of this one up to a number.
+    pub(super) fn acknowledged(&self, node: NodeId, upto: u64) {
+        {
+            let mut known = self.remote.spread.inner.lock();
+            let has = known.others.entry(node).or_default();
+            *has = upto.max(*has);
+        }
         self.answer_held();
     }
 
     /// Answers those who need not wait any more.
-    pub(super) fn answer_held(&self) {
+    pub(crate) fn answer_held(&self) {
         let mut known = self.remote.spread.inner.lock();
         let held = std::mem::take(&mut known.held);
         let (ready, rest): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|held| self.remote.is_known(&known, held.upto));
         known.held = rest;
-        let meets = known.expected.is_some()
-            && self.remote.is_known(&known, 0)
+        let meets = self.remote.is_known(&known, 0)
             && !self.remote.spread.has_met.swap(true, Ordering::AcqRel);
         drop(known);
         if meets {
@@ -198,6 +241,7 @@ impl Node {
                     }
                 }
                 HeldAnswer::Node { node, tell } => self.tell_node(node, tell),
+                HeldAnswer::Outcome(done, outcome) => done(outcome),
             }
         }
     }

@@ -45,7 +45,7 @@ pub(crate) struct Publisher {
     /// The connection; `None` is the node itself.
     handle: Option<Arc<Handle>>,
     /// The number of the next.
-    next: u64,
+    pub(super) next: u64,
     /// The numbers that are not settled.
     open: RangeSet,
     /// Oldest first; each has something that is not settled, or one before it has.

@@ -92,7 +92,7 @@ impl Node {
                 if let Some(handle) = publisher {
                     handle.note_far(queue);
                 }
-                Publisher::new(session, publisher.cloned())
+                self.remote.numbers.begin(queue, Publisher::new(session, publisher.cloned()))
             });
             known.push(incoming);
             if !state.waiting.contains(&connection) {

@@ -341,9 +341,16 @@ impl Node {
 
     /// The queue of a question was deleted.
     fn queue_gone(&self, question: &Question, scope: &mut Scope<'_>) {
-        if let Wanted::Applied { shape, .. } = &question.wanted {
-            // rabbitmq: to delete or unbind what is not there is no error
-            if let Some(answer) = shape(self, Ok(Outcome::Deleted { existed: false }), scope.now) {
+        if let Wanted::Applied { shape, command, .. } = &question.wanted {
+            let outcome = match command.deed() {
+                Command::Bind(it) => {
+                    let name = Arc::clone(it.destination.name());
+                    Err(BrokerError::NotFound(ResourceName::queue(&it.vhost, name)))
+                }
+                // rabbitmq: to delete or unbind what is not there is no error
+                _ => Ok(Outcome::Deleted { existed: false }),
+            };
+            if let Some(answer) = shape(self, outcome, scope.now) {
                 question.answer(answer);
             }
             return;

@@ -1,30 +1,210 @@
-//! What is not durable, on all nodes: each tells the others of its own queues, and of exchanges and bindings that were
-//! made on it. Queues go with their node; exchanges and bindings stay as long as any node does.
-
-use std::sync::Arc;
+//! Keeps the non-durable topology of this node in step with its clients, the Raft log and its peers.
+//!
+//! Queues go with their node; exchanges and bindings stay as long as any node does. Every change passes through the
+//! [`Registry`], under the topology's write lock, so a publisher never sees half of one. Peers are told by
+//! [gossip](super::gossip), or at feature level 0 by plain commands.
+//!
+//! Lock order: the topology, then [`Transients`], then the acknowledgements of [`super::known`].
 
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::Transient;
-use leveret_cluster::replication::{ClusterCommand, Incarnation, NodeId};
+use leveret_cluster::replication::wire::routing::LogPosition;
+use leveret_cluster::replication::{
+    ClusterCommand, FeatureLevel, Incarnation, Metadata, NodeId, NodeState,
+};
 use leveret_engine::{
-    Applied, BindingSpec, Command, Destination, QueueId, QueueMeta, Timestamp, Topology,
+    Applied, Change, Command, Destination, QueueId, QueueMeta, Timestamp, Topology,
 };
 
+use super::expected::Expected;
+use super::gossip::Gossip;
 use crate::node::Node;
-use crate::peers::Leads;
+use crate::peers::{Leads, Membership};
+use crate::topology::{Member, Registry, is_of};
 
-/// The bits of a start that the id of a transient queue has.
-fn short(incarnation: Incarnation) -> u32 {
-    incarnation.0 as u32 & 0xf_ffff
+/// The non-durable topology of the cluster as this node has it, and the state of its exchange with peers.
+#[derive(Default)]
+pub(crate) struct Transients {
+    pub(super) registry: Registry,
+    pub(super) gossip: Gossip,
+    pub(super) expected: Expected,
+    is_fenced: bool,
+    /// Whether a snapshot was installed whose log position is not known yet.
+    is_restored: bool,
+    lease_until: Timestamp,
 }
 
-/// Whether a queue that is not durable was made in this start of a node.
-fn is_of(queue: QueueId, incarnation: Incarnation) -> bool {
-    queue.is_transient() && queue.boot() == short(incarnation)
+/// One change of the non-durable topology, with the topology locked.
+pub(crate) struct Turn<'a> {
+    node: &'a Node,
+    me: Membership,
+    now: Timestamp,
+    pub(super) topology: &'a mut Topology,
+    pub(super) state: &'a mut Transients,
+    /// The changes of the routing table so far.
+    changes: Vec<Change>,
+}
+
+impl Turn<'_> {
+    /// Brings the routing table in line with the registry, and tells the peers of this node's own changes.
+    pub(super) fn reconcile(&mut self) {
+        let changes = self.state.registry.reconcile(self.topology, self.now);
+        if let Some(delta) = self.state.registry.close_batch() {
+            let number = self.node.remote.tell_next();
+            assert_eq!(number, delta.batch, "batches and acknowledgements share their numbers");
+            self.node.send_delta(self.state, &delta);
+        }
+        self.tell_own_queues(&changes);
+        self.changes.extend(changes);
+    }
+
+    /// A client of this node has changed the routing table.
+    pub(crate) fn local(&mut self, command: &Command, applied: &Applied) {
+        self.state.registry.record_local(self.topology, command, applied);
+        if !self.state.registry.is_replicated() {
+            let mut commands = applied.to_tell(command, |queue| self.owns(queue));
+            if let (Command::Bind(spec), true) = (command.deed(), commands.is_empty())
+                && !self.topology.has_durable_ends(spec)
+            {
+                // A repeated bind waits for the peers as well.
+                commands.push(command.deed().clone());
+            }
+            if let Some(Command::Bind(spec)) = commands.last() {
+                commands.splice(..0, self.topology.before_binding(spec));
+            }
+            self.node.tell_commands(&commands);
+        }
+    }
+
+    /// A Raft command of the topology, proposed on `from`, was applied or refused.
+    pub(crate) fn committed(&mut self, command: &Command, from: NodeId, applied: Option<&Applied>) {
+        self.advance(Registry::count_command);
+        if let Some(applied) = applied {
+            let is_own = from == self.me.node;
+            self.state.registry.record_committed(self.topology, (command, is_own), applied);
+            self.tell_own_queues(&applied.changes);
+        }
+    }
+
+    /// A Raft command about nodes or replicas was applied. Returns whether it has fenced this node.
+    pub(crate) fn cluster_changed(&mut self, command: &ClusterCommand) -> bool {
+        self.advance(Registry::count_command);
+        if let ClusterCommand::Fence { node, incarnation, lease_over: false } = *command
+            && self.node.with_metadata(|all| is_fenced(all, node))
+        {
+            self.state.expected.note_early_fence(incarnation, self.now);
+        }
+        let was_fenced = self.state.is_fenced;
+        self.follow_metadata();
+        let is_newly_fenced = self.state.is_fenced && !was_fenced;
+        if is_newly_fenced {
+            self.meet_again();
+        } else if was_fenced && !self.state.is_fenced {
+            self.tell_everything_again();
+        }
+        is_newly_fenced
+    }
+
+    /// A snapshot was installed by these commands. This node may have been fenced in the part of the log that it replaces.
+    pub(crate) fn restored(&mut self, steps: &[(Command, Applied)]) {
+        self.advance(Registry::count_command);
+        for (command, applied) in steps {
+            self.state.registry.record_committed(self.topology, (command, false), applied);
+            self.tell_own_queues(&applied.changes);
+        }
+        self.state.is_restored = true;
+        self.meet_again();
+        self.follow_metadata();
+        self.tell_everything_again();
+    }
+
+    /// The Raft log is applied up to the end of an entry.
+    pub(crate) fn entry_applied(&mut self, index: u64) {
+        self.advance(|registry| registry.advance(LogPosition { entry: index + 1, commands: 0 }));
+        if std::mem::take(&mut self.state.is_restored) {
+            self.meet_again();
+        }
+    }
+
+    fn advance(&mut self, advance: impl FnOnce(&mut Registry)) {
+        let was_blocked = self.state.registry.is_any_blocked();
+        advance(&mut self.state.registry);
+        self.state.gossip.owes_acks |= was_blocked && !self.state.registry.is_any_blocked();
+    }
+
+    /// Follows the nodes and the feature level of the Raft state.
+    fn follow_metadata(&mut self) {
+        let (members, is_fenced) =
+            self.node.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
+        self.state.is_fenced = is_fenced;
+        let has_changed = self.state.registry.set_members(members);
+        let begins =
+            self.node.feature_level() >= FeatureLevel::V1 && !self.state.registry.is_replicated();
+        if begins {
+            self.reconcile();
+            self.state.registry.begin_replication(self.topology, self.node.remote.tell_next());
+            self.node.remote.begin_relayed_acks();
+        }
+        if has_changed || begins {
+            self.reconcile();
+            self.node.update_expected(self.state);
+            self.node.introduce(self.state);
+        }
+    }
+
+    /// Peers have answered changes without waiting for this node: it serves no client until it has their state again.
+    fn meet_again(&mut self) {
+        self.state.gossip.since = self.state.registry.position();
+        self.node.remote.forget_acks();
+    }
+
+    /// At feature level 0, peers forget the queues of a fenced node.
+    fn tell_everything_again(&mut self) {
+        if !self.state.registry.is_replicated() {
+            self.reconcile();
+            self.node.connected_nodes().into_iter().for_each(|node| self.tell_everything(node));
+        }
+    }
+
+    fn tell_everything(&self, node: NodeId) {
+        let commands = self.topology.transient_commands(|queue| self.owns(queue));
+        let number = self.node.remote.told_upto();
+        self.node.send_frame(node, Frame::Transient(Transient { all: true, number, commands }));
+    }
+
+    /// At feature level 0, tells the peers of queues of this node that came or went without a command of a client.
+    fn tell_own_queues(&self, changes: &[Change]) {
+        if self.state.registry.is_replicated() || changes.is_empty() {
+            return;
+        }
+        let told = changes.iter().filter_map(|change| match change {
+            Change::QueueAdded(queue) if self.owns(queue) => {
+                Some(Command::DeclareQueue(queue.declaration()))
+            }
+            Change::QueueRemoved(queue) if self.owns(queue) => Some(Node::delete_command(queue)),
+            _ => None,
+        });
+        self.node.tell_commands(&told.collect::<Vec<_>>());
+    }
+
+    fn owns(&self, queue: &QueueMeta) -> bool {
+        is_of(queue.id, self.me.incarnation)
+    }
+}
+
+fn members(metadata: &Metadata) -> Vec<Member> {
+    let nodes = metadata.nodes();
+    nodes
+        .map(|(node, it)| Member { node, incarnation: it.incarnation, is_live: it.is_live() })
+        .collect()
+}
+
+fn is_fenced(metadata: &Metadata, node: NodeId) -> bool {
+    metadata.node(node).is_none_or(|record| record.state == NodeState::Fenced)
 }
 
 /// Vhost and name of the queue that a command deletes, binds or unbinds.
-pub(super) fn changed_queue(command: &Command) -> Option<(&str, &str)> {
+fn changed_queue(command: &Command) -> Option<(&str, &str)> {
     match command.deed() {
         Command::DeleteQueue { vhost, name, .. } => Some((vhost, name)),
         Command::Bind(spec) | Command::Unbind(spec) => match &spec.destination {
@@ -36,6 +216,32 @@ pub(super) fn changed_queue(command: &Command) -> Option<(&str, &str)> {
 }
 
 impl Node {
+    /// Sets up the registry of a node that starts.
+    pub(crate) fn open_transients(&self, now: Timestamp) {
+        let Some(me) = self.membership() else { return };
+        self.remote.transients.lock().registry = Registry::new(me.incarnation, Vec::new());
+        self.change_transients(now, |turn| turn.follow_metadata());
+    }
+
+    /// Runs `work` on the registry and reconciles the routing table, which the caller has locked. Returns the changes of the
+    /// table, for the caller to act on. Does nothing on a standalone broker.
+    pub(crate) fn with_transients(
+        &self,
+        topology: &mut Topology,
+        now: Timestamp,
+        work: impl FnOnce(&mut Turn<'_>),
+    ) -> Vec<Change> {
+        let Some(me) = self.membership() else { return Vec::new() };
+        let state = &mut *self.remote.transients.lock();
+        let mut turn = Turn { node: self, me, now, topology, state, changes: Vec::new() };
+        work(&mut turn);
+        turn.reconcile();
+        if std::mem::take(&mut turn.state.gossip.owes_acks) {
+            self.send_acks(turn.state);
+        }
+        turn.changes
+    }
+
     /// The node that has a queue that is not durable.
     pub(crate) fn home_of_transient(&self, queue: QueueId) -> Leads {
         let Some(me) = self.membership() else { return Leads::Here };
@@ -47,6 +253,16 @@ impl Node {
         home.map_or(Leads::Nobody, |(node, _)| Leads::There(node))
     }
 
+    /// Whether a queue is a non-durable one whose node is fenced, has restarted or is forgotten.
+    pub(crate) fn has_lost_home(&self, queue: &QueueMeta) -> bool {
+        !queue.durable
+            && match self.home_of_transient(queue.id) {
+                Leads::Here => false,
+                Leads::There(node) => !self.peers.metadata().is_live(node),
+                Leads::Nobody => true,
+            }
+    }
+
     /// The queue whose node has to make a change, if that is another one: it is not durable, and itself or its bindings
     /// change.
     pub(crate) fn far_transient(&self, command: &Command) -> Option<QueueId> {
@@ -56,26 +272,54 @@ impl Node {
         (self.home_of_transient(queue) != Leads::Here).then_some(queue)
     }
 
-    /// Tells the other nodes of what has changed here and is not durable. The topology is locked, so that they hear of
-    /// changes in their order.
-    pub(crate) fn share(&self, topology: &Topology, command: &Command, applied: &Applied) {
-        let Some(me) = self.membership() else { return };
-        let mut commands = applied.to_tell(command, |queue| is_of(queue.id, me.incarnation));
-        if let Some(Command::Bind(spec)) = commands.last() {
-            commands.splice(..0, topology.before_binding(spec));
+    /// Whether a queue may have lost its name to another one, which may be gone by now as well. One that expires might do so each
+    /// time before its client is answered.
+    pub(super) fn has_lost_name(&self, queue: &QueueMeta) -> bool {
+        match self.topology.read().queue(&queue.vhost, &queue.name) {
+            Some(named) => named.id != queue.id,
+            None => queue.settings.expires.is_none(),
         }
-        self.tell_others(&commands);
     }
 
-    /// The same for queues that something took away which was agreed on: a node may have heard of that before it heard of them.
-    pub(crate) fn share_losses(&self, command: &Command, applied: &Applied) {
+    /// This node is about to hold a lease until `until`, and so has applied the Raft log as it was a moment ago.
+    pub(crate) fn renew_transients(&self, until: Timestamp, now: Timestamp) {
+        if self.remote.transients.lock().registry.has_provisional() && now < until {
+            self.change_transients(now, |turn| turn.state.registry.settle_due(turn.topology, now));
+        }
+        {
+            let state = &mut *self.remote.transients.lock();
+            state.lease_until = until;
+            state.expected.tick(state.registry.members(), now);
+            self.update_expected(state);
+            if state.registry.is_replicated() {
+                self.gossip(state);
+            }
+        }
+        self.answer_held();
+    }
+
+    /// Makes answers wait for the nodes that may be serving clients now.
+    pub(super) fn update_expected(&self, state: &Transients) {
         let Some(me) = self.membership() else { return };
-        let mut commands = applied.to_tell(command, |queue| is_of(queue.id, me.incarnation));
-        commands.retain(|command| matches!(command, Command::DeleteQueue { .. }));
-        self.tell_others(&commands);
+        let nodes = || state.expected.nodes(state.registry.members(), me.node);
+        self.remote.set_expected((!state.is_fenced).then(nodes));
     }
 
-    fn tell_others(&self, commands: &[Command]) {
+    /// Tells a node that is newly connected of everything here that is not durable.
+    pub(super) fn share_all(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
+        self.change_transients(now, |turn| {
+            turn.state.expected.note_heard(incarnation);
+            if turn.state.registry.is_replicated() {
+                self.send_state(turn.state, (node, incarnation), true);
+            } else {
+                self.update_expected(turn.state);
+                turn.tell_everything(node);
+            }
+        });
+    }
+
+    /// Sends commands to the peers, at feature level 0. The topology is locked, so that they hear of changes in their order.
+    fn tell_commands(&self, commands: &[Command]) {
         if commands.is_empty() {
             return;
         }
@@ -86,102 +330,33 @@ impl Node {
         }
     }
 
-    /// Tells a node that is newly connected of everything here that is not durable.
-    pub(super) fn share_all(&self, node: NodeId) {
-        let Some(me) = self.membership() else { return };
-        let topology = self.topology.read();
-        let commands = topology.transient_commands(|queue| is_of(queue.id, me.incarnation));
-        let number = self.remote.told_upto();
-        self.send_frame(node, Frame::Transient(Transient { all: true, number, commands }));
-    }
-
-    /// The others have forgotten this node's queues when it was fenced. When it is taken back they are told again, since its
-    /// connections may have lasted.
-    pub(crate) fn share_again(&self, command: &ClusterCommand) {
-        let ClusterCommand::Unfence { node, .. } = command else { return };
-        if self.membership().is_some_and(|me| me.node == *node) {
-            let linked: Vec<_> = self.remote.linked.read().keys().copied().collect();
-            linked.into_iter().for_each(|other| self.share_all(other));
-        }
-    }
-
-    /// Takes what another node says of what it has.
+    /// Takes the commands of a peer at feature level 0.
     pub(crate) fn others_have(&self, from: NodeId, told: Transient, now: Timestamp) {
         let Transient { all, number, commands } = told;
-        if all {
-            self.remote.unfit.forget(from);
-            for command in self.outdated(from, &commands) {
-                self.follow_told(&command, now);
+        let mut is_adopted = false;
+        self.change_transients(now, |turn| {
+            // Otherwise the peer is about to apply the feature level too, and sends its full set then.
+            is_adopted = !turn.state.registry.is_replicated();
+            if !is_adopted {
+                return;
             }
-        }
-        self.follow_other(from, commands, now);
+            let registry = &mut turn.state.registry;
+            if all {
+                registry.forget_queues_of(from);
+            }
+            let adopt = |command| registry.adopt(from, command, now);
+            let new: Vec<_> = commands.into_iter().filter_map(adopt).collect();
+            turn.reconcile();
+            if now < turn.state.lease_until {
+                turn.state.registry.settle_installed(turn.topology, &new);
+            }
+        });
         if all {
             self.link_back(from, now);
         }
         // Last: it may serve clients when it hears this, and has to be waited for from then on.
-        self.note_known(from, number);
-    }
-
-    /// What is known of a node's queues and is not in what it says it has.
-    fn outdated(&self, node: NodeId, has: &[Command]) -> Vec<Command> {
-        let Some(incarnation) = self.remote.linked.read().get(&node).copied() else {
-            return Vec::new();
-        };
-        let topology = self.topology.read();
-        let mut out = gone(&topology, |queue| {
-            self.home_of_transient(queue.id) == Leads::There(node)
-                && !has.iter().any(|command| {
-                    matches!(command, Command::DeclareQueue(has) if has.id == Some(queue.id))
-                })
-        });
-        for vhost in topology.vhosts() {
-            let of_node = |name: &Arc<str>| {
-                vhost.queue(name).is_some_and(|queue| is_of(queue.id, incarnation))
-            };
-            let known = vhost.bindings().filter(
-                |known| matches!(&known.destination, Destination::Queue(name) if of_node(name)),
-            );
-            let specs = known.map(|known| BindingSpec {
-                vhost: Arc::clone(vhost.name()),
-                source: known.source,
-                destination: known.destination,
-                key: known.key,
-                arguments: known.arguments,
-            });
-            let lost = specs.filter(|spec| !has.contains(&Command::Bind(spec.clone())));
-            out.extend(lost.map(Command::Unbind));
-        }
-        out
-    }
-
-    /// Forgets the queues of nodes that are gone, or have started again.
-    pub(crate) fn forget_gone(&self, now: Timestamp) {
-        if self.membership().is_none() {
-            return;
-        }
-        let commands = {
-            let topology = self.topology.read();
-            gone(&topology, |queue| match self.home_of_transient(queue.id) {
-                Leads::Here => false,
-                Leads::There(node) => !self.peers.metadata().is_live(node),
-                Leads::Nobody => true,
-            })
-        };
-        for command in commands {
-            self.record_lost_queue(&command, now);
-            self.follow_told(&command, now);
+        if is_adopted {
+            self.note_known(from, number);
         }
     }
-}
-
-/// The commands that delete queues that are not durable.
-fn gone(topology: &Topology, is_gone: impl Fn(&QueueMeta) -> bool) -> Vec<Command> {
-    let queues = topology.vhosts().flat_map(|vhost| vhost.queues());
-    let gone = queues.filter(|queue| !queue.durable && is_gone(queue));
-    let delete = gone.map(|queue| Command::DeleteQueue {
-        vhost: Arc::clone(&queue.vhost),
-        name: Arc::clone(&queue.name),
-        id: Some(queue.id),
-    });
-    delete.collect()
 }

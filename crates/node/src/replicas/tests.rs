@@ -390,6 +390,8 @@ fn a_mirror_is_sent_the_next_batch_when_it_has_the_last_one() {
 #[test]
 fn a_sync_that_is_cancelled_leaves_nothing_on_the_disk_and_can_begin_again() {
     let mut world = World::new(3, 63);
+    // Enough for several parts.
+    world.body_bytes = 2_048;
     world.set_window(256);
     let queue = world.declare(0, "main");
     publish(&mut world, queue, 0..200);
@@ -398,6 +400,8 @@ fn a_sync_that_is_cancelled_leaves_nothing_on_the_disk_and_can_begin_again() {
     world.run_for(1_000);
     world.command(ClusterCommand::SetSync { queue, mode: SyncMode::Copy });
     world.run_until("a part has come", |world| world.n_slots(1) == 2);
+    // Otherwise the sync may end before the nodes learn that it is cancelled.
+    world.stall(1, 0, 100);
     world.command(ClusterCommand::SetSync { queue, mode: SyncMode::Natural });
     world.run_for(1_000);
     assert_eq!((world.n_slots(1), world.in_sync(queue).contains(&1)), (1, false));

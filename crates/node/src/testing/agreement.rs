@@ -110,6 +110,7 @@ impl Door {
     pub(super) fn apply(&self, number: usize, item: &Item) {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else { return };
         let answer = machine.apply(&item.agreed, item.from, item.at);
+        machine.entry_applied(number as u64, item.at);
         let waiting = self.waiting.lock().remove(&number);
         match (answer, waiting) {
             (Answer::Topology(settled), waiting) => {

@@ -37,6 +37,8 @@ pub(crate) struct Client {
     /// What was settled, and how.
     pub(crate) settled: Vec<(u64, SettleOutcome)>,
     pub(crate) cancelled: Vec<ConsumerId>,
+    /// Why the node has closed the connection, if it has.
+    pub(crate) closed: Option<String>,
     answers: Vec<Answer>,
     replies: Vec<String>,
 }
@@ -64,6 +66,7 @@ impl Client {
             next_tag: 0,
             settled: Vec::new(),
             cancelled: Vec::new(),
+            closed: None,
             answers: Vec::new(),
             replies: Vec::new(),
         }
@@ -148,6 +151,7 @@ impl Client {
                     String::from_utf8_lossy(block.record(at).body().bytes()).into_owned()
                 })),
                 Event::Cancelled { consumer, .. } => self.cancelled.push(consumer),
+                Event::Close { text, .. } => self.closed = Some(text),
                 other => panic!("{other:?}"),
             }
         }

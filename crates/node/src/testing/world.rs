@@ -1,6 +1,7 @@
 //! The nodes, and the one loop that moves them.
 
 mod faults;
+mod snapshots;
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -424,6 +425,7 @@ impl World {
         self.window.inspect(|bytes| node.set_window(*bytes));
         node.recover(&self.machines[of].store, None, now).unwrap();
         let learnt = self.list.items.len();
+        leveret_cluster::StateMachine::entry_applied(&*node, learnt as u64 - 1, now);
         let machine = &mut self.machines[of];
         machine.life += 1;
         machine.process = Some(Process {

@@ -3,21 +3,68 @@
 
 use std::collections::HashMap;
 
-use leveret_engine::Command;
 use leveret_engine::command::VhostSpec;
+use leveret_engine::{Applied, Command, Timestamp, Topology};
 
-/// The commands that turn the durable part of a topology, which is what `present` makes from nothing, into what `wanted`
-/// makes: first what is too much goes, then what is different or missing is made, each in an order in which it succeeds.
-pub(super) fn difference(present: &[Command], wanted: &[Command]) -> Vec<Command> {
-    let (before, after) = (by_subject(present), by_subject(wanted));
-    let gone = present.iter().rev().filter(|command| !after.contains_key(&subject(command)));
-    let mut commands: Vec<_> = gone.filter_map(inverse).collect();
-    let differs = |command: &&Command| {
-        let subject = subject(command);
-        before.get(&subject) != after.get(&subject)
+/// Turns the durable part of a topology into the one that `wanted` makes from nothing, and returns the steps that it took. A
+/// step that is refused is left to [`verify`].
+pub(super) fn install(
+    topology: &mut Topology,
+    wanted: &[Command],
+    now: Timestamp,
+) -> Vec<(Command, Applied)> {
+    let mut steps = Vec::new();
+    let mut run = |topology: &mut Topology, commands: Vec<Command>| {
+        for command in commands {
+            steps.extend(topology.follow(&command, now).ok().map(|applied| (command, applied)));
+        }
     };
-    commands.extend(wanted.iter().filter(differs).cloned());
+    run(topology, removals(&topology.snapshot_commands(), wanted));
+    // Compared again, since a removal takes bindings, permissions and an exchange's own queue with it.
+    run(topology, additions(&topology.snapshot_commands(), wanted));
+    steps
+}
+
+/// Checks that the durable part of a topology is the one that `wanted` makes.
+///
+/// # Errors
+/// The first thing that differs.
+pub(super) fn verify(topology: &Topology, wanted: &[Command]) -> Result<(), String> {
+    let present = topology.snapshot_commands();
+    let (has, wants) = (by_subject(&present), by_subject(wanted));
+    let differs = |subject: &String| !are_same(has.get(subject), wants.get(subject));
+    wanted.iter().chain(&present).map(subject).find(differs).map_or(Ok(()), Err)
+}
+
+/// The commands that remove whatever `wanted` lacks, dependents first.
+fn removals(present: &[Command], wanted: &[Command]) -> Vec<Command> {
+    let wanted = by_subject(wanted);
+    let mut commands = Vec::new();
+    for command in present.iter().rev().filter(|it| !wanted.contains_key(&subject(it))) {
+        if let Command::PutVhost(spec @ VhostSpec { protected: true, .. }) = command {
+            commands.push(Command::PutVhost(VhostSpec { protected: false, ..spec.clone() }));
+        }
+        commands.extend(inverse(command));
+    }
     commands
+}
+
+/// The commands of `wanted` that add or change something, in their order.
+fn additions(present: &[Command], wanted: &[Command]) -> Vec<Command> {
+    let (before, after) = (by_subject(present), by_subject(wanted));
+    let is_needed = |command: &&Command| {
+        let subject = subject(command);
+        // A snapshot clears the default queue type of a vhost while it declares the queues.
+        matches!(command, Command::PutVhost(_))
+            || !are_same(before.get(&subject), after.get(&subject))
+    };
+    wanted.iter().filter(is_needed).cloned().collect()
+}
+
+/// Equality in which a NaN among the arguments equals itself.
+fn are_same(a: Option<&Vec<&Command>>, b: Option<&Vec<&Command>>) -> bool {
+    let has_nan = |it: Option<&Vec<&Command>>| it.cloned().as_ref() != it;
+    a == b || has_nan(a) && format!("{a:?}") == format!("{b:?}")
 }
 
 /// What is said of each thing.
@@ -50,6 +97,7 @@ fn subject(command: &Command) -> String {
             format!("parameter {vhost:?} {component:?} {name:?}")
         }
         Command::PutGlobalParameter { name, .. } => format!("global parameter {name:?}"),
+        Command::DeclareQueue(it) => format!("queue {:?} {:?} {:?}", it.vhost, it.name, it.id),
         Command::SetNextQueue(_) => "next queue".to_owned(),
         other => format!("{other:?}"),
     }
@@ -100,7 +148,7 @@ fn inverse(command: &Command) -> Option<Command> {
 mod tests {
     use super::*;
     use leveret_engine::command::{ApplyTo, BindingSpec, Destination, PolicySpec, QueueDeclare};
-    use leveret_engine::{Table, Timestamp, Topology, TopologyConfig};
+    use leveret_engine::{Table, TopologyConfig};
 
     const NOW: Timestamp = Timestamp(0);
 
@@ -155,12 +203,11 @@ mod tests {
     /// What is done to get from one to the other, after which they are the same.
     fn way(from: &[Command], to: &[Command]) -> Vec<Command> {
         let (mut from, to) = (made_by(from), made_by(to));
-        let commands = difference(&from.snapshot_commands(), &to.snapshot_commands());
-        for command in &commands {
-            from.apply_agreed(command, NOW).unwrap();
-        }
+        let steps = install(&mut from, &to.snapshot_commands(), NOW);
         assert_eq!(from.snapshot_commands(), to.snapshot_commands());
-        commands
+        assert_eq!(verify(&from, &to.snapshot_commands()), Ok(()));
+        let commands = steps.into_iter().map(|(command, _)| command);
+        commands.filter(|command| !matches!(command, Command::PutVhost(_))).collect()
     }
 
     #[test]

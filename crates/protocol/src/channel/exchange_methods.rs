@@ -150,7 +150,7 @@ impl Channel {
         self.command(command, nowait, reply, context)
     }
 
-    /// True if a binding that is wanted exists already.
+    /// True if a binding that is wanted exists already and is durable. Other nodes may not know a non-durable one yet.
     fn check_binding<B: Broker>(
         &self,
         spec: &BindingSpec,
@@ -161,7 +161,7 @@ impl Channel {
         let access = context.access(&topology);
         topology.authorise_bind(access.user()?, spec)?;
         let exists = match way {
-            Binding::Add => topology.examine_bind(spec)?,
+            Binding::Add => topology.examine_bind(spec)? && topology.has_durable_ends(spec),
             Binding::Remove => false,
         };
         // What is not bound is no matter of the queue's owner.

@@ -16,6 +16,7 @@ use tracing::warn;
 const LEASE_EVERY: Duration = Duration::from_millis(100);
 
 /// How long a node hears nothing from a majority before its clients are sent away, in milliseconds: others may serve them.
+/// A longer `cluster.node_timeout` takes its place.
 const CLIENTS_GO_AFTER_MS: u64 = 10_000;
 
 /// What they are told.
@@ -33,7 +34,7 @@ pub(crate) async fn lease(node: Arc<Node>, consensus: Arc<RaftConsensus>, clock:
         }
         if now < until {
             current_at = now;
-        } else if now.since(current_at) >= CLIENTS_GO_AFTER_MS {
+        } else if now.since(current_at) >= CLIENTS_GO_AFTER_MS.max(consensus.node_timeout_ms()) {
             current_at = now;
             if node.connection_count() > 0 {
                 warn!(

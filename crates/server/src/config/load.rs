@@ -382,6 +382,10 @@ fn host_name() -> String {
     if short.is_empty() { "localhost".to_owned() } else { short.to_owned() }
 }
 
+/// The values of `cluster.node_timeout`. A shorter one could fence a node while its lease is still valid.
+const NODE_TIMEOUT_MS: std::ops::RangeInclusive<u64> =
+    leveret_cluster::replication::FENCE_AFTER_MS..=3_600_000;
+
 /// What no single value shows.
 fn check(config: &Config) -> Result<(), ConfigError> {
     let unusable =
@@ -405,6 +409,9 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     }
     if config.amqp.frame_max < 4096 {
         return unusable("amqp.frame_max", "the smallest frame size is 4096");
+    }
+    if !NODE_TIMEOUT_MS.contains(&config.cluster.node_timeout) {
+        return unusable("cluster.node_timeout", "write 4000 to 3600000 milliseconds");
     }
     if config.amqp.channel_max == 0 {
         return unusable("amqp.channel_max", "write 1 to 65535");

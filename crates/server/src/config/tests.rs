@@ -166,6 +166,8 @@ fn what_does_not_go_together_is_refused() {
         ("fail", "[tls]\nfail_if_no_peer_cert = true\n", "verify_peer"),
         ("frame", "[amqp]\nframe_max = 100\n", "4096"),
         ("name", "node_name = 'a b'\n", "node name"),
+        ("hasty", "[cluster]\nnode_timeout = 3999\n", "4000 to 3600000"),
+        ("patient", "[cluster]\nnode_timeout = 3600001\n", "4000 to 3600000"),
         (
             "size",
             "[amqp]\nmax_message_size = 134217729\n[cluster]\nlisten = '127.0.0.1:0'\n",

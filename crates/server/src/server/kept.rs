@@ -65,6 +65,7 @@ pub(super) fn open(
         OpenError::First(reason) => StartError::Defaults(reason),
         other => StartError::Agreement(other),
     })?;
+    opened.consensus.set_node_timeout(config.cluster.node_timeout);
     let Opened { state, consensus, incarnation } = opened;
     Ok(Kept { state, incarnation, agreement: Agreement { consensus, store } })
 }

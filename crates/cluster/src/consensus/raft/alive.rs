@@ -171,6 +171,7 @@ impl Alive {
                 controller.heartbeat(NodeId(answers.me), self.incarnation, (self.durable)(), now);
             }
             let ways = &self.ways.0;
+            controller.set_node_timeout(answers.shared.node_timeout_ms.load(Ordering::Relaxed));
             let is_gone = |node| ways.as_ref().is_some_and(|transport| transport.is_gone(node));
             answers.shared.with_metadata(|metadata| controller.tick(metadata, is_gone, now))
         };

@@ -38,6 +38,7 @@ impl Machine {
     fn follow(&mut self, meta: &Meta) {
         self.shared.reached.has(meta.last_log_id.map_or(0, |last| last.index));
         self.last = meta.last_log_id;
+        self.shared.entry_applied(self.last.map_or(0, |last| last.index));
         self.members = meta.last_membership.clone();
     }
 
@@ -54,6 +55,7 @@ impl Machine {
             }
         }
         self.last = Some(log);
+        self.shared.entry_applied(log.index);
         Ok(())
     }
 }

@@ -41,6 +41,10 @@ pub(super) struct Shared {
     upto: AtomicU64,
     /// Who waits for what comes of the batch that was proposed here last.
     waits: Mutex<Option<(Origin, oneshot::Sender<Vec<Answer>>)>>,
+    /// The last entry of any kind that was applied.
+    last_entry: AtomicU64,
+    /// How long a node may be silent before this one, as the Raft leader, fences it; 0 is the default.
+    pub(super) node_timeout_ms: AtomicU64,
     /// The time of the last change that was applied, in ms.
     last_at: AtomicU64,
     /// Whether any command has ever been agreed on.
@@ -93,6 +97,8 @@ impl Shared {
             applied: Mutex::default(),
             upto: AtomicU64::new(0),
             waits: Mutex::default(),
+            last_entry: AtomicU64::new(0),
+            node_timeout_ms: AtomicU64::new(0),
             last_at: AtomicU64::new(0),
             commanded: AtomicBool::new(false),
             fenced: Mutex::default(),
@@ -141,8 +147,22 @@ impl Shared {
 
     /// Names who applies changes from now on.
     pub(super) fn attach(&self, machine: Weak<dyn StateMachine>) {
+        self.report_position(machine.upgrade());
         *self.target.lock() = Target::Machine(machine);
         self.attached.notify_waiters();
+    }
+
+    /// The log is applied up to and including the entry `index`.
+    pub(super) fn entry_applied(&self, index: u64) {
+        self.last_entry.store(index, Ordering::Relaxed);
+        self.report_position(self.machine());
+    }
+
+    fn report_position(&self, machine: Option<Arc<dyn StateMachine>>) {
+        if let Some(machine) = machine {
+            let now = Timestamp(self.last_at.load(Ordering::Relaxed));
+            machine.entry_applied(self.last_entry.load(Ordering::Relaxed), now);
+        }
     }
 
     /// Nobody will be attached any more: what waits for that goes on without.
@@ -329,7 +349,8 @@ impl Shared {
             }
         }
         if let Some(machine) = machine {
-            machine.restore(&state, Timestamp(self.last_at.load(Ordering::Relaxed)));
+            let now = Timestamp(self.last_at.load(Ordering::Relaxed));
+            machine.try_restore(&state, now).map_err(Trouble::Diverged)?;
         }
         *self.applied.lock() = applied.into_iter().map(|origin| (origin.node, origin)).collect();
         // What was proposed here and is in the snapshot is not applied any more: nobody knows what came of it.

@@ -37,6 +37,8 @@ pub(super) type EntryOf = <Config as RaftTypeConfig>::Entry;
 pub(super) enum Trouble {
     #[error(transparent)]
     Store(#[from] MetaError),
+    #[error("the topology differs from the Raft snapshot after installing it: {0}")]
+    Diverged(String),
     #[error("what is kept of topology cannot be read: {0}")]
     Bytes(#[from] BytesError),
     #[error(transparent)]

@@ -1,14 +1,15 @@
 //! Frames of every kind, with every kind of message in them: what tests read back and fuzzers begin with.
 
 use super::proxy::{Ask, Done, How, Messages, Subscriber, Tell, Told, Transient};
+use super::routing::{self, Body, Delta, FullSet, Item, LogPosition, Routing, Tag, VersionVector};
 use super::{Alteration, ClusterId, Frame, Hello, Nonce, Proof, Refused, Side, VERSION};
 use crate::replication::effects::{Ack, Append, Conflict, Message, Part, PartAck, Stale};
 use crate::replication::ids::{Cfg, Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId};
 use crate::replication::log::{Entry, OpBytes, Origin, Payload};
 use crate::replication::metadata::{Dated, Notice};
 use leveret_engine::{
-    BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, HandOver, OpIndex, Outcome,
-    QueueId, ResourceName, Seq, SeqRange, Table, Timestamp, Value,
+    BindingSpec, BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, Destination, HandOver,
+    OpIndex, Outcome, QueueId, ResourceName, Seq, SeqRange, Table, Timestamp, Value,
 };
 
 /// A greeting.
@@ -110,7 +111,35 @@ pub fn frames() -> Vec<Frame> {
     .chain(asks().into_iter().map(|ask| Frame::Ask(Epoch(2), ask)))
     .chain(tells().into_iter().map(Frame::Tell))
     .chain([Frame::Transient(Transient { all: true, number: 7, commands: Vec::new() })])
+    .chain(routing())
     .collect()
+}
+
+fn routing() -> impl Iterator<Item = Frame> {
+    let (origin, position) = (Incarnation(3), LogPosition { entry: 70, commands: 2 });
+    let (tag, queue) = (Tag { origin, batch: 5, serial: 9 }, QueueId(300));
+    let spec = BindingSpec {
+        vhost: "/".into(),
+        source: "x".into(),
+        destination: Destination::Queue("q".into()),
+        key: [7].into(),
+        arguments: Table::default(),
+    };
+    let item = Item::Binding { spec, queue: Some(queue) };
+    let entries = vec![routing::Entry { tag, made_at: position, item }];
+    let seen = VersionVector::from([(origin, 5)]);
+    let set = FullSet { seen: seen.clone(), entries: entries.clone(), removed: vec![tag] };
+    let bodies = [
+        Body::Delta(Delta { batch: 5, added: entries, removed: vec![tag] }),
+        Body::State { set, position, awaits: Some(origin), opens_link: true },
+        Body::Status { seen, wants_state: true },
+        Body::Ack { origin, batch: 5, own: 4 },
+        Body::Doomed { queue, epoch: Epoch(2) },
+    ];
+    let (from, to) = (NodeId(1), NodeId(2));
+    bodies
+        .into_iter()
+        .map(move |body| Frame::Routing(Routing { from, incarnation: origin, to, body }))
 }
 
 fn notified() -> Vec<Dated> {

@@ -89,24 +89,20 @@ fn a_client_is_told_of_its_queue_once_all_nodes_know_it() {
 }
 
 #[test]
-fn a_node_that_is_not_connected_is_waited_for_until_it_is_fenced_or_missing_for_too_long() {
-    for is_fenced in [false, true] {
-        let cluster = Cluster::new(3);
-        cluster.cut(1, 3);
-        let mut client = cluster.client(1);
-        client.call(Call::DeclareQueue(transient("q")));
-        cluster.flow();
-        cluster.lease(1, EXPECTED_MS - 1);
-        assert!(!client.has_answer());
-        if is_fenced {
-            cluster.lose(3);
-        }
-        cluster.lease(1, if is_fenced { EXPECTED_MS - 1 } else { EXPECTED_MS });
-        assert!(matches!(client.answer(), Answer::Declared(Ok(_))));
-        client.call(Call::DeclareQueue(transient("next")));
-        cluster.flow();
-        assert!(matches!(client.answer(), Answer::Declared(Ok(_))));
-    }
+fn a_node_that_is_not_connected_is_waited_for_until_it_is_fenced() {
+    let cluster = Cluster::new(3);
+    cluster.cut(1, 3);
+    cluster.cut(2, 3);
+    let mut client = cluster.client(1);
+    client.call(Call::DeclareQueue(transient("q")));
+    cluster.flow();
+    cluster.lease(1, 10 * EXPECTED_MS);
+    assert!(!client.has_answer());
+    cluster.lose(3);
+    assert!(matches!(client.answer(), Answer::Declared(Ok(_))));
+    client.call(Call::DeclareQueue(transient("next")));
+    cluster.flow();
+    assert!(matches!(client.answer(), Answer::Declared(Ok(_))));
 }
 
 #[test]
@@ -127,12 +123,12 @@ fn a_node_that_starts_serves_clients_once_it_and_the_others_have_told_what_they_
 }
 
 #[test]
-fn a_node_that_starts_and_does_not_reach_another_one_serves_clients_after_a_while() {
+fn a_node_that_starts_and_lacks_the_state_of_a_serving_one_serves_no_client() {
     let cluster = Cluster::new(3);
     cluster.cut(2, 3);
     cluster.flow();
     cluster.lease(3, EXPECTED_MS);
-    assert!(cluster.node(3).is_current(NOW));
+    assert!(!cluster.node(3).is_current(NOW));
 }
 
 #[test]

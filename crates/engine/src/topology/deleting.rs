@@ -1,0 +1,81 @@
+//! Queues and exchanges whose deletion is decided but not yet applied.
+//!
+//! A durable deletion takes effect only once it is committed. Until then the queue is *doomed*: nothing is routed or bound to
+//! it, and a declare treats it as absent. The marks are local to this node, and no committed command depends on them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::Topology;
+use super::vhost::Vhost;
+use crate::command::{Command, Destination};
+use crate::ids::QueueId;
+
+/// Longest chain of auto-delete exchanges that is followed. An exchange further upstream counts as in use.
+const CHAIN_MAX: usize = 8;
+
+impl Topology {
+    /// Marks a queue as doomed until `deletion` removes it. Returns false if there is no such queue.
+    pub fn doom_queue(&mut self, queue: QueueId, deletion: Command) -> bool {
+        let Some(meta) = self.queues.get(&queue) else { return false };
+        let Some(vhost) = self.vhosts.get_mut(&meta.vhost) else { return false };
+        let Some(slot) = vhost.queues.slot(&*meta.name) else { return false };
+        if vhost.doomed.insert(slot, deletion).is_none() {
+            self.routing_version.fetch_add(1, Ordering::Release);
+        }
+        true
+    }
+
+    /// Returns the doomed queues to service whose deletion `is_void`, and lists them.
+    pub fn spare_queues(&mut self, is_void: impl Fn(QueueId, &Command) -> bool) -> Vec<QueueId> {
+        let mut spared = Vec::new();
+        for Vhost { doomed, queue_ids, .. } in self.vhosts.values_mut() {
+            let id = |slot: u32| queue_ids.get(slot as usize).copied().unwrap_or_default();
+            let void = doomed.extract_if(.., |slot, deletion| is_void(id(*slot), deletion));
+            spared.extend(void.map(|(slot, _)| id(slot)));
+        }
+        if !spared.is_empty() {
+            self.routing_version.fetch_add(1, Ordering::Release);
+        }
+        spared
+    }
+
+    /// The deletion that has to complete before `command`, if that declares a doomed queue or exchange.
+    #[must_use]
+    pub fn pending_deletion(&self, command: &Command) -> Option<Command> {
+        match command.deed() {
+            Command::DeclareQueue(it) => self.vhost(&it.vhost)?.queue_deletion(&it.name).cloned(),
+            Command::DeclareExchange(it) => self.vhost(&it.vhost)?.exchange_deletion(&it.name),
+            _ => None,
+        }
+    }
+}
+
+impl Vhost {
+    /// The pending deletion of a queue.
+    pub(super) fn queue_deletion(&self, name: &str) -> Option<&Command> {
+        self.doomed.get(&self.queues.slot(name)?)
+    }
+
+    /// The next pending deletion on the way to removing an auto-delete exchange: its own if it has lost its last binding, or
+    /// that of a destination if all of them are doomed.
+    pub(super) fn exchange_deletion(&self, name: &str) -> Option<Command> {
+        self.deletion_within(name, CHAIN_MAX)
+    }
+
+    fn deletion_within(&self, name: &str, depth: usize) -> Option<Command> {
+        let entry = self.exchanges.get(name).filter(|entry| entry.meta.auto_delete)?;
+        if entry.unused {
+            let (vhost, name) = (Arc::clone(self.name()), Arc::clone(&entry.meta.name));
+            return Some(Command::CollectExchange { vhost, name });
+        }
+        let mut next = None;
+        for binding in self.bindings_from(name) {
+            next = Some(match &binding.destination {
+                Destination::Queue(queue) => self.queue_deletion(queue)?.clone(),
+                Destination::Exchange(to) => self.deletion_within(to, depth.checked_sub(1)?)?,
+            });
+        }
+        next
+    }
+}

@@ -1,0 +1,28 @@
+//! Catching up by Raft snapshot, and the committed topology that nodes are compared with.
+
+use leveret_cluster::StateMachine as _;
+use leveret_engine::Topology;
+
+use super::World;
+
+impl World {
+    /// A running machine is sent a snapshot in place of the entries that it has not applied.
+    pub(crate) fn install_snapshot(&mut self, of: usize) {
+        let (state, upto, now) = (self.list.state.snapshot(), self.list.items.len(), self.time());
+        let process = self.machines[of].process.as_mut();
+        let Some(process) = process.filter(|it| it.missed.is_none() && it.learnt < upto) else {
+            return;
+        };
+        process.learnt = upto;
+        process.door.waiting.lock().clear();
+        process.node.try_restore(&state, now).unwrap();
+        process.node.entry_applied(upto as u64 - 1, now);
+        self.note(format!("snapshot {of}"));
+        self.pump();
+    }
+
+    /// The durable topology after the whole log.
+    pub(crate) fn committed_topology(&self) -> &Topology {
+        &self.list.state.topology
+    }
+}

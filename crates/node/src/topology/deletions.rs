@@ -1,0 +1,149 @@
+//! Deletions that are decided now and complete later: auto-delete, `x-expires`, and `queue.delete` with a condition.
+//!
+//! The leader decides under the queue's lock by setting `QueueCell::leaving`. From then on the queue accepts no consumer and
+//! answers no declare. The topology marks it as doomed, so that nothing is routed or bound to it, and a declare of its name
+//! completes the deletion first and then creates a new queue.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use leveret_cluster::replication::{Epoch, FeatureLevel};
+use leveret_cluster::{Done, Proposed};
+use leveret_engine::{
+    BrokerError, Command, Queue, QueueId, QueueMeta, ResourceName, Timestamp, Topology,
+};
+use parking_lot::Mutex;
+
+use crate::node::Node;
+use crate::queues::QueueCell;
+
+/// The decision of a queue's leader to delete it.
+#[derive(Clone, Copy)]
+pub(crate) struct Deletion {
+    pub(crate) queue: QueueId,
+    /// The epoch in which it was taken. A later leader does not know of it, and may accept consumers.
+    pub(crate) epoch: Epoch,
+}
+
+/// Deletions whose proposal failed, as it does without a Raft majority. There is at most one per queue.
+#[derive(Default)]
+pub(crate) struct FailedDeletions(Mutex<Vec<Deletion>>);
+
+impl QueueCell {
+    /// Whether the deletion of the queue is decided.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Relaxed)
+    }
+
+    /// Refuses a client with 404 once the deletion is decided. The caller holds the queue's lock.
+    pub(crate) fn check_staying(&self, queue: &Queue) -> Result<(), BrokerError> {
+        if self.is_leaving() {
+            let name = ResourceName::queue(queue.vhost(), Arc::clone(queue.name()));
+            return Err(BrokerError::NotFound(name));
+        }
+        Ok(())
+    }
+}
+
+impl Node {
+    /// Decides to delete a queue that has asked for it, unless that is decided already. The caller holds the queue's lock.
+    #[cold]
+    pub(crate) fn decide_deletion(&self, cell: &QueueCell) -> Option<Deletion> {
+        let epoch = self.with_metadata(|all| all.queue(cell.id).map(|record| record.epoch));
+        let decided = self.leads(cell.id) && !cell.leaving.swap(true, Ordering::Relaxed);
+        let deletion = Deletion { queue: cell.id, epoch: epoch.unwrap_or_default() };
+        decided.then_some(deletion).inspect(|deletion| self.announce_deletion(*deletion))
+    }
+
+    /// Marks the queue as doomed and returns the command that deletes it; `None` if it is gone or has a new leader.
+    pub(crate) fn doom(&self, deletion: Deletion) -> Option<Command> {
+        let mut topology = self.topology.write();
+        let meta = topology.queue_by_id(deletion.queue)?;
+        let (bare, is_durable) = (Self::delete_command(meta), meta.durable);
+        let guarded = Command::InEpoch { epoch: deletion.epoch.0, command: Box::new(bare.clone()) };
+        if self.peers.metadata().supersedes(&guarded) {
+            topology.spare_queues(|queue, _| queue == deletion.queue);
+            self.keep_queue(deletion.queue);
+            return None;
+        }
+        let is_guarded = is_durable && self.feature_level() >= FeatureLevel::V1;
+        let command = if is_guarded { guarded } else { bare };
+        topology.doom_queue(deletion.queue, command.clone()).then_some(command)
+    }
+
+    /// Carries out a decision to delete.
+    pub(crate) fn delete_unused(&self, deletion: Deletion, now: Timestamp) {
+        let Some(command) = self.doom(deletion) else { return };
+        let node = self.weak();
+        let done = move |outcome: Proposed| {
+            if let (Err(_), Some(node)) = (outcome, node.upgrade()) {
+                node.failed_deletions.0.lock().push(deletion);
+            }
+        };
+        self.propose_then(command, now, Box::new(done));
+    }
+
+    /// Proposes failed deletions again. Called with each lease, which shows that there is a majority.
+    pub(crate) fn retry_deletions(&self, now: Timestamp) {
+        let failed = std::mem::take(&mut *self.failed_deletions.0.lock());
+        failed.into_iter().for_each(|deletion| self.delete_unused(deletion, now));
+    }
+
+    /// Returns the queues to service whose leader changed before their deletion was committed.
+    pub(super) fn spare_superseded(&self, topology: &mut Topology) {
+        let spared = {
+            let metadata = self.peers.metadata();
+            topology.spare_queues(|_, deletion| metadata.supersedes(deletion))
+        };
+        spared.into_iter().for_each(|queue| self.keep_queue(queue));
+    }
+
+    /// Marks a queue as doomed that a client deletes because it is empty or unused: it must stay so.
+    pub(crate) fn doom_for_client(&self, queue: &QueueMeta) {
+        self.topology.write().doom_queue(queue.id, Self::delete_command(queue));
+    }
+
+    /// Returns a queue to service whose deletion by a client has failed.
+    pub(crate) fn spare(&self, queue: QueueId, now: Timestamp) {
+        self.topology.write().spare_queues(|doomed, _| doomed == queue);
+        self.keep_queue(queue);
+        self.go_on(queue, now);
+    }
+
+    fn keep_queue(&self, queue: QueueId) {
+        if let Some(cell) = self.queues.get(queue) {
+            cell.leaving.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Proposes `declare` once `deletion` is complete. Proposing a deletion twice is harmless, so this needs no list of waiters.
+    pub(crate) fn declare_after(
+        &self,
+        deletion: Command,
+        declare: Command,
+        now: Timestamp,
+        done: Done,
+    ) {
+        let node = self.weak();
+        let then = move |deleted: Proposed| match (deleted, node.upgrade()) {
+            (Ok(_), Some(node)) => node.propose_then(declare, now, done),
+            (Ok(_), None) => done(Err(BrokerError::ShuttingDown)),
+            (Err(error), _) => done(Err(error)),
+        };
+        self.propose_then(deletion, now, Box::new(then));
+    }
+
+    /// Like [`Node::propose`], but calls `done` for an immediate outcome too.
+    pub(crate) fn propose_then(&self, command: Command, now: Timestamp, done: Done) {
+        let slot = Arc::new(Mutex::new(Some(done)));
+        let call = move |outcome| {
+            let done = slot.lock().take();
+            if let Some(done) = done {
+                done(outcome);
+            }
+        };
+        if let Some(outcome) = self.propose(command, now, Box::new(call.clone())) {
+            call(outcome);
+        }
+    }
+}

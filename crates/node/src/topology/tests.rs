@@ -1,0 +1,179 @@
+//! Routing tables of whole nodes in virtual time, and the helpers that these tests share.
+
+mod convergence;
+mod deletions;
+mod fencing;
+mod ordering;
+mod snapshots;
+
+use std::collections::BTreeSet;
+
+use leveret_engine::{
+    BindingSpec, Command, ConsumerId, Destination, ExchangeDeclare, Passage, QueueDeclare, QueueId,
+    Routable, Routed, Table,
+};
+use leveret_protocol::{Answer, Call};
+
+use crate::testing::{Client, World};
+
+/// How long it takes at most until the other nodes of a world have applied a Raft entry. Real Raft answers only then.
+const APPLIED_WITHIN_MS: u64 = 20;
+
+/// A world at feature level 1 and one at level 0, with three nodes that serve clients.
+fn both_levels(seed: u64) -> [World; 2] {
+    [World::new(3, seed), World::at_v0(3, seed)].map(ready)
+}
+
+fn ready(mut world: World) -> World {
+    world.run_until("all nodes serve", |world| all_serve(world));
+    world
+}
+
+fn serves(world: &World, of: usize) -> bool {
+    world.running(of).is_some_and(|node| node.is_current(world.time()))
+}
+
+fn all_serve(world: &World) -> bool {
+    (0..world.len()).all(|of| serves(world, of))
+}
+
+fn client(world: &World, on: usize) -> Client {
+    Client::new(world.node(on).unwrap(), world.time())
+}
+
+/// Makes a call without waiting for its answer.
+fn send(world: &mut World, client: &mut Client, call: Call) {
+    client.now = world.time();
+    client.call(call);
+    world.pump();
+}
+
+fn answer(world: &mut World, client: &mut Client) -> Answer {
+    for _ in 0..60_000 {
+        client.now = world.time();
+        let is_answered = client.has_answer();
+        world.pump();
+        if is_answered {
+            return client.answer();
+        }
+        world.run_for(1);
+    }
+    panic!("no answer\n{}", world.history.join("\n"));
+}
+
+fn ask(world: &mut World, client: &mut Client, call: Call) -> Answer {
+    send(world, client, call);
+    answer(world, client)
+}
+
+/// Lets a new client of a node make a change that succeeds.
+fn apply(world: &mut World, on: usize, command: Command) {
+    let mut client = client(world, on);
+    let is_durable = world.node(on).unwrap().topology.read().is_durable_change(&command);
+    let answer = ask(world, &mut client, Call::Command(command));
+    assert!(matches!(answer, Answer::Applied(Ok(_))), "{answer:?}");
+    world.run_for(if is_durable { APPLIED_WITHIN_MS } else { 0 });
+}
+
+fn declare(world: &mut World, on: usize, declare: QueueDeclare) -> QueueId {
+    let mut client = client(world, on);
+    let answer = ask(world, &mut client, Call::DeclareQueue(declare));
+    let Answer::Declared(Ok(declared)) = answer else { panic!("{answer:?}") };
+    world.run_for(if declared.queue.durable { APPLIED_WITHIN_MS } else { 0 });
+    declared.queue.id
+}
+
+fn subscribe(world: &mut World, client: &mut Client, queue: QueueId) -> ConsumerId {
+    let spec = client.spec(0);
+    let id = spec.id;
+    let answer = ask(world, client, Call::Consume { queue, spec });
+    assert!(matches!(answer, Answer::Consuming(Ok(()))), "{answer:?}");
+    id
+}
+
+fn durable_queue(name: &str) -> QueueDeclare {
+    QueueDeclare {
+        vhost: "/".into(),
+        name: name.into(),
+        server_named: false,
+        durable: true,
+        exclusive_owner: None,
+        auto_delete: false,
+        arguments: Table::default(),
+        user: "guest".into(),
+        id: None,
+    }
+}
+
+fn transient_queue(name: &str) -> QueueDeclare {
+    QueueDeclare { durable: false, ..durable_queue(name) }
+}
+
+fn durable_exchange(name: &str) -> ExchangeDeclare {
+    ExchangeDeclare {
+        vhost: "/".into(),
+        name: name.into(),
+        kind: "direct".into(),
+        durable: true,
+        auto_delete: false,
+        internal: false,
+        arguments: Table::default(),
+        user: "guest".into(),
+    }
+}
+
+fn transient_exchange(name: &str) -> ExchangeDeclare {
+    ExchangeDeclare { durable: false, ..durable_exchange(name) }
+}
+
+fn binding(source: &str, queue: &str, key: &str) -> BindingSpec {
+    BindingSpec {
+        vhost: "/".into(),
+        source: source.into(),
+        destination: Destination::Queue(queue.into()),
+        key: key.as_bytes().into(),
+        arguments: Table::default(),
+    }
+}
+
+fn delete_queue(name: &str) -> Command {
+    Command::DeleteQueue { vhost: "/".into(), name: name.into(), id: None }
+}
+
+fn delete_exchange(name: &str) -> Command {
+    Command::DeleteExchange { vhost: "/".into(), name: name.into(), if_unused: false }
+}
+
+/// The queues that a node routes a publish to.
+fn route(world: &World, on: usize, exchange: &str, key: &str) -> Vec<QueueId> {
+    let topology = world.node(on).unwrap().topology.read();
+    let (keys, mut routed) = ([key.as_bytes()], Routed::new(0));
+    let vhost = topology.vhost("/").unwrap();
+    vhost.route(exchange, &Routable::by_keys(&keys), |_| Passage::Route, &mut routed);
+    routed.queues().to_vec()
+}
+
+/// The queues, exchanges and bindings of a node.
+fn table(world: &World, of: usize) -> BTreeSet<String> {
+    let topology = world.node(of).unwrap().topology.read();
+    let mut lines = BTreeSet::new();
+    for vhost in topology.vhosts() {
+        let name = vhost.name();
+        lines.extend(vhost.queues().map(|it| format!("{name} queue {} {}", it.name, it.id)));
+        lines.extend(vhost.exchanges().map(|it| format!("{:?}", it.declaration())));
+        lines.extend(vhost.bindings().map(|it| format!("{name} {it:?}")));
+    }
+    lines
+}
+
+/// Checks that all nodes have the same table, and that its durable part is the committed one.
+fn assert_converged(world: &World, context: &str) {
+    let committed = world.committed_topology().snapshot_commands();
+    for of in 0..world.len() {
+        let (first, own) = (table(world, 0), table(world, of));
+        let differences: Vec<_> = first.symmetric_difference(&own).collect();
+        assert!(differences.is_empty(), "{context}: nodes 0 and {of} differ in {differences:#?}");
+        let durable = world.node(of).unwrap().topology.read().snapshot_commands();
+        assert_eq!(durable, committed, "{context}: node {of}");
+    }
+}

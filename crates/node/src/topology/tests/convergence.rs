@@ -1,0 +1,159 @@
+//! Random changes of the topology on all nodes, under delays, pauses, cuts, link resets, restarts and snapshots.
+//!
+//! At every step a node that serves clients has every binding that a client was told of. At the end all tables are equal.
+
+use rand::Rng;
+
+use super::*;
+
+const STEPS: usize = 250;
+
+/// Few names, so that changes collide. Each is declared with any durability.
+const QUEUES: [&str; 3] = ["q0", "q1", "q2"];
+const EXCHANGES: [&str; 3] = ["x0", "x1", "x2"];
+
+/// How many seeds are run; `LEVERET_SEEDS` asks for another number.
+fn seeds() -> u64 {
+    std::env::var("LEVERET_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(40)
+}
+
+struct Run {
+    world: World,
+    seed: u64,
+    /// Bindings of `stable` to `kept` that wait for their answer, with the node of the client.
+    asked: Vec<(usize, Client, String)>,
+    /// The keys of those that were answered. Nothing removes them.
+    promised: Vec<String>,
+}
+
+impl Run {
+    fn new(mut world: World, seed: u64) -> Self {
+        apply(&mut world, 0, Command::DeclareExchange(transient_exchange("stable")));
+        declare(&mut world, 0, durable_queue("kept"));
+        Self { world, seed, asked: Vec::new(), promised: Vec::new() }
+    }
+
+    fn below(&mut self, n: usize) -> usize {
+        self.world.random.random_range(0..n)
+    }
+
+    fn step(&mut self, step: usize, with_faults: bool) {
+        let on = self.below(self.world.len());
+        match self.below(12) {
+            0 if with_faults => self.fault(on),
+            1 if self.below(3) == 0 => self.heal(),
+            _ if !serves(&self.world, on) => {}
+            2 => {
+                let (mut client, key) = (client(&self.world, on), format!("key-{step}"));
+                let bind = Command::Bind(binding("stable", "kept", &key));
+                send(&mut self.world, &mut client, Call::Command(bind));
+                self.asked.push((on, client, key));
+            }
+            _ => {
+                let (mut client, command) = (client(&self.world, on), self.change());
+                self.world.note(format!("on {on}: {command:?}"));
+                send(&mut self.world, &mut client, Call::Command(command));
+            }
+        }
+        let pause = [0, 0, 1, 3, 10, 40, 700][self.below(7)];
+        self.world.run_for(pause);
+        self.check_promises();
+    }
+
+    fn change(&mut self) -> Command {
+        let (queue, exchange) = (QUEUES[self.below(3)], EXCHANGES[self.below(3)]);
+        let mut spec = binding(exchange, queue, ["a", "b"][self.below(2)]);
+        if self.below(4) == 0 {
+            spec.destination = Destination::Exchange(EXCHANGES[self.below(3)].into());
+        }
+        let durable = self.below(2) == 0;
+        match self.below(14) {
+            0..2 => Command::DeclareQueue(QueueDeclare { durable, ..durable_queue(queue) }),
+            2..5 => {
+                let (kind, auto_delete) = (["direct", "topic"][self.below(2)], self.below(2) == 0);
+                let plain = durable_exchange(exchange);
+                let kind = kind.into();
+                Command::DeclareExchange(ExchangeDeclare { kind, durable, auto_delete, ..plain })
+            }
+            5 => delete_queue(queue),
+            6 => delete_exchange(exchange),
+            7..9 => Command::Unbind(spec),
+            _ => Command::Bind(spec),
+        }
+    }
+
+    fn fault(&mut self, of: usize) {
+        let n = self.world.len();
+        let (other, ms) = ((of + 1 + self.below(n - 1)) % n, self.below(7_000) as u64);
+        // One node fails at a time, as the others have to form a majority.
+        let are_all_up = self.world.metadata().nodes().all(|(_, node)| node.is_live());
+        let may_fail = are_all_up && all_serve(&self.world);
+        match self.below(8) {
+            0 => self.world.flap(of, other),
+            1 => self.world.stall(of, other, ms / 4),
+            2 => self.world.cut(of, other),
+            3 => self.world.cut_one_way(of, other),
+            4 => self.world.install_snapshot(of),
+            5 if may_fail => self.world.hang(of, ms),
+            6 if may_fail => self.world.set_away(of, true),
+            7 if may_fail => {
+                self.asked.retain(|(on, ..)| *on != of);
+                self.world.crash(of, 0);
+            }
+            _ => {}
+        }
+    }
+
+    fn heal(&mut self) {
+        for of in 0..self.world.len() {
+            self.world.set_away(of, false);
+            self.world.start(of);
+            (0..of).for_each(|other| self.world.mend(of, other));
+        }
+    }
+
+    fn check_promises(&mut self) {
+        for (_, mut client, key) in self.asked.extract_if(.., |(_, client, _)| client.has_answer())
+        {
+            let answer = client.answer();
+            assert!(matches!(answer, Answer::Applied(Ok(_))), "seed {}: {answer:?}", self.seed);
+            self.promised.push(key);
+        }
+        for of in (0..self.world.len()).filter(|of| serves(&self.world, *of)) {
+            let lacks = |key: &&String| route(&self.world, of, "stable", key).is_empty();
+            let missing = self.promised.iter().find(lacks);
+            assert_eq!(missing, None, "seed {}: node {of} serves without a binding", self.seed);
+        }
+    }
+
+    fn end(mut self) -> usize {
+        self.heal();
+        self.world.run_for(20_000);
+        self.check_promises();
+        assert!(all_serve(&self.world) && self.asked.is_empty(), "seed {}: stuck", self.seed);
+        assert_converged(&self.world, &format!("seed {}", self.seed));
+        self.promised.len()
+    }
+}
+
+#[test]
+fn routing_tables_converge_under_faults() {
+    let mut n_promised = 0;
+    for seed in 0..seeds() {
+        let mut run = Run::new(ready(World::new(3 + seed as usize % 2 * 2, seed)), seed);
+        (0..STEPS).for_each(|step| run.step(step, true));
+        n_promised += run.end();
+    }
+    assert!(n_promised as u64 > seeds(), "only {n_promised} bindings were answered");
+}
+
+#[test]
+fn routing_tables_converge_when_the_feature_level_rises_under_load() {
+    for seed in 0..seeds() / 2 {
+        let mut run = Run::new(ready(World::at_v0(3, seed)), seed);
+        (0..STEPS / 2).for_each(|step| run.step(step, false));
+        run.world.raise_feature_level();
+        (STEPS / 2..STEPS).for_each(|step| run.step(step, true));
+        run.end();
+    }
+}

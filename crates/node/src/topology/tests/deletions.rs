@@ -1,0 +1,192 @@
+//! Clients that use a queue or an exchange between the decision to delete it and the commit of the deletion.
+
+use leveret_engine::{BrokerError, HandOver};
+use leveret_protocol::Broker as _;
+
+use super::*;
+
+fn auto_delete(name: &str) -> QueueDeclare {
+    QueueDeclare { auto_delete: true, ..durable_queue(name) }
+}
+
+/// A single node; and a cluster whose clients are on another node than the leader of the queue, which is node 0.
+fn worlds() -> [(World, usize); 3] {
+    let [v1, v0] = both_levels(1);
+    [(ready(World::new(1, 1)), 0), (v1, 1), (v0, 1)]
+}
+
+/// Consumes from a queue of node 0 and cancels. Node 0 cannot commit anything until the test lets it.
+fn last_consumer_leaves(world: &mut World, on: usize, queue: QueueId) -> Client {
+    let mut client = client(world, on);
+    let consumer = subscribe(world, &mut client, queue);
+    world.set_away(0, true);
+    ask(world, &mut client, Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce });
+    client
+}
+
+/// Declares a queue whose deletion node 0 has decided on, and checks that the client gets a new one that stays.
+fn assert_declared_anew(
+    world: &mut World,
+    client: &mut Client,
+    declare: QueueDeclare,
+    old: QueueId,
+) {
+    let name = declare.name.clone();
+    send(world, client, Call::DeclareQueue(declare));
+    world.run_for(100);
+    world.set_away(0, false);
+    let Answer::Declared(Ok(declared)) = answer(world, client) else { panic!("not declared") };
+    assert_ne!(declared.queue.id, old);
+    world.run_for(300);
+    assert_eq!(route(world, 0, "", &name), [declared.queue.id]);
+}
+
+#[test]
+fn a_declare_after_the_last_cancel_creates_a_new_queue() {
+    for (mut world, on) in worlds() {
+        let old = declare(&mut world, 0, auto_delete("q"));
+        let mut client = last_consumer_leaves(&mut world, on, old);
+        assert_declared_anew(&mut world, &mut client, auto_delete("q"), old);
+    }
+}
+
+#[test]
+fn a_declare_after_expiry_creates_a_new_queue() {
+    for (mut world, on) in worlds() {
+        let mut queue = durable_queue("q");
+        queue.arguments.insert("x-expires", 1_000);
+        let old = declare(&mut world, 0, queue.clone());
+        world.run_for(900);
+        world.set_away(0, true);
+        world.run_for(200);
+        let mut client = client(&world, on);
+        assert_declared_anew(&mut world, &mut client, queue, old);
+    }
+}
+
+#[test]
+fn a_declare_after_a_conditional_delete_creates_a_new_queue() {
+    let mut world = ready(World::new(1, 2));
+    let old = declare(&mut world, 0, durable_queue("q"));
+    let queue = world.node(0).unwrap().queue_meta(old).unwrap();
+    let [mut deleter, mut other] = [(); 2].map(|()| client(&world, 0));
+    send(&mut world, &mut deleter, Call::DeleteQueue { queue, if_unused: false, if_empty: true });
+    assert_eq!(route(&world, 0, "", "q"), []);
+    assert_declared_anew(&mut world, &mut other, durable_queue("q"), old);
+}
+
+#[test]
+fn a_declare_in_the_same_turn_as_the_last_cancel_creates_a_new_non_durable_queue() {
+    let mut world = ready(World::new(1, 3));
+    let transient = QueueDeclare { durable: false, ..auto_delete("q") };
+    let queue = declare(&mut world, 0, transient.clone());
+    let mut client = client(&world, 0);
+    let (consumer, channel) = (subscribe(&mut world, &mut client, queue), client.channel);
+    client.ports(|ports| {
+        ports.call(channel, Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce });
+        ports.call(channel, Call::DeclareQueue(transient))
+    });
+    world.run_for(100);
+    assert!(matches!(route(&world, 0, "", "q")[..], [new] if new != queue));
+}
+
+#[test]
+fn nothing_is_routed_bound_or_subscribed_to_a_queue_after_its_last_cancel() {
+    for (mut world, on) in worlds().into_iter().take(2) {
+        let queue = declare(&mut world, 0, auto_delete("q"));
+        let mut client = last_consumer_leaves(&mut world, on, queue);
+        assert_eq!(route(&world, on, "", "q"), []);
+        let bind = Call::Command(Command::Bind(binding("amq.direct", "q", "k")));
+        let bound = ask(&mut world, &mut client, bind);
+        assert!(matches!(bound, Answer::Applied(Err(BrokerError::NotFound(_)))), "{bound:?}");
+        let spec = client.spec(0);
+        let taken = ask(&mut world, &mut client, Call::Consume { queue, spec });
+        assert!(matches!(taken, Answer::Consuming(Err(BrokerError::NotFound(_)))), "{taken:?}");
+        send(&mut world, &mut client, Call::Counts { queue });
+        world.set_away(0, false);
+        assert!(matches!(answer(&mut world, &mut client), Answer::Counts(Ok(None))));
+    }
+}
+
+#[test]
+fn an_auto_delete_exchange_that_is_declared_while_its_last_queue_goes_is_a_new_one() {
+    for durable in [false, true] {
+        let mut world = ready(World::new(1, 4));
+        let exchange = ExchangeDeclare { durable, auto_delete: true, ..durable_exchange("x") };
+        apply(&mut world, 0, Command::DeclareExchange(exchange.clone()));
+        let queue = declare(&mut world, 0, auto_delete("q"));
+        apply(&mut world, 0, Command::Bind(binding("x", "q", "k")));
+        let mut client = last_consumer_leaves(&mut world, 0, queue);
+        send(&mut world, &mut client, Call::Command(Command::DeclareExchange(exchange)));
+        world.set_away(0, false);
+        assert!(matches!(answer(&mut world, &mut client), Answer::Applied(Ok(_))));
+        world.run_for(500);
+        assert!(world.node(0).unwrap().topology.read().exchange("/", "x").is_some());
+    }
+}
+
+#[test]
+fn an_auto_delete_exchange_that_is_declared_after_its_exclusive_queue_went_is_a_new_one() {
+    let mut world = ready(World::new(1, 5));
+    let exchange = ExchangeDeclare { auto_delete: true, ..durable_exchange("x") };
+    apply(&mut world, 0, Command::DeclareExchange(exchange.clone()));
+    let owner = client(&world, 0);
+    let exclusive_owner = Some(owner.channel.connection);
+    declare(&mut world, 0, QueueDeclare { exclusive_owner, ..transient_queue("q") });
+    apply(&mut world, 0, Command::Bind(binding("x", "q", "k")));
+    owner.leave();
+    apply(&mut world, 0, Command::DeclareExchange(exchange));
+    world.run_for(500);
+    assert!(world.node(0).unwrap().topology.read().exchange("/", "x").is_some());
+}
+
+#[test]
+fn a_bind_to_a_non_durable_queue_that_its_node_has_deleted_is_refused() {
+    for mut world in both_levels(6) {
+        declare(&mut world, 0, transient_queue("q"));
+        let [mut near, mut far] = [0, 1].map(|on| client(&world, on));
+        send(&mut world, &mut near, Call::Command(delete_queue("q")));
+        let bind = Call::Command(Command::Bind(binding("amq.direct", "q", "k")));
+        let bound = ask(&mut world, &mut far, bind);
+        assert!(matches!(bound, Answer::Applied(Err(BrokerError::NotFound(_)))), "{bound:?}");
+    }
+}
+
+#[test]
+fn the_deletion_that_a_cut_off_leader_decided_on_does_not_hit_the_queue_under_its_successor() {
+    let mut world = ready(World::new(3, 7));
+    world.set_policy("q", &[("ha-mode", "all".into())]);
+    let queue = declare(&mut world, 0, auto_delete("q"));
+    world.run_until("in sync", |world| world.in_sync(queue).len() == 3);
+    (1..3).for_each(|other| world.cut(0, other));
+    last_consumer_leaves(&mut world, 0, queue);
+    world.run_until("a new leader", |world| world.leader(queue).is_some_and(|at| at != 0));
+    world.run_for(100);
+    let mut client = client(&world, 1);
+    subscribe(&mut world, &mut client, queue);
+    (1..3).for_each(|other| world.mend(0, other));
+    world.set_away(0, false);
+    world.run_for(6_000);
+    assert_eq!([0, 1, 2].map(|on| route(&world, on, "", "q")), [[queue]; 3]);
+}
+
+#[test]
+fn a_chain_of_auto_delete_exchanges_is_followed_for_eight_links() {
+    let mut world = ready(World::new(1, 8));
+    let exchange = |n: usize| {
+        let plain = transient_exchange(&format!("x{n}"));
+        Command::DeclareExchange(ExchangeDeclare { auto_delete: true, ..plain })
+    };
+    let queue = declare(&mut world, 0, auto_delete("q"));
+    for n in 0..10 {
+        apply(&mut world, 0, exchange(n));
+        let mut spec = binding(&format!("x{n}"), "q", "k");
+        if n > 0 {
+            spec.destination = Destination::Exchange(format!("x{}", n - 1).into());
+        }
+        apply(&mut world, 0, Command::Bind(spec));
+    }
+    last_consumer_leaves(&mut world, 0, queue);
+    let topology = world.node(0).unwrap().topology.read();
+    assert_eq!([8, 9].map(|n| topology.pending_deletion(&exchange(n)).is_some()), [true, false]);
+}

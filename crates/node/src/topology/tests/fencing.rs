@@ -1,0 +1,80 @@
+//! Subscribers of non-durable queues on a node that is paused.
+
+use super::*;
+use crate::testing::bodies;
+
+#[test]
+fn a_subscriber_gets_everything_after_a_pause_below_the_node_timeout() {
+    for mut world in both_levels(1) {
+        let queue = declare(&mut world, 2, transient_queue("mine"));
+        let (mut publisher, mut subscriber) = (client(&world, 0), client(&world, 2));
+        subscribe(&mut world, &mut subscriber, queue);
+        world.hang(2, 3_000);
+        publisher.publish(queue, &["a"]);
+        world.run_for(6_000);
+        assert_eq!(bodies(&subscriber.take()), ["a"]);
+        assert_eq!(subscriber.closed, None);
+    }
+}
+
+#[test]
+fn the_readers_of_non_durable_queues_are_disconnected_when_their_node_was_fenced() {
+    for by_snapshot in [false, true] {
+        for mut world in both_levels(2) {
+            let mut clients = [(); 4].map(|()| client(&world, 2));
+            let [owner, consumer, poller, other] = &mut clients;
+            let exclusive_owner = Some(owner.channel.connection);
+            declare(&mut world, 2, QueueDeclare { exclusive_owner, ..transient_queue("own") });
+            let queue = declare(&mut world, 2, transient_queue("shared"));
+            subscribe(&mut world, consumer, queue);
+            ask(&mut world, poller, Call::Get { queue, no_ack: true });
+            let durable = declare(&mut world, 2, durable_queue("durable"));
+            subscribe(&mut world, other, durable);
+            if by_snapshot {
+                world.set_away(2, true);
+                world.run_for(6_000);
+                world.install_snapshot(2);
+                world.set_away(2, false);
+            } else {
+                world.hang(2, 6_000);
+            }
+            world.run_for(12_000);
+            let told = clients.map(|mut client| {
+                client.look();
+                client.closed.is_some_and(|text| text.contains("missed messages"))
+            });
+            assert_eq!(told, [true, true, true, false]);
+        }
+    }
+}
+
+#[test]
+fn a_publisher_reaches_a_queue_again_as_soon_as_its_node_serves_again() {
+    for mut world in both_levels(3) {
+        let queue = declare(&mut world, 2, transient_queue("mine"));
+        let mut publisher = client(&world, 0);
+        publisher.publish(queue, &["a", "b"]);
+        world.run_for(100);
+        world.hang(2, 6_000);
+        world.run_for(6_500);
+        world.run_until("the node serves", |world| serves(world, 2));
+        world.run_for(50);
+        publisher.publish(queue, &["c"]);
+        let mut subscriber = client(&world, 2);
+        subscribe(&mut world, &mut subscriber, queue);
+        world.run_for(100);
+        assert_eq!(bodies(&subscriber.take()), ["a", "b", "c"]);
+    }
+}
+
+#[test]
+fn a_queue_that_was_declared_again_elsewhere_keeps_its_name_when_the_fenced_node_returns() {
+    let mut world = ready(World::new(3, 4));
+    declare(&mut world, 0, transient_queue("mine"));
+    world.hang(0, 8_000);
+    world.run_for(6_000);
+    let new = declare(&mut world, 1, transient_queue("mine"));
+    world.run_for(8_000);
+    assert_converged(&world, "after the pause");
+    assert_eq!(route(&world, 0, "", "mine"), [new]);
+}
