@@ -9,6 +9,7 @@ use leveret_store::{Batch, MemoryStore, MessageStore, Slot};
 use super::{Bench, drained, numbers};
 use crate::journal::recovery::{copy_head, head, incoming_head};
 use crate::journal::seal::{COPY, ENTRY_HEAD, end_entry};
+use crate::journal::{RecoveryError, take_stock};
 
 /// Ten stored messages, and the slot of their queue.
 fn stored() -> (Bench, Slot) {
@@ -59,16 +60,32 @@ fn an_unreadable_checkpoint_stops_the_start() {
     }
 }
 
-#[test]
-fn an_unreadable_op_or_log_write_stops_the_start() {
-    let (bench, slot) = stored();
-    let unknown_op = [1, 200, 1];
-    let op = OpBytes { origin: None, bytes: unknown_op.into() };
+const UNKNOWN_OP: [u8; 3] = [1, 200, 1];
+
+/// A record entry of a replication log whose only op is unknown.
+fn log_with_unknown_op() -> Vec<u8> {
+    let op = OpBytes { origin: None, bytes: UNKNOWN_OP.into() };
     let entries = vec![Entry { epoch: Epoch(1), payload: Payload::Op(op) }];
     let mut log = vec![COPY];
     write_kept(&[Kept::Append { first: OpIndex(1), entries }], &mut log);
+    log
+}
+
+#[test]
+fn an_unreadable_entry_that_is_not_committed_yet_stops_the_start() {
+    let (bench, slot) = stored();
+    let head = checkpoint(slot, copy_head(bench.main.id, &Head::default()));
+    let store = with_batch(&bench, Batch { record: record(slot, &log_with_unknown_op()), ..head });
+    let find = |_, id| bench.node.queues.get(id);
+    let found = take_stock(&store, &find, &mut |_, _, _| {}).unwrap().queues.remove(&slot).unwrap();
+    assert!(matches!(found.finish(false), Err(RecoveryError::Entry { .. })));
+}
+
+#[test]
+fn an_unreadable_op_or_log_write_stops_the_start() {
+    let (bench, slot) = stored();
     let replica = copy_head(bench.main.id, &Head::default());
-    for entry in [&unknown_op[..], &[COPY, 1, 99], &log] {
+    for entry in [&UNKNOWN_OP[..], &[COPY, 1, 99], &log_with_unknown_op()] {
         let batch = Batch { record: record(slot, entry), ..checkpoint(slot, replica.clone()) };
         let text = refusal(with_batch(&bench, batch));
         assert!(text.contains("cannot be read by this version"), "{text}");
