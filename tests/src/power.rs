@@ -4,7 +4,8 @@
 //!
 //! What is modelled: of the writes to a file since its last sync, those up to some point survive, or any of their sectors,
 //! or none; so does its size. Of the changes of a folder since its last sync, those up to some point survive; a name also
-//! with a sync of the file. What is not: a folder that is removed stays removed, and RocksDB's log of events is not watched.
+//! with a sync of the file. Writes that a failed sync dropped are lost unless they were repeated.
+//! What is not: a folder that is removed stays removed, and RocksDB's log of events is not watched.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -98,6 +99,14 @@ impl Power {
             if let Some(path) = places.get(file) {
                 tear(path, writes, rng)?;
             }
+        }
+        for (file, bytes) in journal::stale(&entries) {
+            let Some(path) = places.get(&file).filter(|path| path.is_file()) else { continue };
+            let mut content = fs::read(path)?;
+            for (at, byte) in bytes.range(..content.len() as u64) {
+                content[*at as usize] = *byte;
+            }
+            fs::write(path, content)?;
         }
         for changes in folders {
             let kept = rng.random_range(0..=changes.len());

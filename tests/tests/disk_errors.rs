@@ -89,3 +89,43 @@ fn a_write_that_fails_loses_nothing_confirmed() {
 fn a_sync_that_fails_loses_nothing_confirmed() {
     fails_with("EIO-SYNC", true);
 }
+
+/// The syncs that fail by default in the next test: of a first start, of declarations, and under load.
+const DROPPED: [u32; 8] = [9, 14, 30, 45, 70, 110, 150, 220];
+
+/// Linux keeps the pages of a failed fsync in its cache as if they were written. A broker that is restarted at once reads them,
+/// and the disk lacks them after the next reboot.
+#[test]
+fn a_restart_after_a_failed_sync_does_not_build_on_the_page_cache() {
+    if !Broker::may_start() {
+        return;
+    }
+    let all = rounds(0);
+    let calls: Vec<u64> =
+        if all == 0 { DROPPED.map(u64::from).into() } else { seeds(1, all).collect() };
+    let (mut ended, mut broken) = (0, Vec::new());
+    for n in calls {
+        let what = format!("EIO-DROP:{n}");
+        let mut series = Series::new("dropped", n);
+        let power = Power::of(series.folder());
+        let mut healthy = power.environment();
+        healthy.push(("LEVERET_FAILPOINT", "window:262144,buffers:131072".into()));
+        let mut failing = healthy.clone();
+        failing.push(("LEVERET_POWER_FAIL", what.clone().into()));
+        let fail = Round { environment: failing, checking: healthy.clone(), kill_after: u64::MAX };
+        let go_on = Round { environment: healthy.clone(), checking: healthy, kill_after: 20 };
+        // The first reboot comes after the restarted broker has confirmed more messages.
+        let mut rng = StdRng::seed_from_u64(n);
+        let outcome = series.round(&fail, &mut |_| {}).and_then(|how| {
+            ended += usize::from(met(&what, &how) == Met::Ended);
+            series.round(&go_on, &mut |_| {
+                power.cut(&mut rng);
+            })
+        });
+        if let Err(problems) = outcome {
+            broken.push(format!("{what}: {}", problems.join("\n")));
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+    assert!(ended > 0, "no failure reached a broker");
+}

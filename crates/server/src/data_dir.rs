@@ -94,6 +94,12 @@ impl DataDir {
         Ok(Self { path, _lock: lock })
     }
 
+    /// Makes the names in the directory durable, including those that an earlier process created or renamed without an fsync.
+    pub(crate) fn sync(&self) -> Result<(), DataDirError> {
+        let synced = File::open(&self.path).and_then(|directory| directory.sync_all());
+        synced.map_err(|source| DataDirError::Io { path: self.path.clone(), source })
+    }
+
     /// The directory, absolute.
     #[must_use]
     pub fn path(&self) -> &Path {

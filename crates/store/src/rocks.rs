@@ -43,6 +43,7 @@ pub(crate) mod marker;
 mod open;
 mod ref_keys;
 mod repair;
+mod rewrite;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -132,7 +133,7 @@ pub struct RocksStore {
     stopped: OnceLock<String>,
     counters: Counters,
     /// Last, so that the folder is free only when the database is closed.
-    _lock: folder::Lock,
+    lock: folder::Lock,
 }
 
 /// The last group commit, and where it is.
@@ -587,6 +588,10 @@ impl Drop for RocksStore {
         }
         // Closing waits for a running compaction otherwise.
         self.db.db.cancel_all_background_work(true);
+        // A failure in one of RocksDB's own threads shows in this sync.
+        if self.go_on().is_ok() && self.db.db.flush_wal(true).is_ok() {
+            self.lock.note_clean_shutdown();
+        }
     }
 }
 

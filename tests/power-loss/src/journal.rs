@@ -24,6 +24,7 @@ mod kind {
     pub(super) const CREATED: u8 = 3;
     pub(super) const RENAMED: u8 = 4;
     pub(super) const REMOVED: u8 = 5;
+    pub(super) const DROPPED: u8 = 6;
 }
 
 /// One entry in the making.
@@ -93,6 +94,13 @@ impl Journal {
     pub(crate) fn synced(&self, fd: c_int) {
         let Some(found) = status(fd) else { return };
         self.append(Entry::new(kind::SYNCED).number(found.st_ino));
+    }
+
+    /// A sync failed, and no later sync covers the writes before it.
+    pub(crate) fn dropped(&self, fd: c_int) {
+        let Some(found) = status(fd) else { return };
+        let size = u64::try_from(found.st_size).unwrap_or(0);
+        self.append(Entry::new(kind::DROPPED).number(found.st_ino).number(size));
     }
 
     /// A file, a folder or a further name was made.

@@ -2,7 +2,8 @@
 //! there before each write since its last sync, and every change of a folder. The journal of that goes to the folder
 //! `LEVERET_POWER_LOG`; `leveret_tests::power` reads it and makes the files what the cut would have left. Syncs are noted
 //! and not carried out. `LEVERET_POWER_FAIL=ENOSPC:17` lets the 17th write and all after it fail, `EIO:17` the 17th alone,
-//! `EIO-SYNC:17` the 17th sync. It must not be linked into anything.
+//! `EIO-SYNC:17` the 17th sync. `EIO-DROP:17` also notes that the writes which this sync covered stay readable and
+//! never reach the disk, as with Linux. It must not be linked into anything.
 
 mod hooks;
 mod journal;

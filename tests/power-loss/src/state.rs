@@ -22,6 +22,8 @@ struct Fails {
     sync: bool,
     /// Whether all calls after it fail too.
     lasts: bool,
+    /// Whether the failed sync drops the writes that it covered.
+    drops: bool,
     at: u64,
     passed: AtomicU64,
 }
@@ -65,6 +67,11 @@ impl State {
     pub(crate) fn sync_fails(&self) -> Option<c_int> {
         self.fails.as_ref().filter(|fails| fails.sync)?.pass()
     }
+
+    /// Whether a failed sync drops the writes that it covered.
+    pub(crate) fn failed_sync_drops(&self) -> bool {
+        self.fails.as_ref().is_some_and(|fails| fails.drops)
+    }
 }
 
 impl Fails {
@@ -73,10 +80,11 @@ impl Fails {
         let (error, sync, lasts) = match what {
             "ENOSPC" => (libc::ENOSPC, false, true),
             "EIO" => (libc::EIO, false, false),
-            "EIO-SYNC" => (libc::EIO, true, false),
+            "EIO-SYNC" | "EIO-DROP" => (libc::EIO, true, false),
             _ => return None,
         };
-        Some(Self { error, sync, lasts, at: at.parse().ok()?, passed: AtomicU64::new(0) })
+        let drops = what == "EIO-DROP";
+        Some(Self { error, sync, lasts, drops, at: at.parse().ok()?, passed: AtomicU64::new(0) })
     }
 
     fn pass(&self) -> Option<c_int> {

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 pub(super) enum Entry<'a> {
     Written(u64, Write<'a>),
     Synced(u64),
+    /// A sync failed and dropped its writes: the file and its size.
+    Dropped(u64, u64),
     Changed(u64, Change),
 }
 
@@ -58,6 +60,7 @@ pub(super) fn unsynced<'a>(entries: &[Entry<'a>]) -> Unsynced<'a> {
                 }
                 folders.entry(*folder).or_default().push(change.clone());
             }
+            Entry::Dropped(file, _) => drop(files.remove(file)),
             Entry::Synced(number) => {
                 files.remove(number);
                 folders.remove(number);
@@ -72,6 +75,34 @@ pub(super) fn unsynced<'a>(entries: &[Entry<'a>]) -> Unsynced<'a> {
     (files, folders.into_values().collect())
 }
 
+/// By file and offset, the bytes that the disk has where a failed sync dropped a write that was not repeated and synced since.
+pub(super) fn stale(entries: &[Entry<'_>]) -> BTreeMap<u64, BTreeMap<u64, u8>> {
+    let mut pending: BTreeMap<u64, Vec<&Write<'_>>> = BTreeMap::new();
+    let mut stale: BTreeMap<u64, BTreeMap<u64, u8>> = BTreeMap::new();
+    for entry in entries {
+        match entry {
+            Entry::Written(file, write) => pending.entry(*file).or_default().push(write),
+            Entry::Dropped(file, size) => {
+                let writes = pending.remove(file).unwrap_or_default();
+                let bytes = stale.entry(*file).or_default();
+                for write in writes.iter().rev() {
+                    bytes.extend(write.replaced().zip(write.old.iter().copied()));
+                }
+                let synced_size = writes.first().map_or(*size, |first| first.size);
+                bytes.extend((synced_size..*size).map(|at| (at, 0)));
+            }
+            Entry::Synced(file) => {
+                let writes = pending.remove(file).unwrap_or_default();
+                if let Some(bytes) = stale.get_mut(file) {
+                    bytes.retain(|at, _| !writes.iter().any(|write| write.replaced().contains(at)));
+                }
+            }
+            Entry::Changed(..) => {}
+        }
+    }
+    stale
+}
+
 impl Change {
     fn names(&self, number: u64) -> bool {
         match self {
@@ -82,6 +113,10 @@ impl Change {
 }
 
 impl Write<'_> {
+    fn replaced(&self) -> std::ops::Range<u64> {
+        self.offset..self.offset + self.old.len() as u64
+    }
+
     pub(super) fn undo(&self, content: &mut Vec<u8>) {
         content.resize(self.size as usize, 0);
         if let Some(place) = content.get_mut(self.offset as usize..) {
@@ -132,6 +167,7 @@ impl<'a> Entry<'a> {
                 let (folder, _file, kept) = (number(rest)?, number(rest)?, number(rest)?);
                 Self::Changed(folder, Change::Removed { folder, kept, name: name(rest)? })
             }
+            6 => Self::Dropped(number(rest)?, number(rest)?),
             _ => return None,
         })
     }
@@ -168,6 +204,20 @@ mod tests {
         content.truncate(4);
         write(4, 8, b"efgh").undo(&mut content);
         assert_eq!(content, b"abcdefgh");
+    }
+
+    #[test]
+    fn dropped_writes_stay_stale_until_they_are_repeated_and_synced() {
+        let mut entries = vec![
+            Entry::Written(7, write(1, 2, b"b")),
+            Entry::Written(7, write(2, 2, b"")),
+            Entry::Dropped(7, 3),
+            Entry::Synced(7),
+            Entry::Written(7, write(0, 3, b"aX")),
+        ];
+        assert_eq!(stale(&entries)[&7], [(1, b'b'), (2, 0)].into());
+        entries.push(Entry::Synced(7));
+        assert_eq!(stale(&entries)[&7], [(2, 0)].into());
     }
 
     #[test]

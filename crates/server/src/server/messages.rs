@@ -24,7 +24,10 @@ const SLOW: Duration = Duration::from_secs(1);
 /// When it cannot be used; the text names what to do.
 pub(super) fn open(data_dir: &DataDir) -> Result<Arc<RocksStore>, StartError> {
     let id = StoreId(u128::from_le_bytes(super::start::random()));
-    Ok(Arc::new(RocksStore::open(&data_dir.path().join(FOLDER), &options(id))?))
+    let store = RocksStore::open(&data_dir.path().join(FOLDER), &options(id))?;
+    // The store's folder may be new, and `cluster.json` may just have been renamed.
+    data_dir.sync()?;
+    Ok(Arc::new(store))
 }
 
 /// Refuses messages whose queues nothing here knows: they would be removed like those of deleted queues. In a cluster the other

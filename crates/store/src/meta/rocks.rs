@@ -23,6 +23,7 @@ use rocksdb::{
 };
 
 use super::{MetaError, MetaKey, MetaSnapshot, MetaStore};
+use crate::rocks::folder::sync_folder;
 use crate::rocks::marker::Marker;
 use crate::{Gcn, StoreError, failpoint};
 
@@ -88,6 +89,10 @@ impl RocksMeta {
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         std::fs::create_dir_all(path).map_err(|error| io(path, &error))?;
         let said = Marker::read(path).map_err(|error| of_store(path, &error))?;
+        if said.is_none() {
+            // The directory is new, and its name has to be as durable as its content.
+            sync_folder(&path.join("..")).map_err(|error| of_store(path, &error))?;
+        }
         let db = DB::open_cf_descriptors(&options, path, families)
             .map_err(|error| translate(path, &error))?;
         // What is read again has been written to tables by now, and those are synced.
@@ -394,6 +399,8 @@ fn database_options() -> Options {
     // Whether the prefix is long enough, the marker says.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_track_and_verify_wals_in_manifest(true);
+    // A start copies the write-ahead log to new tables, so it never builds on pages that a failed fsync left in the page
+    // cache only. That is RocksDB's default, and `avoid_flush_during_recovery` must stay off.
     // A flush is all there ever is to do.
     options.set_max_background_jobs(1);
     options.set_paranoid_checks(true);

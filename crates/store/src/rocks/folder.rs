@@ -3,6 +3,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::{FORMAT, StoreError, StoreId};
@@ -11,6 +12,8 @@ const FORMAT_FILE: &str = "FORMAT";
 const TITLE: &str = "leveret message store";
 const LOCK_FILE: &str = "lock";
 const LOCKING: &str = "locking the store";
+/// The content of the lock file after a clean shutdown. It replaces the process id, and is longer than any.
+const CLOSED: &[u8] = b"closed cleanly\n";
 
 /// RocksDB's folder.
 pub(super) fn database(folder: &Path) -> PathBuf {
@@ -21,6 +24,27 @@ pub(super) fn database(folder: &Path) -> PathBuf {
 #[derive(Debug)]
 pub(super) struct Lock {
     file: File,
+    last_shutdown: Shutdown,
+}
+
+/// How the previous holder of the lock ended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Shutdown {
+    /// Everything it wrote was synced without an error.
+    Clean,
+    /// It was killed, its disk failed, or it is not known.
+    Unclean,
+}
+
+impl Lock {
+    pub(super) fn last_shutdown(&self) -> Shutdown {
+        self.last_shutdown
+    }
+
+    /// Records that everything is synced. The note needs no fsync and may fail: without it the next start only does more work.
+    pub(super) fn note_clean_shutdown(&self) {
+        let _ = self.file.write_all_at(CLOSED, 0);
+    }
 }
 
 /// Takes the folder for this process, and makes it if there is none.
@@ -30,6 +54,10 @@ pub(super) fn lock(folder: &Path) -> Result<Lock, StoreError> {
     let options = options.read(true).write(true).create(true).truncate(false);
     let file = options.open(folder.join(LOCK_FILE)).map_err(|e| StoreError::of_io(LOCKING, &e))?;
     let mut lock = hold(folder, file)?;
+    let mut note = [0; CLOSED.len()];
+    if lock.file.read_exact_at(&mut note, 0).is_ok() && note == CLOSED {
+        lock.last_shutdown = Shutdown::Clean;
+    }
     // The number is for the error message of the next one only.
     let file = &mut lock.file;
     let noted = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
@@ -48,7 +76,7 @@ pub(super) fn lock_to_read(folder: &Path) -> Result<Option<Lock>, StoreError> {
 
 fn hold(folder: &Path, mut file: File) -> Result<Lock, StoreError> {
     match file.try_lock() {
-        Ok(()) => Ok(Lock { file }),
+        Ok(()) => Ok(Lock { file, last_shutdown: Shutdown::Unclean }),
         Err(TryLockError::WouldBlock) => {
             let mut text = String::new();
             let pid = file.read_to_string(&mut text).ok().and_then(|_| text.trim().parse().ok());

@@ -1,7 +1,6 @@
 //! Opening: lock, format, the torn end of the log, and what is remembered in memory. What was synced
 //! is there afterwards or the store does not open.
 
-use std::fs::File;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
@@ -18,12 +17,13 @@ use super::folder::Identity;
 use super::marker::Marker;
 use super::window::Window;
 use super::{
-    Counters, Newest, RocksOptions, RocksStore, Writer, Written, folder, mark, walk, whole_store,
+    Counters, Newest, RocksOptions, RocksStore, Writer, Written, folder, mark, rewrite, walk,
+    whole_store,
 };
 use crate::commit_log::CommitLog;
 use crate::frame::DataName;
 use crate::keys::number;
-use crate::segments::{AtDamage, Kind, Segments, is_segment};
+use crate::segments::{AtDamage, Kind, Segments};
 use crate::{FORMAT, Gcn, StoreError, StoreId, failpoint};
 
 /// Files with chunks are so many times as large as those of the commit log: a long queue has many.
@@ -54,6 +54,10 @@ pub(super) fn open(path: &Path, options: &RocksOptions) -> Result<RocksStore, St
         return Err(StoreError::damaged("the durable marker", "nothing in it can be read"));
     }
     before::settle(path)?;
+    // What is read from here on counts as durable, also in a store whose first start was cut short.
+    if !created || folder::database(path).exists() {
+        rewrite::make_durable(&folder::database(path), lock.last_shutdown())?;
+    }
     let (db, Loaded { mut writer, data, ends }) = database(path, options, id, said)?;
     let last = writer.last;
     if ends == LogEnds::InTheMiddle {
@@ -79,29 +83,8 @@ pub(super) fn open(path: &Path, options: &RocksOptions) -> Result<RocksStore, St
         syncing: Mutex::default(),
         stopped: OnceLock::new(),
         counters: Counters::new(),
-        _lock: lock,
+        lock,
     })
-}
-
-/// What a process that was killed had written may be in the page cache only. It is called durable from now on,
-/// and later syncs concern later log files.
-fn sync_logs(database: &Path) -> Result<(), StoreError> {
-    let doing = "syncing the log of the last run";
-    let synced = || -> std::io::Result<()> {
-        for entry in std::fs::read_dir(database)? {
-            let path = entry?.path();
-            if is_segment(&path) || path.extension().is_some_and(|extension| extension == "log") {
-                File::open(path)?.sync_all()?;
-            }
-        }
-        Ok(())
-    };
-    match synced() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(StoreError::damaged("the database", "its folder is missing"))
-        }
-        other => other.map_err(|e| StoreError::of_io(doing, &e)),
-    }
 }
 
 /// Opens the database with what its log holds up to the first damage. If the marker says that more was
@@ -120,7 +103,6 @@ fn database(
         let loaded = load(&db, &database, options, id)?;
         return Ok((db, loaded));
     };
-    sync_logs(&database)?;
     before::keep(path)?;
     failpoint::pass("open-kept");
     let opened = Db::open(&database, options, Missing::Refuse)
