@@ -34,8 +34,9 @@ COPY docker/rabbitmqctl /usr/local/bin/rabbitmq-streams
 COPY docker/rabbitmqctl /usr/local/bin/rabbitmq-upgrade
 COPY docker/rabbitmq.conf /etc/rabbitmq/rabbitmq.conf
 COPY docker/conf.d /etc/rabbitmq/conf.d
-# Where RabbitMQ's image has them. The directory does not depend on the name of the host, which changes with containers.
-ENV LEVERET_DATA_DIR=/var/lib/rabbitmq/data \
+# Where RabbitMQ's image has them. Data goes to /var/lib/rabbitmq/mnesia/leveret, so a mount on either parent keeps it. The
+# program chooses the directory, not the entrypoint, because `docker exec` and the health check bypass the entrypoint.
+ENV LEVERET_CONTAINER_VOLUME=/var/lib/rabbitmq \
     RABBITMQ_CONFIG_FILE=/etc/rabbitmq/rabbitmq.conf \
     RABBITMQ_CONFIG_FILES=/etc/rabbitmq/conf.d
 VOLUME /var/lib/rabbitmq

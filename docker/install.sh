@@ -10,9 +10,10 @@ fi
 if ! grep -q '^rabbitmq:' "$ROOT/etc/passwd"; then
     echo "rabbitmq:x:$id:$id:leveret:/var/lib/rabbitmq:/usr/sbin/nologin" >>"$ROOT/etc/passwd"
 fi
-for directory in /var/lib/rabbitmq /var/lib/rabbitmq/data /etc/rabbitmq /etc/rabbitmq/conf.d; do
+# A new volume takes its owner from the directory that it is mounted on, so `mnesia` has to exist in the image.
+for directory in /var/lib/rabbitmq /var/lib/rabbitmq/mnesia /etc/rabbitmq /etc/rabbitmq/conf.d; do
     mkdir -p "$ROOT$directory"
     chown "$id:$id" "$ROOT$directory"
 done
 # Nobody else reads the messages.
-chmod 700 "$ROOT/var/lib/rabbitmq/data"
+chmod 700 "$ROOT/var/lib/rabbitmq/mnesia"

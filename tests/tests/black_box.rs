@@ -11,6 +11,7 @@ mod ctl;
 mod dashboards;
 mod disk_errors;
 mod docker;
+mod docker_volume;
 mod durability;
 mod faults;
 mod full_disk;

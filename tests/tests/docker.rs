@@ -165,7 +165,7 @@ fn the_image_is_prepared_with_a_user_and_directories_of_its_own() {
     assert!(users.starts_with("rabbitmq:x:999:999:"), "{users}");
     assert_eq!(instruction("USER"), ["rabbitmq"]);
     use std::os::unix::fs::MetadataExt as _;
-    let data = fs::metadata(folder.path().join("var/lib/rabbitmq/data")).unwrap();
+    let data = fs::metadata(folder.path().join("var/lib/rabbitmq/mnesia")).unwrap();
     assert_eq!((data.uid(), data.mode() & 0o777), (999, 0o700));
 }
 

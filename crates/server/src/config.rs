@@ -3,6 +3,7 @@
 //! does, its default, what it costs and when to change it. How the layers are put together is in
 //! [`load`].
 
+pub(crate) mod data_location;
 mod default_queue_type;
 mod environment;
 pub mod load;

@@ -3,10 +3,12 @@
 
 use crate::backup::restore_to;
 use crate::cluster::is_member;
+use crate::config::{Config, data_location};
 use crate::control::{BACKUP, BackupDone, BackupRequest};
 use crate::ctl::client::Target;
 use crate::ctl::progress;
 use crate::data_dir::DataDir;
+use crate::program::environment;
 use crate::server::{MESSAGES, META, topology_in};
 use anyhow::Context as _;
 use clap::Args;
@@ -18,21 +20,34 @@ use std::process::ExitCode;
 /// Which data directory.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DataArgs {
-    /// Directory that holds everything the broker keeps.
-    #[arg(long, value_name = "DIR", default_value = "./data", env = "LEVERET_DATA_DIR")]
-    data_dir: PathBuf,
+    /// Directory that holds everything the broker keeps [default: the one that the environment gives a broker, or ./data].
+    #[arg(long, value_name = "DIR", env = "LEVERET_DATA_DIR")]
+    data_dir: Option<PathBuf>,
 }
 
 impl DataArgs {
     /// Takes the directory, which must be there, for as long as the command works on it.
     fn take(&self) -> anyhow::Result<DataDir> {
-        if !self.data_dir.join(MESSAGES).is_dir() {
+        let data_dir = self.data_dir.clone().map_or_else(default_data_dir, Ok)?;
+        if !data_dir.join(MESSAGES).is_dir() {
             anyhow::bail!(
                 "{} is not the data directory of a broker; name it with --data-dir",
-                self.data_dir.display()
+                data_dir.display()
             );
         }
-        Ok(DataDir::take(&self.data_dir)?)
+        Ok(DataDir::take(&data_dir)?)
+    }
+}
+
+fn default_data_dir() -> anyhow::Result<PathBuf> {
+    match data_location::candidates(&environment().collect::<Vec<_>>()).as_slice() {
+        [] => Ok(Config::default().data_dir),
+        [only] => Ok(only.clone()),
+        [one, other, ..] => anyhow::bail!(
+            "both {} and {} may hold data; name one with --data-dir",
+            one.display(),
+            other.display()
+        ),
     }
 }
 
@@ -184,7 +199,7 @@ mod tests {
         std::fs::write(&log, bytes).unwrap();
         let refused = topology_in(&data_dir).err().unwrap().to_string();
         assert!(refused.contains("leveret repair"), "{refused}");
-        mend(&DataArgs { data_dir: data_dir.clone() }).unwrap();
+        mend(&DataArgs { data_dir: Some(data_dir.clone()) }).unwrap();
         assert!(topology_in(&data_dir).unwrap().user("guest").is_some());
         std::fs::remove_dir_all(&data_dir).unwrap();
     }

@@ -10,12 +10,10 @@ use toml::{Table, Value};
 const PREFIX: &str = "RABBITMQ_";
 
 /// Variables that are a key of leveret's by another name.
-const SAME: [(&str, &str); 5] = [
+const SAME: [(&str, &str); 3] = [
     ("DEFAULT_PASS", "auth.default_pass"),
     ("DEFAULT_USER", "auth.default_user"),
     ("DEFAULT_VHOST", "auth.default_vhost"),
-    ("MNESIA_DIR", "data_dir"),
-    ("NODENAME", "node_name"),
 ];
 
 /// Variables whose value is in the file that they name, as secrets are given to containers.
@@ -66,6 +64,19 @@ impl Environment {
         Some(PathBuf::from(named.strip_suffix("*.conf").unwrap_or(named)))
     }
 
+    /// The data directory outside the container image, if a variable names it.
+    pub(super) fn data_dir(&self, host: &str) -> Option<PathBuf> {
+        let node = self.node_name(host).unwrap_or_else(|| "rabbit".to_owned());
+        let below_base = self.get("MNESIA_BASE").map(|base| Path::new(base).join(node));
+        self.get("MNESIA_DIR").map(PathBuf::from).or(below_base)
+    }
+
+    // rabbitmq: without a host the node is one of this machine
+    fn node_name(&self, host: &str) -> Option<String> {
+        let name = self.get("NODENAME")?;
+        Some(if name.contains('@') { name.to_owned() } else { format!("{name}@{host}") })
+    }
+
     /// What files of RabbitMQ may say otherwise.
     // rabbitmq: RABBITMQ_NODE_PORT and RABBITMQ_NODE_IP_ADDRESS give way to listeners.tcp
     pub(super) fn below_files(&self) -> Table {
@@ -106,14 +117,11 @@ impl Environment {
             let value = parse_variable(text, kind(path)).map_err(|reason| bad(name, reason))?;
             put(&mut table, path, value);
         }
-        // rabbitmq: without a host the node is one of this machine
-        if let Some(name) = self.get("NODENAME").filter(|name| !name.contains('@')) {
-            put(&mut table, "node_name", Value::String(format!("{name}@{host}")));
+        if let Some(name) = self.node_name(host) {
+            put(&mut table, "node_name", Value::String(name));
         }
-        if let (Some(base), None) = (self.get("MNESIA_BASE"), self.get("MNESIA_DIR")) {
-            let node = table.get("node_name").and_then(Value::as_str).unwrap_or("rabbit");
-            let data = Path::new(base).join(node).to_string_lossy().into_owned();
-            put(&mut table, "data_dir", Value::String(data));
+        if let Some(data) = self.data_dir(host) {
+            put(&mut table, "data_dir", Value::String(data.to_string_lossy().into_owned()));
         }
         if self.get("SSL_CERTFILE").is_some() && self.get("SSL_KEYFILE").is_some() {
             let everywhere = Value::String("*:5671".to_owned());

@@ -2,6 +2,7 @@
 //! over it the environment (RabbitMQ's variables, then leveret's), over it the flags. A key that does not exist is an error that names the nearest one, because a
 //! setting that silently has no effect is found too late.
 
+use super::data_location::{self, Container};
 use super::environment::Environment;
 use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, rabbitmq};
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use toml::{Table, Value};
 pub const ENVIRONMENT_PREFIX: &str = "LEVERET_";
 
 /// Variables with the prefix that are not keys of the file.
-const OTHER_VARIABLES: [&str; 1] = ["LEVERET_CONFIG"];
+const OTHER_VARIABLES: [&str; 2] = ["LEVERET_CONFIG", data_location::VOLUME];
 
 /// What was given on the command line; what is `None` or empty was not.
 #[derive(Clone, Debug, Default)]
@@ -127,15 +128,27 @@ pub fn load(
         merge(&mut table, read_file(path, &known)?);
     }
     let host = host_name();
-    merge(&mut table, rabbitmq.above_files(|path| leaf(&known, path), &host)?);
+    let container = Container::of(&environment);
+    let mut variables = rabbitmq.above_files(|path| leaf(&known, path), &host)?;
+    if container.is_some() {
+        // There RabbitMQ's variables only say where the default is.
+        variables.remove("data_dir");
+    }
+    merge(&mut table, variables);
     warnings.extend(overlay_environment(&mut table, environment, &known)?);
     overlay_flags(&mut table, flags);
+    let names_data_dir = table.contains_key("data_dir");
     let mut config: Config = table.try_into().map_err(|source: toml::de::Error| {
         ConfigError::Unusable { key: "configuration", reason: source.message().to_owned() }
     })?;
     if config.node_name.is_empty() {
         config.node_name = format!("rabbit@{host}");
     }
+    if let Some(container) = container {
+        let explicit = names_data_dir.then(|| config.data_dir.clone());
+        config.data_dir = container.data_dir(explicit, &mut warnings)?;
+    }
+    warnings.extend(data_location::rabbitmq_data_near(&config.data_dir));
     check(&config)?;
     Ok(Loaded { config, warnings })
 }
@@ -376,7 +389,7 @@ fn overlay_flags(table: &mut Table, flags: &Flags) {
     }
 }
 
-fn host_name() -> String {
+pub(super) fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let short = name.split('.').next().unwrap_or_default();
     if short.is_empty() { "localhost".to_owned() } else { short.to_owned() }

@@ -3,7 +3,9 @@
 mod remote;
 
 use super::failure::Failure;
+use crate::config::data_location;
 use crate::control::{HERE_ONLY, SOCKET};
+use crate::program::environment;
 use crate::tls::TlsError;
 use anyhow::{Context as _, bail};
 use axum::body::{Body, to_bytes};
@@ -14,7 +16,7 @@ use leveret_management::WARNING;
 use remote::{Remote, Trust};
 use serde_json::Value;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
@@ -32,15 +34,10 @@ const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 /// Which broker.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Target {
-    /// Data directory of a broker on this machine. Without one here, that of the Debian package is taken.
-    #[arg(
-        long,
-        value_name = "DIR",
-        default_value = DATA_DIR,
-        env = "LEVERET_DATA_DIR",
-        global = true
-    )]
-    data_dir: PathBuf,
+    /// Data directory of a broker on this machine [default: the one that the environment gives a broker, ./data, or that of the
+    /// Debian package].
+    #[arg(long, value_name = "DIR", env = "LEVERET_DATA_DIR", global = true)]
+    data_dir: Option<PathBuf>,
     /// Management address of a broker anywhere, instead: http://USER:PASSWORD@HOST:15672, or https://... with port 15671.
     #[arg(long, value_name = "URL", env = "LEVERET_URL", global = true)]
     url: Option<String>,
@@ -96,10 +93,13 @@ impl Target {
     }
 
     fn socket(&self) -> PathBuf {
-        let (named, installed) =
-            (self.data_dir.join(SOCKET), Path::new(DATA_DIR_INSTALLED).join(SOCKET));
-        let meant = self.data_dir == Path::new(DATA_DIR) && !named.exists() && installed.exists();
-        if meant { installed } else { named }
+        if let Some(named) = &self.data_dir {
+            return named.join(SOCKET);
+        }
+        let mut directories = data_location::candidates(&environment().collect::<Vec<_>>());
+        directories.extend([DATA_DIR, DATA_DIR_INSTALLED].map(PathBuf::from));
+        let in_use = directories.iter().position(|directory| directory.join(SOCKET).exists());
+        directories[in_use.unwrap_or(0)].join(SOCKET)
     }
 
     /// Asks for what can be refused, and makes an error of a refusal.

@@ -22,6 +22,7 @@ const URL: &str = "amqp://guest:guest@127.0.0.1:5672/%2f";
 pub(super) fn check(checkout: &Checkout, daemon: &Daemon, scratch: &Path) -> anyhow::Result<()> {
     build(checkout, daemon, scratch)?;
     serve_pika(checkout, daemon)?;
+    replace_the_container(daemon)?;
     form_a_cluster(checkout, daemon, scratch)
 }
 
@@ -84,6 +85,27 @@ fn serve_pika(checkout: &Checkout, daemon: &Daemon) -> anyhow::Result<()> {
         bail!("after a restart there is {kept:?}");
     }
     daemon.does(&["rm", "-f", "-v", "broker"]).map(drop)
+}
+
+/// With a volume on `mnesia` alone, a message outlives its container and the container's host name.
+fn replace_the_container(daemon: &Daemon) -> anyhow::Result<()> {
+    let start = |name: &str| {
+        let mut run = daemon.docker(&["run", "-d", "--name", name, "--hostname", name]);
+        said(run.args(["-p", "5672:5672", "-v", "mnesia:/var/lib/rabbitmq/mnesia", "leveret"]))?;
+        eventually("a broker", || daemon.does(&["exec", name, "rabbitmqctl", "list_queues"]))
+    };
+    start("first")?;
+    said(daemon.outside("amqp-declare-queue").args(["-u", URL, "-d", "-q", "kept"]))?;
+    said(daemon.outside("amqp-publish").args(["-u", URL, "-p", "-r", "kept", "-b", "kept"]))?;
+    daemon.does(&["stop", "first"])?;
+    daemon.does(&["rm", "-v", "first"])?;
+    start("second")?;
+    let kept = said(daemon.outside("amqp-get").args(["-u", URL, "-q", "kept"]))?;
+    if kept != "kept" {
+        bail!("the second container has {kept:?}");
+    }
+    daemon.does(&["rm", "-f", "-v", "second"])?;
+    daemon.does(&["volume", "rm", "mnesia"]).map(drop)
 }
 
 /// Three containers find each other, a message goes through two of them, and nothing confirmed is lost when leaders are killed.

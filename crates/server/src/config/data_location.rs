@@ -1,0 +1,179 @@
+//! Chooses the data directory in the container image, and finds it again for commands such as `leveret ctl`.
+//!
+//! The image names its volume in [`VOLUME`]. Unless one of leveret's own settings names a directory, data goes to `leveret`
+//! below RabbitMQ's `mnesia` directory: both customary mounts cover that path, it does not depend on the host name, and it is
+//! not a node directory of RabbitMQ. A volume with data in `data`, the directory of version 0.1.0, keeps using it.
+
+use super::environment::Environment;
+use super::load::{ConfigError, host_name};
+use crate::server::{MESSAGES, META};
+use std::path::{Path, PathBuf};
+
+/// The variable that the container image sets to its volume.
+pub(super) const VOLUME: &str = "LEVERET_CONTAINER_VOLUME";
+
+/// The data directory of the 0.1.0 image, relative to the volume.
+const LEGACY: &str = "data";
+
+/// The default of `RABBITMQ_MNESIA_BASE`, relative to the volume.
+const MNESIA: &str = "mnesia";
+
+/// The data directory, relative to `RABBITMQ_MNESIA_BASE`. RabbitMQ's node directories have an `@` in their names.
+const OWN: &str = "leveret";
+
+/// A directory holds a broker's data if it has one of these.
+const CONTENTS: [&str; 4] = [MESSAGES, META, "cluster.json", "cluster.joining"];
+
+/// The directories of a container that may hold the data.
+#[derive(Debug)]
+pub(super) struct Container {
+    legacy: PathBuf,
+    /// Where new data goes without RabbitMQ's variables.
+    usual: PathBuf,
+    /// Where new data goes.
+    current: PathBuf,
+    mount_points: Vec<PathBuf>,
+}
+
+impl Container {
+    /// `None` outside the container image.
+    pub(super) fn of(environment: &[(String, String)]) -> Option<Self> {
+        let path = |name| variable(environment, name).map(PathBuf::from);
+        let volume = path(VOLUME)?;
+        let usual = volume.join(MNESIA).join(OWN);
+        let below_base = path("RABBITMQ_MNESIA_BASE").map(|base| base.join(OWN));
+        let current = path("RABBITMQ_MNESIA_DIR").or(below_base).unwrap_or_else(|| usual.clone());
+        Some(Self { legacy: volume.join(LEGACY), usual, current, mount_points: mount_points() })
+    }
+
+    /// The data directory, given the one that leveret's own settings name.
+    ///
+    /// # Errors
+    /// When two directories hold data, or one cannot be inspected: a guess could start a broker without its messages.
+    pub(super) fn data_dir(
+        &self,
+        explicit: Option<PathBuf>,
+        warnings: &mut Vec<String>,
+    ) -> Result<PathBuf, ConfigError> {
+        let chosen = explicit.map_or_else(|| self.choose(warnings), Ok)?;
+        let is_used = |directory: &&PathBuf| has_data(directory).unwrap_or(false);
+        if !is_used(&&chosen)
+            && let Some(other) =
+                [&self.legacy, &self.current, &self.usual].into_iter().find(is_used)
+        {
+            let (chosen, other) = (chosen.display(), other.display());
+            warnings.push(format!(
+                "the data directory {chosen} is new, and the data in {other} is not used; set LEVERET_DATA_DIR={other} to use it"
+            ));
+        }
+        Ok(chosen)
+    }
+
+    fn choose(&self, warnings: &mut Vec<String>) -> Result<PathBuf, ConfigError> {
+        let (legacy, current) = (self.legacy.display(), self.current.display());
+        let is_same = self.legacy.canonicalize().ok() == self.current.canonicalize().ok();
+        let chosen = match (has_data(&self.legacy)?, has_data(&self.current)?) {
+            (true, true) if !is_same => {
+                return Err(unusable(format!(
+                    "both {legacy} and {current} hold data; move one of them away, or choose one with LEVERET_DATA_DIR"
+                )));
+            }
+            (_, true) => &self.current,
+            (true, false) => {
+                if self.current_is_provided() && !self.is_mounted(&self.legacy) {
+                    warnings.push(format!(
+                        "the existing data in {legacy} is used, not {current}; if only the latter outlives this container, stop \
+                         the broker and move the data there"
+                    ));
+                }
+                &self.legacy
+            }
+            // An empty `data` is left over from the old image, unless a volume was mounted there to receive the data.
+            (false, false) if self.is_mounted(&self.legacy) && !self.current_is_provided() => {
+                &self.legacy
+            }
+            (false, false) => &self.current,
+        };
+        Ok(chosen.clone())
+    }
+
+    /// Whether the operator has asked for the current directory, with a variable or a mount.
+    fn current_is_provided(&self) -> bool {
+        self.current != self.usual || self.usual.ancestors().take(2).any(|at| self.is_mounted(at))
+    }
+
+    fn is_mounted(&self, directory: &Path) -> bool {
+        self.mount_points.iter().any(|point| point == directory)
+    }
+}
+
+/// The directories in which a broker with this environment and no flags keeps its data: one, unless it would refuse to start
+/// because two hold data, and none if nothing names one. The caller has already handled `LEVERET_DATA_DIR`.
+pub(crate) fn candidates(environment: &[(String, String)]) -> Vec<PathBuf> {
+    // A command may lack the right to read the file; the broker reports any error in it.
+    let file = variable(environment, "LEVERET_CONFIG").and_then(|file| {
+        let table: toml::Table = toml::from_str(&std::fs::read_to_string(file).ok()?).ok()?;
+        table.get("data_dir")?.as_str().map(PathBuf::from)
+    });
+    match Container::of(environment) {
+        Some(container) => match container.data_dir(file, &mut Vec::new()) {
+            Ok(directory) => vec![directory],
+            Err(_) => vec![container.current, container.legacy],
+        },
+        None => Environment::of(environment).data_dir(&host_name()).or(file).into_iter().collect(),
+    }
+}
+
+/// A warning for a new data directory in or beside RabbitMQ's data, which leveret cannot read.
+pub(super) fn rabbitmq_data_near(data_dir: &Path) -> Option<String> {
+    if has_data(data_dir).unwrap_or(true) {
+        return None;
+    }
+    let parent = data_dir.parent()?;
+    let lists = [parent.to_owned(), parent.join(MNESIA)].map(std::fs::read_dir);
+    let neighbours = lists.into_iter().flatten().flatten().flatten();
+    let nodes = neighbours.filter(|entry| entry.file_name().to_string_lossy().contains('@'));
+    let mut directories = std::iter::once(data_dir.to_owned()).chain(nodes.map(|node| node.path()));
+    let found = directories.find(|directory| directory.join("msg_stores").is_dir())?;
+    Some(format!(
+        "{} holds data of RabbitMQ, which leveret neither reads nor changes; `leveret migrate` moves definitions and messages \
+         from a running RabbitMQ",
+        found.display()
+    ))
+}
+
+fn has_data(directory: &Path) -> Result<bool, ConfigError> {
+    for name in CONTENTS {
+        match directory.join(name).try_exists() {
+            Ok(false) => {}
+            Ok(true) => return Ok(true),
+            Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => break,
+            Err(error) => {
+                return Err(unusable(format!(
+                    "cannot tell whether {} holds data: {error}; correct that, or choose a directory with LEVERET_DATA_DIR",
+                    directory.display()
+                )));
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn unusable(reason: String) -> ConfigError {
+    ConfigError::Unusable { key: "data_dir", reason }
+}
+
+/// The value of a variable; an empty one counts as absent.
+fn variable<'a>(environment: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    let (_, value) = environment.iter().find(|(key, value)| key == name && !value.is_empty())?;
+    Some(value)
+}
+
+/// Device numbers cannot tell these: Docker's volumes usually share one file system.
+fn mount_points() -> Vec<PathBuf> {
+    let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from).collect()
+}
+
+#[cfg(test)]
+mod tests;

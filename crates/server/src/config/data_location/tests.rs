@@ -1,0 +1,110 @@
+//! The data directory that the broker and the commands choose for each state of a volume.
+
+use super::*;
+use crate::config::Flags;
+use crate::config::load::{Loaded, load};
+
+/// A temporary directory in the place of the image's volume.
+struct Volume(PathBuf);
+
+impl Volume {
+    fn with(test: &str, directories: &[&str]) -> Self {
+        let path = std::env::temp_dir().join(format!("leveret-{test}-{}", std::process::id()));
+        std::fs::create_dir_all(&path).unwrap();
+        for directory in directories {
+            std::fs::create_dir_all(path.join(directory)).unwrap();
+        }
+        Self(path)
+    }
+
+    /// The image's environment with further variables, whose values are paths in the volume.
+    fn environment(&self, paths: &[(&str, &str)]) -> Vec<(String, String)> {
+        let all = [(VOLUME, "")].into_iter().chain(paths.iter().copied());
+        let mut all: Vec<_> = all
+            .map(|(name, path)| (name.into(), self.0.join(path).display().to_string()))
+            .collect();
+        all.push(("RABBITMQ_NODENAME".into(), "rabbit".into()));
+        all
+    }
+
+    fn load(&self, paths: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
+        let environment = self.environment(paths);
+        let file = variable(&environment, "LEVERET_CONFIG").map(PathBuf::from);
+        load(file.as_deref(), environment, &Flags::default(), None)
+    }
+
+    /// Asserts that the broker and the commands choose `expected`, and returns the broker's warnings.
+    #[track_caller]
+    fn expect(&self, paths: &[(&str, &str)], expected: &str) -> String {
+        let loaded = self.load(paths).unwrap();
+        assert_eq!(loaded.config.data_dir, self.0.join(expected));
+        assert_eq!(candidates(&self.environment(paths)), [self.0.join(expected)]);
+        loaded.warnings.join("\n")
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+const BASE: (&str, &str) = ("RABBITMQ_MNESIA_BASE", "base");
+
+#[test]
+fn new_data_goes_below_mnesia_or_where_rabbitmq_variables_point() {
+    let volume = Volume::with("new-volume", &["data"]);
+    assert_eq!(volume.expect(&[], "mnesia/leveret"), "");
+    volume.expect(&[BASE], "base/leveret");
+    volume.expect(&[BASE, ("RABBITMQ_MNESIA_DIR", "node")], "node");
+}
+
+#[test]
+fn a_volume_of_the_old_image_keeps_its_directory() {
+    let volume = Volume::with("old-volume", &["data/meta", "mnesia/leveret"]);
+    assert_eq!(volume.expect(&[], "data"), "");
+    assert!(volume.expect(&[BASE], "data").contains("move the data there"));
+}
+
+#[test]
+fn data_in_both_directories_stops_the_start_until_one_is_chosen() {
+    let volume = Volume::with("both", &["data/meta", "mnesia/leveret/messages"]);
+    let refused = volume.load(&[]).unwrap_err().to_string();
+    assert!(refused.contains("/data and") && refused.contains("mnesia/leveret"), "{refused}");
+    assert_eq!(candidates(&volume.environment(&[])).len(), 2);
+    let chosen = volume.load(&[("LEVERET_DATA_DIR", "data")]).unwrap();
+    assert_eq!((chosen.config.data_dir, chosen.warnings), (volume.0.join("data"), Vec::new()));
+    // Two names of one directory are no conflict.
+    volume.expect(&[("RABBITMQ_MNESIA_DIR", "data")], "data");
+}
+
+#[test]
+fn an_explicit_directory_wins_and_unused_data_is_reported() {
+    let volume = Volume::with("explicit", &["data/meta"]);
+    let file = format!("data_dir = '{}'", volume.0.join("own").display());
+    std::fs::write(volume.0.join("own.toml"), file).unwrap();
+    let warnings = volume.expect(&[BASE, ("LEVERET_CONFIG", "own.toml")], "own");
+    assert!(warnings.contains("/data is not used"), "{warnings}");
+    let flags = Flags { data_dir: Some("/flag".into()), ..Flags::default() };
+    let loaded = load(None, volume.environment(&[("LEVERET_DATA_DIR", "own")]), &flags, None);
+    assert_eq!(loaded.unwrap().config.data_dir, Path::new("/flag"));
+}
+
+#[test]
+fn an_empty_volume_mounted_on_data_is_used_unless_mnesia_is_mounted_too() {
+    let volume = Volume::with("mounted", &["data", "mnesia"]);
+    for (mounts, expected) in [(&["data"][..], "data"), (&["data", "mnesia"], "mnesia/leveret")] {
+        let mut container = Container::of(&volume.environment(&[])).unwrap();
+        container.mount_points = mounts.iter().map(|mount| volume.0.join(mount)).collect();
+        assert_eq!(container.data_dir(None, &mut Vec::new()).unwrap(), volume.0.join(expected));
+    }
+}
+
+#[test]
+fn data_of_rabbitmq_is_reported_at_the_first_start() {
+    let volume = Volume::with("rabbitmq", &["mnesia/rabbit@old/msg_stores"]);
+    let warnings = volume.expect(&[], "mnesia/leveret");
+    assert!(warnings.contains("rabbit@old") && warnings.contains("leveret migrate"), "{warnings}");
+    std::fs::create_dir_all(volume.0.join("mnesia/leveret/meta")).unwrap();
+    assert_eq!(volume.expect(&[], "mnesia/leveret"), "");
+}
