@@ -20,6 +20,7 @@ mod kill;
 mod limits;
 mod memory;
 mod migrate;
+mod migrate_sources;
 mod mirrors;
 mod oauth2;
 mod order;

@@ -218,6 +218,10 @@ pub trait Propose: Send + Sync {
         queue: &'a str,
         messages: Vec<PutMessage>,
     ) -> BoxFuture<'a, Result<(), HandRefused>>;
+    /// Bytes of the largest message body that the broker accepts; 0 if that is not known.
+    fn message_bytes_max(&self) -> usize {
+        0
+    }
     /// Begins to move messages, and returns the number of the work; `None` while there is too much of it under way.
     fn redrive(&self, wanted: Redrive) -> Option<u64>;
     /// Now, by the clock of the process.

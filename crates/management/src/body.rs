@@ -47,8 +47,15 @@ impl FromRequest<Arc<State>> for Fields {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &Arc<State>) -> Result<Self, ApiError> {
+        Self::read(request, state.body_bytes_max).await
+    }
+}
+
+impl Fields {
+    /// Reads a body of at most `bytes_max`.
+    pub(crate) async fn read(request: Request, bytes_max: usize) -> Result<Self, ApiError> {
         let boundary = boundary(request.headers());
-        let read = read(request.into_body(), state.body_bytes_max);
+        let read = read(request.into_body(), bytes_max);
         let bytes = tokio::time::timeout(BODY_TIME_MAX, read)
             .await
             .map_err(|_| ApiError::bad_request("The request body took too long"))?

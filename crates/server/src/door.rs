@@ -30,12 +30,14 @@ pub(crate) struct Door {
     pub(crate) clock: Arc<Clock>,
     redrives: Redrives,
     beginnings: Beginnings,
+    message_bytes_max: usize,
 }
 
 impl Door {
     pub(crate) fn new(node: Arc<Node>, clock: Arc<Clock>, config: &Config) -> Self {
         let redrives = Redrives::new(Arc::clone(&node), Arc::clone(&clock));
-        Self { node, clock, redrives, beginnings: Beginnings::new(config) }
+        let message_bytes_max = config.amqp.max_message_size.0 as usize;
+        Self { node, clock, redrives, beginnings: Beginnings::new(config), message_bytes_max }
     }
 
     async fn wait_for(&self, command: Command) -> Result<Outcome, BrokerError> {
@@ -154,6 +156,10 @@ impl Propose for Door {
         messages: Vec<PutMessage>,
     ) -> BoxFuture<'a, Result<(), HandRefused>> {
         Box::pin(inside::put(&self.node, &self.clock, vhost, queue, messages))
+    }
+
+    fn message_bytes_max(&self) -> usize {
+        self.message_bytes_max
     }
 
     fn redrive(&self, wanted: Redrive) -> Option<u64> {

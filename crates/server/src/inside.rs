@@ -20,6 +20,10 @@ use std::time::Duration;
 /// and a mirror may be slow; RabbitMQ waits five seconds.
 const TIME_MAX: Duration = Duration::from_secs(10);
 
+/// How long a batch of a migration may wait for its confirms. It may be one message of the largest size, and a timeout makes
+/// the next run store it a second time.
+const PUT_TIME_MAX: Duration = Duration::from_secs(120);
+
 /// Payload kept for one request to get messages, in bytes: they are all in memory until the answer is
 /// written. Beyond it fewer messages are got than were asked for.
 const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -100,10 +104,10 @@ pub(crate) async fn put(
                 Said::Method(_) | Said::Header { .. } | Said::Body(_) => {}
             }
         }
-        client.close().await;
+        // Dropping the client disconnects it. An orderly close could wait for an alarm to end, and the messages are confirmed.
         Ok(())
     };
-    within(work).await
+    within_limit(PUT_TIME_MAX, work).await
 }
 
 /// Gets messages, and settles them as was asked.
@@ -112,9 +116,9 @@ pub(crate) async fn get(
     clock: &Arc<Clock>,
     wanted: HandGet,
 ) -> Result<Vec<HandGot>, HandRefused> {
+    let mut got = Vec::new();
     let work = async {
         let mut client = Client::open(node, clock, &wanted.user, &wanted.vhost).await?;
-        let mut got = Vec::new();
         let mut kept = 0;
         let mut last = 0;
         while (got.len() as u64) < wanted.count.min(GOT_MAX) && kept < KEPT_BYTES_MAX {
@@ -129,9 +133,12 @@ pub(crate) async fn get(
             client.send(|out, _| settle(out, wanted.settle, last));
         }
         client.close().await;
-        Ok(got)
+        Ok(())
     };
-    within(work).await
+    let outcome = within(work).await;
+    // These have left the queue already, so an error in their place would lose them.
+    let are_removed = wanted.settle == HandSettle::Ack && !got.is_empty();
+    if are_removed { Ok(got) } else { outcome.map(|()| got) }
 }
 
 /// Looks at messages, and leaves them as they are; waits for those that are on disk.
@@ -167,7 +174,14 @@ pub(crate) async fn peek(
 }
 
 async fn within<T>(work: impl Future<Output = Result<T, HandRefused>>) -> Result<T, HandRefused> {
-    match tokio::time::timeout(TIME_MAX, work).await {
+    within_limit(TIME_MAX, work).await
+}
+
+async fn within_limit<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, HandRefused>>,
+) -> Result<T, HandRefused> {
+    match tokio::time::timeout(limit, work).await {
         Ok(outcome) => outcome,
         Err(_) => Err(HandRefused { code: 541, text: "timeout".to_owned() }),
     }

@@ -1,24 +1,24 @@
 //! `leveret migrate`: takes over what another broker has. First its definitions, then its messages: each is taken from
 //! there, put into the queue of the same name here with the address it had, and acknowledged there once it is on disk here.
 
+mod connection;
+mod give_back;
+mod sink;
 mod source;
 
 use crate::ctl::client::Target;
-use crate::ctl::{progress, segment};
+use crate::ctl::progress;
 use crate::perf::uri::Uri;
 use anyhow::{Context as _, bail};
 use clap::Args;
+use connection::{Endpoint, Message};
+use give_back::GiveBack;
 use hyper::Method;
-use serde_json::{Value, json};
-use source::{Got, Source};
+use serde_json::Value;
+use sink::{BATCH_BYTES, Sink};
+use source::{Next, Source};
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
-
-/// Messages that are under way at once: they are on disk here with one sync.
-const BATCH: usize = 500;
-
-/// Payload bytes that are under way at once, well below what one request may carry.
-const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// Take over definitions and messages of a running RabbitMQ, LavinMQ or leveret.
 ///
@@ -53,14 +53,13 @@ Examples:
 /// Runs the command.
 ///
 /// # Errors
-/// The first thing that goes wrong; what was moved before stays moved.
+/// When the definitions cannot be imported, or any queue is not emptied. A failed queue does not stop the others.
 pub(crate) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let from = args.target.elsewhere(&args.from);
-        let mut definitions =
-            from.get("/api/definitions").await.context("the old broker (--from)")?;
-        let exchanges = from.get("/api/exchanges").await.context("the old broker (--from)")?;
+        let mut definitions = fetch(&from, "/api/definitions", Value::is_object).await?;
+        let exchanges = fetch(&from, "/api/exchanges", Value::is_array).await?;
         add_internal(&mut definitions, &exchanges);
         let import = args.target.call(Method::POST, "/api/definitions", Some(&definitions));
         let look = async || progress::objects(&args.target).await;
@@ -73,6 +72,15 @@ pub(crate) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
         say("Messages stay where they are: --amqp names the address to take them from.\n");
         Ok(ExitCode::SUCCESS)
     })
+}
+
+/// Asks the old broker, and checks that the answer is not that of a login page or another service.
+async fn fetch(from: &Target, path: &str, is_valid: fn(&Value) -> bool) -> anyhow::Result<Value> {
+    let answer = from.get(path).await.context("the old broker (--from)")?;
+    if !is_valid(&answer) {
+        bail!("the old broker (--from): the answer to {path} is not that of a management API");
+    }
+    Ok(answer)
 }
 
 /// Puts in the internal exchanges, which RabbitMQ 4 leaves out of its definitions.
@@ -101,29 +109,34 @@ fn taken(definitions: &Value) -> String {
 }
 
 async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Result<ExitCode> {
-    let queues = from.get("/api/queues").await.context("the old broker (--from)")?;
-    let mut left_behind = Vec::new();
-    for queue in queues.as_array().into_iter().flatten() {
+    let queues = fetch(from, "/api/queues", Value::is_array).await?;
+    let is_wanted = |queue: &&Value| {
+        args.vhost.as_ref().is_none_or(|only| only == text(&queue["vhost"]))
+            && (args.queue.is_empty() || args.queue.iter().any(|only| only == text(&queue["name"])))
+    };
+    let queues: Vec<&Value> = queues.as_array().into_iter().flatten().filter(is_wanted).collect();
+    let is_missing = |name: &&String| !queues.iter().any(|queue| text(&queue["name"]) == *name);
+    let missing = args.queue.iter().filter(is_missing);
+    let mut left_behind: Vec<String> =
+        missing.map(|name| format!("{name}: the old broker has no such queue")).collect();
+    let mut n_moved = 0;
+    for queue in queues {
         let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
-        let wanted = args.vhost.as_ref().is_none_or(|only| only == vhost)
-            && (args.queue.is_empty() || args.queue.iter().any(|only| only == name));
-        if !wanted {
-            continue;
-        }
+        let mut outcome = Outcome::default();
         if let Some(why) = stays(queue) {
-            left_behind.push(format!("{name} in {vhost}: {why}"));
-            continue;
+            outcome.problems.push(why.to_owned());
+        } else if let Err(error) = drain(args, uri, queue, &mut outcome).await {
+            outcome.problems.insert(0, format!("{error:#}"));
+        } else if let Some(n @ 1..) = queue["messages_unacknowledged"].as_u64() {
+            outcome.problems.push(format!("{n} messages that consumers of the old broker hold"));
         }
-        let moved = drain(args, uri, vhost, name).await;
-        let moved = moved.with_context(|| format!("queue {name} in {vhost}"))?;
-        if moved > 0 {
-            say(&format!("{name} in {vhost}: {moved} messages\n"));
+        if outcome.n_moved > 0 {
+            let start = if live() { "\r" } else { "" };
+            say(&format!("{start}{name} in {vhost}: {} messages\n", outcome.n_moved));
         }
-        let unacked = queue["messages_unacknowledged"].as_u64().unwrap_or(0);
-        if unacked > 0 {
-            left_behind.push(format!(
-                "{name} in {vhost}: {unacked} messages that consumers of the old broker hold"
-            ));
+        n_moved += outcome.n_moved;
+        if !outcome.problems.is_empty() {
+            left_behind.push(format!("{name} in {vhost}: {}", outcome.problems.join("; ")));
         }
     }
     if left_behind.is_empty() {
@@ -131,7 +144,18 @@ async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Resul
     }
     say("Not moved:\n");
     left_behind.iter().for_each(|what| say(&format!("  {what}\n")));
-    bail!("not everything was moved; run it again when that is settled")
+    bail!(
+        "not everything was moved: {n_moved} messages moved, {} queues incomplete; the first is {}; run it again when that is settled",
+        left_behind.len(),
+        left_behind[0]
+    )
+}
+
+/// The result for one queue.
+#[derive(Default)]
+struct Outcome {
+    n_moved: u64,
+    problems: Vec<String>,
 }
 
 /// Why the messages of a queue cannot be taken.
@@ -143,26 +167,64 @@ fn stays(queue: &Value) -> Option<&'static str> {
     }
 }
 
-/// Moves everything that is ready in a queue; returns how much that was.
-async fn drain(args: &MigrateArgs, uri: &Uri, vhost: &str, name: &str) -> anyhow::Result<u64> {
-    let mut source = Source::connect(uri, vhost, name, &args.target)?;
-    let path = format!("/api/leveret/queues/{}/{}/messages", segment(vhost), segment(name));
-    let mut moved = 0;
-    loop {
-        let got = source.get(BATCH, BATCH_BYTES)?;
-        let (Some(last), n) = (got.last(), got.len()) else { break };
-        let tag = last.tag;
-        let body = json!({"messages": got.iter().map(Got::to_json).collect::<Vec<_>>()});
-        args.target.call(Method::POST, &path, Some(&body)).await?;
-        source.acknowledge(tag)?;
-        moved += n as u64;
-        progress(name, moved);
+/// Moves the ready messages of a queue, given as the old broker's HTTP API lists it.
+async fn drain(
+    args: &MigrateArgs,
+    uri: &Uri,
+    queue: &Value,
+    outcome: &mut Outcome,
+) -> anyhow::Result<()> {
+    let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
+    let endpoint = Endpoint { uri: uri.in_vhost(vhost), trust: &args.target };
+    let mut source = Source::open(&endpoint, name)?;
+    if source.is_empty() {
+        return source.close();
     }
-    source.close()?;
-    if moved > 0 && live() {
-        say("\r");
+    let mut held = Vec::new();
+    let transfer = async {
+        let sink = Sink::open(&args.target, vhost, name).await?;
+        source.start(queue)?;
+        loop {
+            let is_last = fill(&mut source, &mut held)?;
+            while !held.is_empty() {
+                let n = sink.store(&held).await?;
+                outcome.n_moved += n as u64;
+                source.acknowledge(&held.drain(..n).collect::<Vec<_>>())?;
+                progress(name, outcome.n_moved);
+            }
+            if is_last {
+                return anyhow::Ok(());
+            }
+        }
+    };
+    if let Err(error) = transfer.await {
+        outcome.problems = GiveBack::new(&endpoint, queue).run(source, held);
+        return Err(error);
     }
-    Ok(moved)
+    source.close()
+}
+
+/// Takes messages until they make a batch; returns whether it is the last one.
+fn fill(source: &mut Source, batch: &mut Vec<Message>) -> anyhow::Result<bool> {
+    let mut bytes = 0;
+    while bytes < BATCH_BYTES {
+        match source.next()? {
+            Next::Message(message) => {
+                bytes += message.json_bytes();
+                batch.push(message);
+            }
+            Next::Flush => break,
+            Next::End => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+/// A numeric limit of a queue of the HTTP API: the lower of the argument `x-KEY` and the policy's `KEY`.
+fn limit(queue: &Value, key: &str) -> Option<u64> {
+    let values =
+        [&queue["arguments"][format!("x-{key}")], &queue["effective_policy_definition"][key]];
+    values.into_iter().filter_map(Value::as_u64).min()
 }
 
 fn live() -> bool {
@@ -188,6 +250,7 @@ fn text(value: &Value) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn internal_exchanges_are_taken_once() {

@@ -6,7 +6,7 @@ use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::others::{self, Asked};
-use axum::extract::{Path, State};
+use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
@@ -18,6 +18,9 @@ use leveret_engine::limits::NAME_BYTES_MAX;
 use leveret_engine::view::{PutMessage, Redrive, RedriveFailure, RedriveState, RedriveView};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
+
+/// Bytes that a message needs beside its body: the properties, which fill one frame of the usual size at most, and the address.
+const PUT_OVERHEAD_BYTES: usize = 136 * 1024;
 
 pub(super) async fn list(State(app): State<App>, asked: Asked, caller: Caller) -> Answer {
     caller.policymaker()?;
@@ -189,13 +192,18 @@ fn show_failure(failure: &RedriveFailure) -> Value {
 }
 
 /// Puts messages into a queue as they are: with the exchange and the key that they once came with. For moving in from
-/// another broker.
+/// another broker. A request may exceed `management.max_body_size` by as much as the largest message needs; the answer to an
+/// empty list reports that limit.
 pub(super) async fn put(
     State(app): State<App>,
     Path((vhost, queue)): Path<(String, String)>,
     caller: Caller,
-    fields: Fields,
+    request: Request,
 ) -> Answer {
+    let largest_message = (app.propose.message_bytes_max() + PUT_OVERHEAD_BYTES).div_ceil(3) * 4;
+    let extended = if caller.is_administrator() { largest_message } else { 0 };
+    let request_bytes_max = app.body_bytes_max.max(extended);
+    let fields = Fields::read(request, request_bytes_max).await?;
     caller.administrator()?;
     super::queues::find(&app, &caller, &vhost, &queue)
         .map_err(|error| error.or_missing("queue_not_found"))?;
@@ -204,8 +212,13 @@ pub(super) async fn put(
     };
     let messages = entries.iter().map(message).collect::<Result<Vec<_>, _>>()?;
     let n = messages.len();
+    // The fields hold every body a second time.
+    drop(fields);
     let put = app.propose.put(&vhost, &queue, messages).await;
     put.map_err(|refused| ApiError::bad_request(refused.text))?;
+    if n == 0 {
+        return reply(json!({"put": 0, "request_bytes_max": request_bytes_max}));
+    }
     reply(json!({"put": n}))
 }
 

@@ -74,6 +74,8 @@ impl Target {
                 );
             }
             let remote = Remote::parse(url)?;
+            let path = format!("{}{}", remote.prefix, ask.path);
+            let ask = Ask { path: &path, ..ask };
             let stream = remote.connect().await?;
             let (host, login) = (&remote.address, remote.login.as_deref());
             if !remote.secure {

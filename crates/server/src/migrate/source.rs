@@ -1,175 +1,255 @@
-//! The old broker's end of a migration: gets the messages of one queue, many at once, and acknowledges them when told.
+//! The old broker's end of a migration: takes the messages of one queue and acknowledges them when told.
+//!
+//! It holds at most one prefetch window of unacknowledged messages, and stops only when the queue has no ready ones, so a
+//! migration that succeeds causes no redelivery.
 
-use crate::ctl::client::Target;
-use crate::perf::PerfError;
-use crate::perf::client::{Client, tcp_connect};
-use crate::perf::uri::Uri;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use leveret_codec::amqp::{AMQPClass, basic};
-use leveret_codec::{FrameKind, Method, decode_content_header, decode_method, short_string};
-use serde_json::{Value, json};
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
+use crate::perf::client::SOCKET_TICK;
+use anyhow::bail;
+use leveret_codec::amqp::{AMQPClass, basic, queue};
+use leveret_codec::{put_ack, put_method, put_nack, short_string};
+use serde_json::Value;
 use std::time::Duration;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
-/// Bytes read at once; a frame of the usual size fits several times.
-const BUFFER: usize = 1024 * 1024;
+const CONSUMER_TAG: &str = "leveret-migrate";
 
-/// The channel used.
-const CHANNEL: u16 = 1;
+/// The largest prefetch. It bounds the duplicates after an interruption.
+const PREFETCH_MAX: u16 = 500;
 
-/// Gets that are asked for before their answers are read.
-const PIPELINE: usize = 50;
+/// The prefetch when the old broker does not report the size of its messages.
+const PREFETCH_UNKNOWN_SIZE: u16 = 100;
 
-/// How long the old broker may take for each step of a TLS handshake.
-const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
+/// Bytes that a prefetch window of average messages may have; the old broker holds them in memory.
+const PREFETCH_BYTES: u64 = 16 * 1024 * 1024;
 
-/// A connection to the old broker, with TLS or without.
-trait Stream: Read + Write {}
+/// How long a queue may report ready messages without delivering one before its migration fails.
+const STALL_MAX: Duration = Duration::from_secs(30);
 
-impl<T: Read + Write> Stream for T {}
-
-/// A message of the old broker.
-#[derive(Debug, Default)]
-pub(super) struct Got {
-    pub(super) tag: u64,
-    exchange: String,
-    routing_key: String,
-    properties: Vec<u8>,
-    body: Vec<u8>,
+/// The result of [`Source::next`].
+pub(super) enum Next {
+    Message(Message),
+    /// The messages taken so far must be acknowledged before more can come.
+    Flush,
+    /// No more messages come.
+    End,
 }
 
-impl Got {
-    /// As the API of leveret takes it.
-    pub(super) fn to_json(&self) -> Value {
-        json!({
-            "exchange": self.exchange,
-            "routing_key": self.routing_key,
-            "properties": STANDARD.encode(&self.properties),
-            "payload": STANDARD.encode(&self.body),
-        })
-    }
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum State {
+    /// Consuming; the count is how many more messages are expected.
+    Consuming(u32),
+    /// Consuming, and waiting for the queue's count of ready messages.
+    Counting,
+    /// Waiting for `basic.cancel-ok`.
+    Cancelling,
+    /// Using `basic.get`; the count is how many answers are outstanding.
+    Getting(u16),
+    /// Waiting for the outstanding answers, and asking for no more.
+    LastGets(u16),
+    Ended,
 }
 
 /// A queue of the old broker.
 pub(super) struct Source {
-    client: Client<Box<dyn Stream>>,
+    connection: Connection,
     queue: String,
+    state: State,
+    prefetch: u16,
+    n_unacked: usize,
+    /// Idle time since the last message.
+    stalled: Duration,
+    /// Ready messages and consumers when the queue was opened.
+    n_ready: u32,
+    n_consumers: u32,
 }
 
 impl Source {
-    /// Connects; `trusting` says which certificates are believed.
-    pub(super) fn connect(
-        uri: &Uri,
-        vhost: &str,
-        queue: &str,
-        trusting: &Target,
-    ) -> anyhow::Result<Self> {
-        let uri = uri.in_vhost(vhost);
-        let stream = tcp_connect(&uri)?;
-        let stream: Box<dyn Stream> =
-            if uri.secure { Box::new(secure(stream, &uri, trusting)?) } else { Box::new(stream) };
-        // No heartbeats: nobody would send them while messages are put.
-        let mut client = Client::over(stream, &uri, "leveret migrate", 0, BUFFER)?;
-        client.open_channel(CHANNEL)?;
-        Ok(Self { client, queue: queue.to_owned() })
-    }
-
-    /// Up to `count` messages; none when the queue is empty. Ends early when there are many bytes.
-    pub(super) fn get(&mut self, count: usize, bytes_max: usize) -> Result<Vec<Got>, PerfError> {
-        let mut all = Vec::new();
-        let mut bytes = 0;
-        while all.len() < count && bytes < bytes_max {
-            let before = all.len();
-            self.get_some(PIPELINE.min(count - before), &mut all)?;
-            if all.len() < before + PIPELINE.min(count - before) {
-                break;
-            }
-            bytes = all.iter().map(|got: &Got| got.body.len()).sum();
-        }
-        Ok(all)
-    }
-
-    fn get_some(&mut self, count: usize, all: &mut Vec<Got>) -> Result<(), PerfError> {
-        let get = basic::Get { queue: short_string(&self.queue), no_ack: false };
-        let get = AMQPClass::Basic(basic::AMQPMethod::Get(get));
-        for _ in 0..count {
-            self.client.queue_method(CHANNEL, &get);
-        }
-        self.client.flush()?;
-        let mut answered = 0;
-        let mut open: Option<(Got, Option<u64>)> = None;
-        self.client.until("basic.get", |frame| {
-            match frame.kind {
-                FrameKind::METHOD => match decode_method(frame.payload)? {
-                    Method::Other(AMQPClass::Basic(basic::AMQPMethod::GetOk(ok))) => {
-                        let got = Got {
-                            tag: ok.delivery_tag,
-                            exchange: ok.exchange.to_string(),
-                            routing_key: ok.routing_key.to_string(),
-                            ..Got::default()
-                        };
-                        open = Some((got, None));
-                    }
-                    Method::Other(AMQPClass::Basic(basic::AMQPMethod::GetEmpty(_))) => {
-                        answered += 1
-                    }
-                    _ => {}
-                },
-                FrameKind::HEADER => {
-                    let header = decode_content_header(frame.payload)?;
-                    if let Some((got, left)) = &mut open {
-                        got.properties = header.properties.to_vec();
-                        *left = Some(header.body_size);
-                    }
-                }
-                FrameKind::BODY => {
-                    if let Some((got, Some(left))) = &mut open {
-                        got.body.extend_from_slice(frame.payload);
-                        *left = left.saturating_sub(frame.payload.len() as u64);
-                    }
-                }
-                _ => {}
-            }
-            if matches!(open, Some((_, Some(0))))
-                && let Some((got, _)) = open.take()
+    /// Connects and counts the queue's messages, but takes none.
+    pub(super) fn open(endpoint: &Endpoint<'_>, queue: &str) -> anyhow::Result<Self> {
+        let mut connection = Connection::open(endpoint)?;
+        connection.send(&passive_declare(queue))?;
+        let counts = loop {
+            if let Event::Method(AMQPClass::Queue(queue::AMQPMethod::DeclareOk(counts))) =
+                connection.event()?
             {
-                all.push(got);
-                answered += 1;
+                break counts;
             }
-            Ok((answered == count).then_some(()))
+        };
+        Ok(Self {
+            connection,
+            queue: queue.to_owned(),
+            state: State::Ended,
+            prefetch: 1,
+            n_unacked: 0,
+            stalled: Duration::ZERO,
+            n_ready: counts.message_count,
+            n_consumers: counts.consumer_count,
         })
     }
 
-    /// Acknowledges everything up to a delivery.
-    pub(super) fn acknowledge(&mut self, tag: u64) -> Result<(), PerfError> {
-        let ack = basic::AMQPMethod::Ack(basic::Ack { delivery_tag: tag, multiple: true });
-        self.client.queue_method(CHANNEL, &AMQPClass::Basic(ack));
-        self.client.flush()
+    pub(super) fn is_empty(&self) -> bool {
+        self.n_ready == 0
     }
 
-    /// Ends the connection, once everything that was acknowledged is.
-    pub(super) fn close(self) -> Result<(), PerfError> {
-        self.client.close()
+    /// Starts to take messages. `listed` is the queue as the old broker's HTTP API lists it.
+    pub(super) fn start(&mut self, listed: &Value) -> anyhow::Result<()> {
+        self.prefetch = prefetch(listed);
+        let (is_quorum, is_used) = (listed["type"] == "quorum", self.n_consumers > 0);
+        if is_quorum && is_used && listed["arguments"]["x-single-active-consumer"] == true {
+            bail!("its single active consumer is still connected to the old broker; stop it");
+        }
+        // An auto-delete queue goes with its last consumer, along with any messages that are left. On a classic queue an exclusive
+        // or single active consumer shuts out other consumers, but not `basic.get`.
+        if listed["auto_delete"] == true || (is_used && !is_quorum) {
+            self.state = State::Getting(0);
+            return Ok(());
+        }
+        let qos = basic::Qos { prefetch_count: self.prefetch, global: false };
+        self.send(basic::AMQPMethod::Qos(qos))?;
+        self.state = State::Consuming(self.n_ready);
+        self.send(basic::AMQPMethod::Consume(basic::Consume {
+            queue: short_string(&self.queue),
+            consumer_tag: CONSUMER_TAG.into(),
+            ..basic::Consume::default()
+        }))
+    }
+
+    /// Waits for the next message.
+    pub(super) fn next(&mut self) -> anyhow::Result<Next> {
+        loop {
+            let is_full = self.n_unacked >= usize::from(self.prefetch);
+            match self.state {
+                State::Ended | State::LastGets(0) => return Ok(Next::End),
+                State::Consuming(_) if is_full => return Ok(Next::Flush),
+                State::Consuming(0) | State::Getting(0) if self.n_unacked > 0 => {
+                    return Ok(Next::Flush);
+                }
+                State::Consuming(0) => {
+                    self.connection.send(&passive_declare(&self.queue))?;
+                    self.state = State::Counting;
+                }
+                State::Getting(0) => self.send_gets()?,
+                _ => {}
+            }
+            let event = self.connection.event()?;
+            if let Some(message) = self.handle(event)? {
+                return Ok(Next::Message(message));
+            }
+        }
+    }
+
+    fn handle(&mut self, event: Event) -> anyhow::Result<Option<Message>> {
+        use basic::AMQPMethod::{Cancel, CancelOk, GetEmpty};
+        match (event, self.state) {
+            (Event::Message(message), _) => {
+                match &mut self.state {
+                    State::Consuming(n) => *n = n.saturating_sub(1),
+                    State::Getting(n) | State::LastGets(n) => *n = n.saturating_sub(1),
+                    State::Counting | State::Cancelling | State::Ended => {}
+                }
+                self.n_unacked += 1;
+                self.stalled = Duration::ZERO;
+                return Ok(Some(message));
+            }
+            // The expected messages may have expired or gone to another consumer.
+            (Event::Idle, State::Consuming(_)) => {
+                self.stalled += SOCKET_TICK;
+                self.state = State::Consuming(0);
+            }
+            (
+                Event::Method(AMQPClass::Queue(queue::AMQPMethod::DeclareOk(counts))),
+                State::Counting,
+            ) => match counts.message_count {
+                0 => self.stop()?,
+                n if self.stalled >= STALL_MAX => bail!(
+                    "the old broker has {n} ready messages and delivers none; another consumer may be the active one"
+                ),
+                n => self.state = State::Consuming(n),
+            },
+            (
+                Event::Method(AMQPClass::Basic(GetEmpty(_))),
+                State::Getting(n) | State::LastGets(n),
+            ) => self.state = State::LastGets(n.saturating_sub(1)),
+            (Event::Method(AMQPClass::Basic(CancelOk(_))), _) => self.state = State::Ended,
+            (Event::Method(AMQPClass::Basic(Cancel(_))), _) => {
+                self.state = State::Ended;
+                bail!("the old broker cancelled the consumer; the queue was deleted or is down");
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    fn send_gets(&mut self) -> anyhow::Result<()> {
+        let get = basic::Get { queue: short_string(&self.queue), no_ack: false };
+        let (get, n) = (AMQPClass::Basic(basic::AMQPMethod::Get(get)), self.prefetch);
+        self.connection
+            .send_frames(|out, _| (0..n).for_each(|_| put_method(out, CHANNEL, &get)))?;
+        self.state = State::Getting(n);
+        Ok(())
+    }
+
+    /// Asks for no more messages. [`Source::next`] then yields those in transit, and ends.
+    pub(super) fn stop(&mut self) -> anyhow::Result<()> {
+        match self.state {
+            State::Consuming(_) | State::Counting => {
+                self.state = State::Cancelling;
+                let cancel = basic::Cancel { consumer_tag: CONSUMER_TAG.into(), nowait: false };
+                self.send(basic::AMQPMethod::Cancel(cancel))?;
+            }
+            State::Getting(n) => self.state = State::LastGets(n),
+            State::Cancelling | State::LastGets(_) | State::Ended => {}
+        }
+        Ok(())
+    }
+
+    /// Acknowledges messages, which removes them from the old broker.
+    pub(super) fn acknowledge(&mut self, messages: &[Message]) -> anyhow::Result<()> {
+        assert!(messages.len() <= self.n_unacked, "a message is acknowledged once");
+        self.n_unacked -= messages.len();
+        Ok(self.connection.send_frames(|out, _| {
+            messages.iter().for_each(|message| put_ack(out, CHANNEL, message.tag, false));
+        })?)
+    }
+
+    /// Returns the unacknowledged messages to the queue, and closes the connection.
+    pub(super) fn close(mut self) -> anyhow::Result<()> {
+        if self.n_unacked > 0 {
+            // rabbitmq: from 4.3 on a nack does not count against the delivery limit, while a closed connection does
+            self.connection.send_frames(|out, _| put_nack(out, CHANNEL, 0, true, true))?;
+        }
+        Ok(self.connection.close()?)
+    }
+
+    fn send(&mut self, method: basic::AMQPMethod) -> anyhow::Result<()> {
+        Ok(self.connection.send(&AMQPClass::Basic(method))?)
     }
 }
 
-/// Shakes hands with a broker whose certificate has the host among its names.
-fn secure(
-    mut stream: TcpStream,
-    uri: &Uri,
-    trusting: &Target,
-) -> anyhow::Result<StreamOwned<ClientConnection, TcpStream>> {
-    let name = ServerName::try_from(uri.host.clone())?;
-    let mut session = ClientConnection::new(trusting.tls()?, name)?;
-    let tick = stream.read_timeout()?;
-    stream.set_read_timeout(Some(HANDSHAKE_WAIT))?;
-    while session.is_handshaking() {
-        session.complete_io(&mut stream)?;
+fn passive_declare(queue: &str) -> AMQPClass {
+    let declare =
+        queue::Declare { queue: short_string(queue), passive: true, ..queue::Declare::default() };
+    AMQPClass::Queue(queue::AMQPMethod::Declare(declare))
+}
+
+fn prefetch(listed: &Value) -> u16 {
+    let figures = listed["message_bytes"].as_u64().zip(listed["messages"].as_u64());
+    let Some(average) = figures.and_then(|(bytes, n_messages)| bytes.checked_div(n_messages))
+    else {
+        return PREFETCH_UNKNOWN_SIZE;
+    };
+    (PREFETCH_BYTES / average.max(1)).clamp(1, PREFETCH_MAX.into()) as u16
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_prefetch_shrinks_as_messages_grow() {
+        let of = |bytes: u64, n: u64| prefetch(&json!({"message_bytes": bytes, "messages": n}));
+        assert_eq!([of(0, 9), of(10 << 20, 10), of(100 << 20, 1)], [PREFETCH_MAX, 16, 1]);
+        assert_eq!([of(0, 0), prefetch(&json!({}))], [PREFETCH_UNKNOWN_SIZE; 2]);
     }
-    stream.set_read_timeout(tick)?;
-    Ok(StreamOwned::new(session, stream))
 }

@@ -20,7 +20,7 @@ pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// The frame size we ask for when the broker has no limit: what RabbitMQ uses.
 const FRAME_MAX_DEFAULT: u32 = 131_072;
 /// Reads and writes return at least this often, so that a thread sees that the run is over.
-pub(super) const SOCKET_TICK: Duration = Duration::from_millis(100);
+pub(crate) const SOCKET_TICK: Duration = Duration::from_millis(100);
 
 /// An open connection.
 pub(crate) struct Client<S = TcpStream> {
@@ -158,6 +158,11 @@ impl<S: Read + Write> Client<S> {
         put_method(&mut self.output, number, method);
     }
 
+    /// Appends the frames that `put` makes, given the largest frame size, to what the next `flush` writes.
+    pub(crate) fn queue_frames(&mut self, put: impl FnOnce(&mut BytesMut, u32)) {
+        put(&mut self.output, self.frame_max);
+    }
+
     /// Writes a method, after those that are queued.
     pub(super) fn send(&mut self, number: u16, method: &AMQPClass) -> Result<(), PerfError> {
         put_method(&mut self.output, number, method);
@@ -203,26 +208,24 @@ impl<S: Read + Write> Client<S> {
         }
     }
 
-    /// Looks at every frame that comes until `look` has what it wants.
-    pub(crate) fn until<T>(
+    /// Hands the next frame to `look`; `None` if no byte arrives for [`SOCKET_TICK`]. A close is an error.
+    pub(crate) fn poll<T>(
         &mut self,
-        what: &'static str,
-        mut look: impl FnMut(&Frame<'_>) -> Result<Option<T>, PerfError>,
-    ) -> Result<T, PerfError> {
-        let deadline = Instant::now() + ANSWER_WAIT;
-        let splitter = Splitter::new(self.frame_max);
+        mut look: impl FnMut(&Frame<'_>) -> Result<T, PerfError>,
+    ) -> Result<Option<T>, PerfError> {
         loop {
-            while let Some(found) = self.input.take_frame(splitter, |frame| {
-                if let Some(closed) = other_method(&frame)?.as_ref().and_then(closed) {
-                    return Err(closed);
-                }
-                look(&frame)
-            })? {
-                if let Some(found) = found {
-                    return Ok(found);
-                }
+            let found = self.input.take_frame(Splitter::new(self.frame_max), |frame| {
+                other_method(&frame)?.as_ref().and_then(closed).map_or_else(|| look(&frame), Err)
+            })?;
+            if found.is_some() {
+                return Ok(found);
             }
-            self.fill(deadline, what)?;
+            match self.input.fill(&mut self.stream) {
+                Ok(0) => return Err(PerfError::Eof),
+                Ok(_) => {}
+                Err(error) if timed_out(&error) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            }
         }
     }
 

@@ -26,6 +26,10 @@ impl Uri {
         Self { vhost: vhost.to_owned(), ..self.clone() }
     }
 
+    pub(crate) fn vhost(&self) -> &str {
+        &self.vhost
+    }
+
     /// `host:port`, for messages to people and for resolving.
     pub(super) fn address(&self) -> String {
         if self.host.contains(':') {

@@ -45,6 +45,8 @@ impl Trust {
 pub(super) struct Remote {
     /// Host and port.
     pub(super) address: String,
+    /// The `management.path_prefix` of the broker: empty, or a path without a trailing slash.
+    pub(super) prefix: String,
     /// User and password as HTTP has them.
     pub(super) login: Option<String>,
     /// Whether it speaks TLS.
@@ -60,11 +62,13 @@ impl Remote {
                 "the address of a broker is http://USER:PASSWORD@HOST:PORT, or https://..., not {url}"
             ),
         };
-        let rest = rest.trim_end_matches('/');
         let (login, host) = match rest.rsplit_once('@') {
             Some((login, host)) => (Some(login), host),
             None => (None, rest),
         };
+        // The address of the management page ends with `/#/`.
+        let host = host.split_once('#').map_or(host, |(before, _)| before).trim_end_matches('/');
+        let (host, prefix) = host.split_at(host.find('/').unwrap_or(host.len()));
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let address = if has_port { host.to_owned() } else { format!("{host}:{port}") };
         let login = login.map(|login| {
@@ -72,7 +76,7 @@ impl Remote {
             let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
             STANDARD.encode(format!("{}:{}", decode(user), decode(password)))
         });
-        Ok(Self { address, login, secure })
+        Ok(Self { address, prefix: prefix.to_owned(), login, secure })
     }
 
     pub(super) async fn connect(&self) -> anyhow::Result<TcpStream> {
@@ -111,6 +115,8 @@ mod tests {
         assert_eq!((&*bare.address, bare.login, bare.secure), ("broker:15672", None, false));
         let secure = Remote::parse("https://broker").unwrap();
         assert_eq!((&*secure.address, secure.secure), ("broker:15671", true));
+        let prefixed = Remote::parse("http://a:b/c@broker:1/mq/#/").unwrap();
+        assert_eq!((&*prefixed.address, &*prefixed.prefix, &*full.prefix), ("broker:1", "/mq", ""));
         assert!(Remote::parse("amqp://broker").is_err());
     }
 }

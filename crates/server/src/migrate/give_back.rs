@@ -1,0 +1,192 @@
+//! Returns the messages that a failed migration still holds to the old broker, without letting a delivery limit destroy them.
+//!
+//! A requeue counts against the limit of a quorum queue, so a failure that repeats would use it up. A message with no
+//! redelivery left is therefore not requeued: a copy is published to the tail of its queue, and the original is acknowledged
+//! after the confirm. If the old broker cannot take the copy, the message is saved in a file.
+
+use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
+use super::source::{Next, Source};
+use anyhow::{Context as _, bail};
+use leveret_codec::amqp::{AMQPClass, basic, confirm};
+use leveret_codec::{Properties, put_body, put_content_header, put_method, short_string};
+use serde_json::{Value, json};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+/// The delivery limit of a quorum queue that reports none.
+// rabbitmq: the default from 4.0 on
+const QUORUM_DELIVERY_LIMIT: u64 = 20;
+
+/// With these headers a copy would reach other queues too, or be confirmed and discarded as a duplicate.
+const NOT_REPUBLISHED: [&str; 2] = ["CC", "x-deduplication-header"];
+
+/// Gives the messages of one queue back.
+pub(super) struct GiveBack<'a> {
+    endpoint: &'a Endpoint<'a>,
+    queue: &'a str,
+    delivery_limit: Option<u64>,
+    /// Separate from the consumer's connection, where an error would requeue everything.
+    publisher: Option<Connection>,
+    /// Set after a failed publish, so that a blocked broker is waited for once.
+    is_refusing: bool,
+    n_republished: u64,
+    n_saved: u64,
+}
+
+impl<'a> GiveBack<'a> {
+    /// `listed` is the queue as the old broker's HTTP API lists it.
+    pub(super) fn new(endpoint: &'a Endpoint<'a>, listed: &'a Value) -> Self {
+        Self {
+            endpoint,
+            queue: super::text(&listed["name"]),
+            delivery_limit: delivery_limit(listed),
+            publisher: None,
+            is_refusing: false,
+            n_republished: 0,
+            n_saved: 0,
+        }
+    }
+
+    /// Gives back `held` and the messages in transit. Returns notes for the operator.
+    pub(super) fn run(mut self, mut source: Source, held: Vec<Message>) -> Vec<String> {
+        let outcome = self.protect_all(&mut source, held).and_then(|()| source.close());
+        if let Some(publisher) = self.publisher.take() {
+            // Every publish on it is confirmed.
+            let _ = publisher.close();
+        }
+        let mut notes = Vec::new();
+        if self.n_republished > 0 {
+            notes.push(format!(
+                "{} messages at the delivery limit were republished to the tail of the old queue",
+                self.n_republished
+            ));
+        }
+        if self.n_saved > 0 {
+            notes.push(format!(
+                "the old broker may drop {} messages at the delivery limit; copies are in {}",
+                self.n_saved,
+                rescue_file().display()
+            ));
+        }
+        if let Err(error) = outcome {
+            notes.push(format!("returning the messages in transit failed: {error:#}"));
+        }
+        notes
+    }
+
+    fn protect_all(&mut self, source: &mut Source, held: Vec<Message>) -> anyhow::Result<()> {
+        // A failure with one message, or a lost connection, must not leave the others unprotected.
+        let mut outcome = source.stop();
+        for message in held {
+            outcome = outcome.and(self.protect(source, message));
+        }
+        while let Next::Message(message) = source.next()? {
+            outcome = outcome.and(self.protect(source, message));
+        }
+        outcome
+    }
+
+    fn protect(&mut self, source: &mut Source, message: Message) -> anyhow::Result<()> {
+        if !self.is_at_limit(&message) {
+            return Ok(());
+        }
+        let headers = Properties::new(&message.properties).headers().unwrap_or_default();
+        if self.is_refusing || NOT_REPUBLISHED.iter().any(|name| headers.get(name).is_some()) {
+            return self.save(&message);
+        }
+        if let Err(error) = self.republish(&message) {
+            super::say(&format!("{}: cannot republish: {error:#}\n", self.queue));
+            self.is_refusing = true;
+            return self.save(&message);
+        }
+        self.n_republished += 1;
+        source.acknowledge(&[message])
+    }
+
+    /// Whether one more return would exceed the delivery limit.
+    fn is_at_limit(&self, message: &Message) -> bool {
+        let headers = Properties::new(&message.properties).headers().unwrap_or_default();
+        let count = headers.get("x-delivery-count").and_then(|count| count.as_i64()).unwrap_or(0);
+        self.delivery_limit.is_some_and(|limit| count.unsigned_abs() >= limit)
+    }
+
+    fn republish(&mut self, message: &Message) -> anyhow::Result<()> {
+        let mut publisher = self.publisher.take().map_or_else(|| self.connect(), Ok)?;
+        let publish = AMQPClass::Basic(basic::AMQPMethod::Publish(basic::Publish {
+            exchange: "".into(),
+            routing_key: short_string(self.queue),
+            mandatory: true,
+            immediate: false,
+        }));
+        publisher.send_frames(|out, frame_max| {
+            put_method(out, CHANNEL, &publish);
+            put_content_header(out, CHANNEL, message.body.len() as u64, &message.properties);
+            put_body(out, CHANNEL, frame_max, &message.body);
+        })?;
+        loop {
+            match publisher.event()? {
+                Event::Confirmed => break,
+                Event::Refused => bail!("the old broker refused the message"),
+                Event::Message(_) | Event::Method(_) | Event::Idle => {}
+            }
+        }
+        self.publisher = Some(publisher);
+        Ok(())
+    }
+
+    fn connect(&self) -> anyhow::Result<Connection> {
+        let mut connection = Connection::open(self.endpoint)?;
+        let select = confirm::AMQPMethod::Select(confirm::Select { nowait: false });
+        connection.send(&AMQPClass::Confirm(select))?;
+        Ok(connection)
+    }
+
+    /// Appends a line that the target's API takes as a request body.
+    fn save(&mut self, message: &Message) -> anyhow::Result<()> {
+        let vhost = self.endpoint.uri.vhost();
+        let line = json!({"vhost": vhost, "queue": self.queue, "messages": [message.to_json()]});
+        let path = rescue_file();
+        append(&path, &format!("{line}\n"))
+            .with_context(|| format!("cannot save a message in {}", path.display()))?;
+        self.n_saved += 1;
+        Ok(())
+    }
+}
+
+/// In the current directory.
+fn rescue_file() -> PathBuf {
+    format!("leveret-migrate-{}.jsonl", std::process::id()).into()
+}
+
+fn append(path: &Path, line: &str) -> std::io::Result<()> {
+    let mut file = std::fs::File::options().append(true).create(true).mode(0o600).open(path)?;
+    file.write_all(line.as_bytes())?;
+    file.sync_all()
+}
+
+/// How often the queue lets a message return. Too low an answer only causes a needless republish.
+fn delivery_limit(listed: &Value) -> Option<u64> {
+    let reported = &listed["delivery_limit"];
+    let default = listed["type"] == "quorum" && reported != "unlimited";
+    let configured = reported.as_u64().into_iter().chain(super::limit(listed, "delivery-limit"));
+    configured.min().or_else(|| default.then_some(QUORUM_DELIVERY_LIMIT))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_delivery_limit_counts() {
+        for (listed, expected) in [
+            (json!({"type": "classic"}), None),
+            (json!({"type": "quorum"}), Some(20)),
+            (json!({"type": "quorum", "delivery_limit": "unlimited"}), None),
+            (json!({"delivery_limit": 9, "arguments": {"x-delivery-limit": 3}}), Some(3)),
+            (json!({"effective_policy_definition": {"delivery-limit": 0}}), Some(0)),
+        ] {
+            assert_eq!(delivery_limit(&listed), expected, "{listed}");
+        }
+    }
+}
