@@ -52,7 +52,7 @@ enum Command {
     Test,
     /// Check that the code is formatted.
     Fmt(fmt::Options),
-    /// Clippy over every crate and test, warnings are errors.
+    /// Clippy over every crate and test, ruff and mypy over Python, ESLint over JavaScript; warnings are errors.
     Lint,
     /// Check the rules that no compiler checks: layers, headers, sizes, paths named in docs.
     Tidy,

@@ -70,7 +70,7 @@ const NEEDS: [Need; 13] = [
     },
     Need {
         name: "Python 3.10 or later with venv",
-        why: "the interop tests of pika and Celery",
+        why: "the interop tests of pika and Celery, ruff and mypy",
         scope: Scope::Test,
         present: has_python,
         apt: "python3 python3-venv",
@@ -79,7 +79,7 @@ const NEEDS: [Need; 13] = [
     },
     Need {
         name: "Node.js 18 or later with npm",
-        why: "the interop tests of amqplib and of the web page",
+        why: "the interop tests of amqplib and of the web page, and ESLint",
         scope: Scope::Test,
         present: has_node,
         apt: "nodejs npm",

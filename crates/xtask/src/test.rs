@@ -29,7 +29,7 @@ const STEPS: [Step; 12] = [
     Step { name: "tidy", what: "layers, headers, sizes, paths in docs", run: tidy::run },
     Step { name: "deny", what: "licences and origins of dependencies", run: deny::run },
     Step { name: "rocksdb", what: "the message store's database", run: rocksdb::prepare },
-    Step { name: "lint", what: "clippy", run: lint::run },
+    Step { name: "lint", what: "clippy, ruff, mypy, ESLint", run: lint::run },
     Step {
         name: "unit",
         what: "the Rust tests",

@@ -72,7 +72,12 @@ fn check_file(root: &Path, path: &str, text: &str) -> anyhow::Result<Vec<Finding
     Ok(findings)
 }
 
-fn list_files(root: &Path, folder: &Path, paths: &mut Vec<String>) -> anyhow::Result<()> {
+/// Adds the checkout's own files below `folder`, named from `root`.
+pub(crate) fn list_files(
+    root: &Path,
+    folder: &Path,
+    paths: &mut Vec<String>,
+) -> anyhow::Result<()> {
     let entries = std::fs::read_dir(folder)
         .with_context(|| format!("{} cannot be read", folder.display()))?;
     for entry in entries {
