@@ -90,8 +90,17 @@ fn a_sync_that_fails_loses_nothing_confirmed() {
     fails_with("EIO-SYNC", true);
 }
 
-/// The syncs that fail by default in the next test: of a first start, of declarations, and under load.
-const DROPPED: [u32; 8] = [9, 14, 30, 45, 70, 110, 150, 220];
+/// The syncs that fail by default in the next test: of the commit log, of the store's write-ahead log at the first start and
+/// later, of a chunk file, and of the Raft log.
+const DROPPED: [&str; 7] = [
+    "1:*.commits",
+    "4:*.commits",
+    "1:/db/*.log",
+    "3:/db/*.log",
+    "6:/db/*.log",
+    "1:*.chunks",
+    "8:/meta/*.log",
+];
 
 /// Linux keeps the pages of a failed fsync in its cache as if they were written. A broker that is restarted at once reads them,
 /// and the disk lacks them after the next reboot.
@@ -101,11 +110,13 @@ fn a_restart_after_a_failed_sync_does_not_build_on_the_page_cache() {
         return;
     }
     let all = rounds(0);
-    let calls: Vec<u64> =
-        if all == 0 { DROPPED.map(u64::from).into() } else { seeds(1, all).collect() };
+    let calls: Vec<String> = match all {
+        0 => DROPPED.map(str::to_owned).into(),
+        _ => seeds(1, all).map(|n| n.to_string()).collect(),
+    };
     let (mut ended, mut broken) = (0, Vec::new());
-    for n in calls {
-        let what = format!("EIO-DROP:{n}");
+    for (n, call) in (1..).zip(calls) {
+        let what = format!("EIO-DROP:{call}");
         let mut series = Series::new("dropped", n);
         let power = Power::of(series.folder());
         let mut healthy = power.environment();

@@ -104,7 +104,7 @@ pub extern "C" fn posix_fallocate(fd: c_int, at: off_t, len: off_t) -> c_int {
 
 fn sync(fd: c_int, sync: impl FnOnce() -> c_long) -> c_int {
     let Some(state) = watched(fd) else { return sync() as c_int };
-    if let Some(error) = state.sync_fails() {
+    if let Some(error) = state.sync_fails(fd) {
         if state.failed_sync_drops() {
             state.journal().dropped(fd);
         }

@@ -24,6 +24,8 @@ struct Fails {
     lasts: bool,
     /// Whether the failed sync drops the writes that it covered.
     drops: bool,
+    /// Only syncs of files whose path contains the first text and ends with the second count.
+    files: (String, String),
     at: u64,
     passed: AtomicU64,
 }
@@ -64,8 +66,11 @@ impl State {
     }
 
     /// The error that a sync is to fail with.
-    pub(crate) fn sync_fails(&self) -> Option<c_int> {
-        self.fails.as_ref().filter(|fails| fails.sync)?.pass()
+    pub(crate) fn sync_fails(&self, fd: c_int) -> Option<c_int> {
+        let fails = self.fails.as_ref().filter(|fails| fails.sync)?;
+        let path = link_target(&format!("/proc/self/fd/{fd}"))?;
+        let (path, (part, end)) = (String::from_utf8_lossy(&path), &fails.files);
+        if path.contains(part) && path.ends_with(end) { fails.pass() } else { None }
     }
 
     /// Whether a failed sync drops the writes that it covered.
@@ -77,6 +82,8 @@ impl State {
 impl Fails {
     fn parse(text: &str) -> Option<Self> {
         let (what, at) = text.split_once(':')?;
+        let (at, pattern) = at.split_once(':').unwrap_or((at, "*"));
+        let files = pattern.split_once('*').map(|(part, end)| (part.into(), end.into()))?;
         let (error, sync, lasts) = match what {
             "ENOSPC" => (libc::ENOSPC, false, true),
             "EIO" => (libc::EIO, false, false),
@@ -84,7 +91,15 @@ impl Fails {
             _ => return None,
         };
         let drops = what == "EIO-DROP";
-        Some(Self { error, sync, lasts, drops, at: at.parse().ok()?, passed: AtomicU64::new(0) })
+        Some(Self {
+            error,
+            sync,
+            lasts,
+            drops,
+            files,
+            at: at.parse().ok()?,
+            passed: AtomicU64::new(0),
+        })
     }
 
     fn pass(&self) -> Option<c_int> {
