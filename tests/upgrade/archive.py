@@ -43,5 +43,7 @@ def unpack(source: Path, folder: Path) -> dict:
             path = (folder / member.name).resolve()
             assert member.isfile() and path.is_relative_to(folder.resolve()), member.name
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(archive.extractfile(member).read())
+            content = archive.extractfile(member)
+            assert content, member.name
+            path.write_bytes(content.read())
     return json.loads((folder / MANIFEST).read_text())

@@ -254,7 +254,7 @@ def main(version: str) -> None:
         for ending in "stopped", "killed":
             target = FIXTURES / version / f"{layout}-{ending}.tar.xz"
             if not target.exists():
-                generate(target, addresses, ending == "killed")
+                generate(target, [*addresses], ending == "killed")
 
 
 if __name__ == "__main__":

@@ -43,7 +43,8 @@ def assert_queue_holds(broker: Broker, queue: str, expected: list[dict]) -> None
     """Consumes the queue, which must hold exactly these messages in this order."""
     arguments = {"x-stream-offset": "first"} if until(lambda: queue_info(broker, queue))["type"] == "stream" else None
     # A marker behind the contents shows where they end, without waiting for a timeout.
-    marker, received = message("end marker", "", queue, priority=0), []
+    marker = message("end marker", "", queue, priority=0)
+    received: list = []
     with connect(broker) as connection:
         channel = confirming_channel(connection)
         publish(channel, marker)
