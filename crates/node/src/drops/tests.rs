@@ -4,7 +4,7 @@ use leveret_engine::{ParameterValue, QueueDeclare, Settlement, Value};
 
 use super::*;
 use crate::testing::amqp::{Amqp, Standalone, bind, exchange, queue, table};
-use crate::testing::{Publisher, World, get};
+use crate::testing::{Client, Publisher, World, get};
 
 type Counts = Vec<(&'static str, u64)>;
 
@@ -125,6 +125,59 @@ fn duplicates_and_unroutable_delayed_messages_count_and_history_turnover_does_no
     client.publish("later", "", &[("x-delay", Value::Int(10))]).flush(broker.now);
     broker.pass(1000);
     assert_eq!(dropped(&broker), [("delayed_unroutable", 1), ("duplicate", 2)]);
+}
+
+#[test]
+fn stream_retention_counts_the_messages_that_leave() {
+    let mut broker = Standalone::new();
+    let limits = [
+        ("x-queue-type", "stream".into()),
+        ("x-max-length-bytes", Value::Int(2000)),
+        ("x-stream-max-segment-size-bytes", Value::Int(1000)),
+    ];
+    let queue = broker.queue("s", &limits);
+    let mut client = broker.connect();
+    for _ in 0..500 {
+        client.publish("", "s", &[]).flush(broker.now);
+        broker.sync();
+    }
+    broker.pass(1000);
+    let n_left = broker.node.queues.get(queue).unwrap().queue.lock().n_messages();
+    assert_eq!(dropped(&broker), [("retention", 500 - n_left)]);
+}
+
+#[test]
+fn unreadable_chunk_counts_its_messages() {
+    let broker = Standalone::new();
+    let queue = broker.queue("q", &[]);
+    let mut client = Client::new(&broker.node, broker.now);
+    client.persistent = true;
+    let body = "x".repeat(16 << 10);
+    for _ in 0..64 {
+        client.publish(queue, &[body.as_str(); 16]);
+    }
+    broker.sync();
+    broker.node.journal.want_paging(usize::MAX / 2);
+    broker.sync();
+    let (cell, mut scope) = (broker.node.queues.get(queue).unwrap(), Scope::new(broker.now));
+    broker.node.with_queue(&cell, &mut scope, |queue, fx| queue.load_ready(fx));
+    while let Some(load) = broker.node.next_load(std::task::Waker::noop()) {
+        broker.node.loaded(load, None, broker.now);
+    }
+    assert_eq!(dropped(&broker), [("corrupt", 1024 - cell.queue.lock().n_messages())]);
+}
+
+#[test]
+fn message_over_its_delivery_limit_counts() {
+    let mut world = World::new(3, 1);
+    let arguments = [("x-queue-type", "quorum".into()), ("x-delivery-limit", Value::Int(1))];
+    let queue = world.declare_as(0, "main", table(&arguments));
+    Publisher::connect(&world, 0, queue).publish(&mut world, [1]);
+    for _ in 0..3 {
+        world.run_for(1000);
+        get(&mut world, 0, queue, Some(Settlement::RequeueFailed));
+    }
+    assert_eq!(in_cluster(&world, |it| it.n_messages), [("delivery_limit", 1)]);
 }
 
 #[test]
