@@ -18,7 +18,7 @@ mod tracker;
 
 use std::sync::Arc;
 
-use leveret_engine::drops::{DropCause, DropSite, Dropped};
+use leveret_engine::drops::Dropped;
 use leveret_engine::exchange::deduplication::Candidate;
 use leveret_engine::{ChannelKey, ConnectionId, Passage, SettleOutcome, Settled, Timestamp};
 use leveret_protocol::Screening;
@@ -47,6 +47,11 @@ impl Dedup {
     #[inline]
     pub(crate) fn owns(settled: &Settled) -> bool {
         settled.channel == TRACKER
+    }
+
+    /// Notes that a queue refuses tracked publishes only because its leader changed.
+    pub(crate) fn mark_retryable(&self, settled: &Settled) {
+        self.tracker.lock().mark_retryable(settled);
     }
 
     /// Decides whether a message with a key passes an exchange.
@@ -87,11 +92,11 @@ impl Node {
             let mut tracker = self.dedup.tracker.lock();
             scope.tracked.drain(..).for_each(|settled| tracker.settle(&settled, &mut finished));
         }
-        let Finished { keys, acks, nacks, refused } = finished;
-        for (vhost, exchange) in refused {
-            let (site, cause) = (DropSite::Exchange(exchange), DropCause::Refused);
-            scope.dropped().push(Dropped { vhost, site, cause, n: 1 });
+        let Finished { keys, acks, nacks, retries, dropped } = finished;
+        for ((vhost, exchange), cause) in dropped {
+            Dropped::at_exchange(scope.dropped(), &vhost, exchange.as_bytes(), cause);
         }
+        retries.iter().for_each(|settled| self.letters.retry_if_refused(settled));
         for settled in self.share_keys(keys, acks, scope.now).into_iter().chain(nacks) {
             self.tell_publisher(settled, scope);
         }

@@ -175,6 +175,9 @@ impl Node {
                 }
                 self.letters.settled(&settled, |answered| scope.answered.push(answered));
             } else if Dedup::owns(&settled) {
+                if settled.outcome == SettleOutcome::Rejected && !self.leads(cell.id) {
+                    self.dedup.mark_retryable(&settled);
+                }
                 scope.tracked.push(settled);
             } else if let Some(session) = session_of(settled.channel) {
                 scope.sessions.push((cell.id, session, settled));
@@ -307,10 +310,9 @@ impl Node {
             return scope.answered.push(Answered { letter, taken: false, dropped: None });
         }
         let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, scope.now);
-        if cells.is_empty() && screening.is_duplicate && screening.ticket.is_some() {
-            // It waits for the outcome of the message that it duplicates.
-            self.record_drop_in(letter.queue, DropCause::Duplicate, 1, scope);
-        } else if cells.is_empty() {
+        // A duplicate of a pending message waits for the outcome of that message.
+        let waits = screening.is_duplicate && screening.ticket.is_some();
+        if cells.is_empty() && !waits {
             self.tracked_confirm(screening, 0, None, scope);
             let taken = letter.tries != Tries::UntilTaken || screening.is_duplicate;
             let cause = match (if_none, letter.tries) {

@@ -208,6 +208,26 @@ fn retry_is_routed_after_a_nack_for_a_queue_whose_node_was_down() {
 }
 
 #[test]
+fn dead_letter_is_sent_again_if_the_publish_that_it_duplicates_fails() {
+    let mut world = World::new(3, 1);
+    let queue = world.declare(2, "q");
+    let arguments = [("x-message-ttl", Value::Int(1000)), ("x-dead-letter-exchange", "dx".into())];
+    world.declare_as(0, "source", crate::testing::amqp::table(&arguments));
+    world.agree(0, dx(100));
+    world.agree(0, bind("dx", "q"));
+    world.run_for(1000);
+    world.crash(2, 0);
+    Amqp::connect(world.node(0).unwrap(), world.time())
+        .publish("", "source", &key(0))
+        .flush(world.time());
+    assert_eq!(publish(&mut world, 0, 0..1), [NACK]);
+    world.start(2);
+    world.run_for(30_000);
+    assert_eq!(n_queued(&mut world, queue), 1);
+    assert!(world.node(0).unwrap().drops.totals().iter().all(|it| it.n_messages == 0));
+}
+
+#[test]
 fn confirm_waits_until_a_slow_peer_has_the_key() {
     let mut world = World::new(3, 1);
     let queue = world.declare(0, "q");

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use leveret_cluster::replication::wire::dedup::ExchangeName;
+use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::deduplication::{Candidate, Claim, KeyState, StampedKey};
 use leveret_engine::{ChannelKey, Passage, SettleOutcome, Settled, Timestamp};
 use smallvec::SmallVec;
 
 use crate::exchanges::ExchangeCell;
 use crate::id_map::IdMap;
+use crate::letters::Letters;
 
 /// How many publishes are tracked at once, about 60 MB. Beyond it, a message whose key is not safe
 /// is routed without a claim, which may let a duplicate through.
@@ -30,8 +32,9 @@ struct Tracked {
     has_queues: bool,
     /// Whether a queue refused it.
     is_refused: bool,
-    /// Whether it was suppressed in favour of a publish that then failed.
-    is_orphaned: bool,
+    /// Whether it failed through no fault of its own: the publish that it duplicates failed, or a
+    /// queue changed its leader. A dead letter is then tried again, whatever its strategy.
+    is_retryable: bool,
     confirm: Option<(ChannelKey, u64)>,
     /// The tickets of the duplicates that share its outcome.
     duplicates: Vec<u64>,
@@ -44,8 +47,10 @@ pub(super) struct Finished {
     pub(super) keys: Vec<(ExchangeName, Vec<StampedKey>)>,
     pub(super) acks: Vec<Settled>,
     pub(super) nacks: Vec<Settled>,
-    /// The exchange of each refused publish that has no confirm.
-    pub(super) refused: Vec<ExchangeName>,
+    /// The nacks for dead letters that are to be tried again.
+    pub(super) retries: Vec<Settled>,
+    /// One entry per message that is now known to be dropped.
+    pub(super) dropped: Vec<(ExchangeName, DropCause)>,
 }
 
 impl Tracker {
@@ -99,6 +104,13 @@ impl Tracker {
         }
     }
 
+    /// Notes that a run of tickets is refused only because the leader of its queue changed.
+    pub(super) fn mark_retryable(&mut self, settled: &Settled) {
+        for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
+            self.get(ticket).is_retryable = true;
+        }
+    }
+
     /// Takes an answer for a run of tickets.
     pub(super) fn settle(&mut self, settled: &Settled, finished: &mut Finished) {
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
@@ -122,7 +134,7 @@ impl Tracker {
             {
                 let is_safe = tracked.finish(finished);
                 for duplicate in tracked.duplicates {
-                    self.get(duplicate).is_orphaned |= !is_safe;
+                    self.get(duplicate).is_retryable |= !is_safe;
                     answered.push(duplicate);
                 }
             }
@@ -137,7 +149,7 @@ impl Tracker {
             n_open: 1,
             has_queues: false,
             is_refused: false,
-            is_orphaned: false,
+            is_retryable: false,
             confirm: None,
             duplicates: Vec::new(),
         };
@@ -159,7 +171,7 @@ impl Tracker {
 impl Tracked {
     /// Commits or releases the claims and answers the publisher. Returns whether the keys are safe.
     fn finish(&mut self, finished: &mut Finished) -> bool {
-        let is_accepted = !self.is_refused && !self.is_orphaned;
+        let is_accepted = !self.is_refused && !self.is_retryable;
         if is_accepted {
             self.commit_claims(&mut finished.keys);
         } else {
@@ -171,9 +183,15 @@ impl Tracked {
             } else {
                 (&mut finished.nacks, SettleOutcome::Rejected)
             };
-            answers.push(Settled { channel, first_tag, n: 1, outcome });
+            let settled = Settled { channel, first_tag, n: 1, outcome };
+            answers.push(settled);
+            if Letters::are_told(&settled) && self.is_retryable {
+                finished.retries.push(settled);
+            } else if Letters::are_told(&settled) && !self.has_queues {
+                finished.dropped.push((self.exchange.name.clone(), DropCause::Duplicate));
+            }
         } else if self.is_refused {
-            finished.refused.push(self.exchange.name.clone());
+            finished.dropped.push((self.exchange.name.clone(), DropCause::Refused));
         }
         is_accepted && self.has_queues
     }
