@@ -18,7 +18,7 @@ use crate::replication::{Incarnation, NodeId};
 
 /// Encoded bytes for one node beyond which no more frames are taken for it until they are written. A node that stops reading
 /// is disconnected after [`DEAD_AFTER`].
-pub(super) const OUTBOX_BYTES_MAX: usize = 4 << 20;
+const OUTBOX_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes that the buffer of a connection keeps when it is empty.
 const KEPT_BYTES: usize = 1 << 20;
@@ -220,9 +220,31 @@ impl Drop for Heard<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::Wake;
+
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
+    use crate::replication::wire::VERSION;
+
+    #[test]
+    fn a_full_outbox_keeps_its_frames_and_wakes_the_sender_when_it_has_room() {
+        struct Woken(AtomicBool);
+        impl Wake for Woken {
+            fn wake(self: Arc<Self>) {
+                self.0.store(true, Ordering::Relaxed);
+            }
+        }
+        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let (outbox, waker) = (Outbox::default(), Waker::from(Arc::clone(&woken)));
+        outbox.open(VERSION);
+        let frame = Frame::Agreement(vec![0; OUTBOX_BYTES_MAX].into());
+        (0..2).for_each(|_| outbox.push(NodeId(1), &frame));
+        assert!(outbox.is_full(&waker));
+        assert!(outbox.take(Vec::new()).unwrap().len() > 2 * OUTBOX_BYTES_MAX);
+        assert!(woken.0.load(Ordering::Relaxed) && !outbox.is_full(&waker));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_network_is_given_the_time_that_it_needs_and_a_dead_one_is_not() {

@@ -1,6 +1,6 @@
 //! Frames of every kind, with every kind of message in them: what tests read back and fuzzers begin with.
 
-use super::proxy::{Ask, Done, How, Messages, Subscriber, Tell, Told, Transient};
+use super::proxy::{Ask, Done, How, Messages, Roster, Subscriber, Tell, Told, Transient};
 use super::routing::{self, Body, Delta, FullSet, Item, LogPosition, Routing, Tag, VersionVector};
 use super::{Alteration, ClusterId, Frame, Hello, Nonce, Proof, Refused, Side, VERSION};
 use crate::replication::effects::{Ack, Append, Conflict, Message, Part, PartAck, Stale};
@@ -183,6 +183,17 @@ fn asks() -> Vec<Ask> {
         Ask::Credit { queue, consumer, limit: 4 },
         Ask::HeldUp { queue, consumer },
         Ask::PutBack { queue, consumer, untaken: vec![range] },
+        Ask::Resume {
+            request,
+            queue,
+            consumer: Box::new(subscriber()),
+            held: vec![range],
+            was_active: true,
+        },
+        Ask::Roster {
+            queue,
+            roster: Roster { running: vec![consumer], held: vec![range], ..Roster::default() },
+        },
         Ask::Get { request, queue },
         Ask::Purge { request, queue },
         Ask::Counts { request, queue },
@@ -207,6 +218,7 @@ fn tells() -> Vec<Tell> {
         Tell::Settled { queue, session, first: 4, n: 2, taken: false },
         Tell::Missing { queue, session },
         Tell::Leads { queue },
+        Tell::RollCall { queue, epoch: Epoch(2) },
         Tell::Recall { queue, consumer },
         Tell::Reply { token: "2.x".into(), block: [9; 3].into() },
         Tell::Deliver { queue, consumer, messages: messages.clone() },
