@@ -40,7 +40,7 @@ pub(super) struct Limiter {
 impl Limiter {
     /// Takes `n` drops, and returns a line if they are to be logged now.
     pub(super) fn admit(&mut self, place: Place, n: u64, now: Timestamp) -> Option<Line> {
-        self.due.get_or_insert(now.plus(INTERVAL_MS));
+        self.due.get_or_insert_with(|| now.plus(INTERVAL_MS));
         if let Some(suppressed) = self.places.get_mut(&place) {
             *suppressed.get_or_insert(0) += n;
             return None;

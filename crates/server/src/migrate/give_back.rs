@@ -79,10 +79,12 @@ impl<'a> GiveBack<'a> {
         // A failure with one message, or a lost connection, must not leave the others unprotected.
         let mut outcome = source.stop();
         for message in held {
-            outcome = outcome.and(self.protect(source, message));
+            let protected = self.protect(source, message);
+            outcome = outcome.and(protected);
         }
         while let Next::Message(message) = source.next()? {
-            outcome = outcome.and(self.protect(source, message));
+            let protected = self.protect(source, message);
+            outcome = outcome.and(protected);
         }
         outcome
     }

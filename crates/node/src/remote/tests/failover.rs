@@ -165,7 +165,7 @@ fn an_auto_delete_queue_stays_until_its_client_cancels() {
 
 #[test]
 fn a_queue_does_not_expire_under_a_consumer_that_is_cut_off() {
-    let mut scene = Scene::new(1, |declare| _ = declare.arguments.insert("x-expires", 3_000));
+    let mut scene = Scene::new(1, |declare| declare.arguments.insert("x-expires", 3_000));
     let (_client, _) = scene.consume(1);
     scene.world.cut(0, 1);
     scene.run(8_000);
