@@ -81,9 +81,6 @@ impl Node {
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };
         let (command, id) = (Self::delete_command(meta), meta.id);
         let is_doomed = (if_unused || if_empty) && self.leads(id);
-        if is_doomed {
-            self.doom_for_client(meta);
-        }
         self.propose_for(handle, channel, command, now, move |node, proposed, now| {
             if is_doomed && proposed.is_err() {
                 node.spare(id, now);

@@ -1,7 +1,6 @@
 //! What a connection asks of its node: the [`Broker`] of the protocol layer, for the length of one turn. Hot path.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use leveret_cluster::Proposed;
@@ -9,6 +8,7 @@ use leveret_engine::auth::LogIn;
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::queue::ops::OpIndex;
+use leveret_engine::view::DeleteOnly;
 use leveret_engine::{
     AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, Delivery,
     Effects, Exchange, HandOver, NewRecord, Passage, Queue, QueueDeclare, QueueId, QueueMeta,
@@ -114,7 +114,7 @@ impl<'n, 's> Ports<'n, 's> {
         if_empty: bool,
     ) -> Option<Answer> {
         let counts = if self.node.leads(meta.id) {
-            self.counts_to_delete(meta.id, (if_unused, if_empty))
+            self.node.decide_delete_if(meta, DeleteOnly { if_unused, if_empty })
         } else {
             match self.node.nobody_leads(meta.id) {
                 Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
@@ -135,19 +135,6 @@ impl<'n, 's> Ports<'n, 's> {
             counts,
             self.scope.now,
         )
-    }
-
-    /// The counts of a queue that this node leads. If they meet the conditions of a delete, its deletion is decided.
-    fn counts_to_delete(&mut self, queue: QueueId, (if_unused, if_empty): (bool, bool)) -> Counts {
-        let Some(cell) = self.node.queues.get(queue) else { return Counts::default() };
-        self.node.with_queue(&cell, self.scope, |queue, _| {
-            let counts = queue.counts();
-            let is_refused = if_unused && counts.consumers > 0 || if_empty && counts.ready > 0;
-            if (if_unused || if_empty) && !is_refused {
-                cell.leaving.store(true, Ordering::Relaxed);
-            }
-            Counts { ready: counts.ready, consumers: counts.consumers }
-        })
     }
 
     /// Runs `work` on a queue that is still there, or refuses the client if its deletion is decided.

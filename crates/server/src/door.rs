@@ -41,8 +41,20 @@ impl Door {
     }
 
     async fn wait_for(&self, command: Command) -> Result<Outcome, BrokerError> {
+        self.wait_for_or(command, || {}).await
+    }
+
+    /// `on_error` runs when the command fails, even if the request has been dropped by then.
+    async fn wait_for_or(
+        &self,
+        command: Command,
+        on_error: impl FnOnce() + Send + 'static,
+    ) -> Result<Outcome, BrokerError> {
         let (answer, later) = oneshot::channel();
-        let done = Box::new(move |outcome| {
+        let done = Box::new(move |outcome: Result<Outcome, BrokerError>| {
+            if outcome.is_err() {
+                on_error();
+            }
             // Whoever asked may have gone.
             let _unheard = answer.send(outcome);
         });
@@ -88,7 +100,7 @@ impl Door {
         user: &Arc<str>,
     ) -> Result<u64, BrokerError> {
         let queue = self.node.find_queue(vhost, name)?;
-        let counts = self.node.queue_figures(queue.id).unwrap_or_default().counts;
+        let counts = self.node.decide_delete_if(&queue, only);
         if only.if_unused && counts.consumers > 0 {
             return Err(BrokerError::InUse(queue.resource()));
         }
@@ -97,7 +109,13 @@ impl Door {
         }
         let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
         let command = Command::DeleteQueue { vhost, name, id: Some(queue.id) };
-        self.wait_for(command.by(user)).await?;
+        let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
+        let on_error = move || {
+            if only != DeleteOnly::default() {
+                node.spare(queue.id, clock.now());
+            }
+        };
+        self.wait_for_or(command.by(user), on_error).await?;
         Ok(counts.ready)
     }
 }

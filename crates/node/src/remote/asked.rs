@@ -7,9 +7,10 @@ use leveret_cluster::replication::wire::proxy::{Ask, Done, Messages, Subscriber,
 use leveret_cluster::replication::{Epoch, NodeId, SessionId};
 use leveret_engine::Command as C;
 use leveret_engine::queue::ops::OpIndex;
+use leveret_engine::view::DeleteOnly;
 use leveret_engine::{
-    Block, BrokerError, Budget, ConsumerId, ConsumerSpec, Delivery, Effects, HandOver, Queue,
-    QueueId, Resumed, SeqRange, Settle, Settlement, StreamOffset, StreamRead, Timestamp,
+    Block, BrokerError, Budget, ConsumerId, ConsumerSpec, DeleteCause, Delivery, Effects, HandOver,
+    Queue, QueueId, Resumed, SeqRange, Settle, Settlement, StreamOffset, StreamRead, Timestamp,
 };
 
 use super::consumer::weight;
@@ -20,6 +21,7 @@ use crate::links::Sender;
 use crate::node::Node;
 use crate::ports::told_counts;
 use crate::queues::QueueCell;
+use crate::topology::may_delete;
 
 /// Records that are taken at once for a consumer of another node: bounds the time a queue's lock is held.
 const TURN_RECORDS: u32 = 4096;
@@ -33,6 +35,7 @@ fn is_answered(ask: &Ask) -> bool {
         Ask::Publish { .. }
         | Ask::Consume { .. }
         | Ask::Resume { .. }
+        | Ask::DeleteIf { .. }
         | Ask::Finish { .. }
         | Ask::Get { .. }
         | Ask::Purge { .. }
@@ -58,6 +61,7 @@ pub(super) fn queue_of(ask: &Ask) -> QueueId {
         | Ask::Settle { queue, .. }
         | Ask::Consume { queue, .. }
         | Ask::Resume { queue, .. }
+        | Ask::DeleteIf { queue, .. }
         | Ask::Roster { queue, .. }
         | Ask::Cancel { queue, .. }
         | Ask::Finish { queue, .. }
@@ -187,6 +191,14 @@ impl Node {
                 });
                 self.look_after(&cell, scope);
             }
+            Ask::DeleteIf { request, queue, if_unused, if_empty } => {
+                self.asked_delete_if(
+                    from,
+                    (request, queue),
+                    DeleteOnly { if_unused, if_empty },
+                    scope,
+                );
+            }
             Ask::Counts { request, queue } => self.asked_counts(from, (request, queue), scope),
         }
     }
@@ -228,6 +240,29 @@ impl Node {
             return self.tell_once_known(0, from, tell);
         }
         self.tell_node(from, tell);
+    }
+
+    /// Decides a conditional delete under the queue's lock, and completes it even if the asking node fails.
+    fn asked_delete_if(
+        &self,
+        from: NodeId,
+        (request, queue): (u64, QueueId),
+        only: DeleteOnly,
+        scope: &mut Scope<'_>,
+    ) {
+        // The node learns that the queue is deleted, which is its answer.
+        let Some(cell) = self.cell(queue) else { return };
+        if cell.is_leaving() {
+            return self.remote.serving.turn_away(queue, from);
+        }
+        let counts = self.with_queue(&cell, scope, |queue, fx| {
+            if may_delete(queue, only) {
+                fx.delete = Some(DeleteCause::Unused);
+            }
+            queue.counts()
+        });
+        let told = Told::Counts(Some((counts.ready, counts.consumers)));
+        self.tell_node(from, Tell::Answer { request, queue, told });
     }
 
     fn asked_publish(

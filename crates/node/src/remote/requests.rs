@@ -6,6 +6,7 @@ use std::sync::Arc;
 use leveret_cluster::Proposed;
 use leveret_cluster::replication::NodeId;
 use leveret_cluster::replication::wire::proxy::{Ask, Done, How, Told};
+use leveret_engine::view::DeleteOnly;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, HandOver, Outcome, QueueDeclare,
     QueueId, QueueMeta, ResourceName, Seq, SeqRange, Timestamp,
@@ -120,7 +121,7 @@ impl Requests {
     }
 
     /// Notes who is asked; the asking connection and the request, if the question is open.
-    fn asking(&self, number: u64, node: NodeId, may_resume: bool) -> Option<(ConnectionId, Ask)> {
+    fn asking(&self, number: u64, node: NodeId, is_v1: bool) -> Option<(ConnectionId, Ask)> {
         let mut inner = self.inner.lock();
         let open = inner.open.get_mut(&number)?;
         open.asked = Some(node);
@@ -129,7 +130,7 @@ impl Requests {
             Wanted::Consuming { consumer, .. } => {
                 consumer.attach(Some(node));
                 let (held, was_active) = (consumer.held(), consumer.was_active());
-                let resumes = may_resume && consumer.is_told();
+                let resumes = is_v1 && consumer.is_told();
                 let consumer = Box::new(consumer.subscriber());
                 match resumes {
                     true => Ask::Resume { request: number, queue, consumer, held, was_active },
@@ -143,6 +144,9 @@ impl Requests {
             Wanted::Purged { .. } => Ask::Purge { request: number, queue },
             Wanted::Applied { command, .. } => {
                 Ask::Apply { request: number, queue, command: command.clone() }
+            }
+            &Wanted::Deleted { if_unused, if_empty, .. } if is_v1 && (if_unused || if_empty) => {
+                Ask::DeleteIf { request: number, queue, if_unused, if_empty }
             }
             Wanted::Counts { .. } | Wanted::Declared { .. } | Wanted::Deleted { .. } => {
                 Ask::Counts { request: number, queue }
@@ -237,11 +241,11 @@ impl Node {
         for number in open {
             match leads {
                 Leads::There(node) if self.remote.is_linked(node) => {
-                    let (far, may_resume) = (self.remote.far(queue), self.uses_rosters());
+                    let (far, is_v1) = (self.remote.far(queue), self.uses_rosters());
                     // Locked, so that no ack overtakes the list of messages that a consumer holds.
                     let mut state = far.as_ref().map(|far| far.state.lock());
                     if let Some((connection, ask)) =
-                        self.remote.requests.asking(number, node, may_resume)
+                        self.remote.requests.asking(number, node, is_v1)
                     {
                         let follows_publishes =
                             !matches!(ask, Ask::Consume { .. } | Ask::Resume { .. });
@@ -329,7 +333,11 @@ impl Node {
             }
             // What is not durable does not move to another node.
             Wanted::Applied { .. } => self.queue_gone(&question, scope),
-            Wanted::Counts { .. } | Wanted::Declared { .. } | Wanted::Deleted { .. } => {
+            &Wanted::Deleted { ref queue, if_unused, if_empty, .. } => {
+                let counts = self.decide_delete_if(queue, DeleteOnly { if_unused, if_empty });
+                self.counted(question, Some(counts), scope);
+            }
+            Wanted::Counts { .. } | Wanted::Declared { .. } => {
                 let counts = self.with_queue(&cell, scope, |queue, _| {
                     queue.touch(now);
                     told_counts(queue)

@@ -9,9 +9,11 @@ use std::sync::atomic::Ordering;
 
 use leveret_cluster::replication::{Epoch, FeatureLevel};
 use leveret_cluster::{Done, Proposed};
+use leveret_engine::view::DeleteOnly;
 use leveret_engine::{
     BrokerError, Command, Queue, QueueId, QueueMeta, ResourceName, Timestamp, Topology,
 };
+use leveret_protocol::Counts;
 use parking_lot::Mutex;
 
 use crate::node::Node;
@@ -28,6 +30,12 @@ pub(crate) struct Deletion {
 /// Deletions whose proposal failed, as it does without a Raft majority. There is at most one per queue.
 #[derive(Default)]
 pub(crate) struct FailedDeletions(Mutex<Vec<Deletion>>);
+
+/// Whether a queue meets the conditions of a delete.
+pub(crate) fn may_delete(queue: &Queue, only: DeleteOnly) -> bool {
+    let counts = queue.counts();
+    !(only.if_unused && counts.consumers > 0 || only.if_empty && counts.ready > 0)
+}
 
 impl QueueCell {
     /// Whether the deletion of the queue is decided.
@@ -98,13 +106,24 @@ impl Node {
         spared.into_iter().for_each(|queue| self.keep_queue(queue));
     }
 
-    /// Marks a queue as doomed that a client deletes because it is empty or unused: it must stay so.
-    pub(crate) fn doom_for_client(&self, queue: &QueueMeta) {
-        self.topology.write().doom_queue(queue.id, Self::delete_command(queue));
+    /// Returns the counts of a queue that this node leads. If they meet the conditions of a delete, the queue takes no more
+    /// messages or consumers; the caller then proposes the deletion, and calls [`Node::spare`] if that fails.
+    pub fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteOnly) -> Counts {
+        let Some(cell) = self.queues.get(meta.id) else { return Counts::default() };
+        let (counts, is_decided) = {
+            let queue = cell.queue.lock();
+            let is_decided = only != DeleteOnly::default() && may_delete(&queue, only);
+            cell.leaving.fetch_or(is_decided, Ordering::Relaxed);
+            (queue.counts(), is_decided)
+        };
+        if is_decided {
+            self.topology.write().doom_queue(meta.id, Self::delete_command(meta));
+        }
+        Counts { ready: counts.ready, consumers: counts.consumers }
     }
 
     /// Returns a queue to service whose deletion by a client has failed.
-    pub(crate) fn spare(&self, queue: QueueId, now: Timestamp) {
+    pub fn spare(&self, queue: QueueId, now: Timestamp) {
         self.topology.write().spare_queues(|doomed, _| doomed == queue);
         self.keep_queue(queue);
         self.go_on(queue, now);

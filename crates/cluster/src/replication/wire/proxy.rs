@@ -167,6 +167,18 @@ pub enum Ask {
         /// The consumers.
         roster: Roster,
     },
+    /// A `queue.delete` with a condition. Answered by [`Told::Counts`]; if those counts meet the
+    /// condition, the leader has begun to delete the queue. Feature level 1.
+    DeleteIf {
+        /// For the answer.
+        request: u64,
+        /// The queue.
+        queue: QueueId,
+        /// Only without consumers.
+        if_unused: bool,
+        /// Only without ready messages.
+        if_empty: bool,
+    },
 }
 
 /// The consumers that one node has for one queue.

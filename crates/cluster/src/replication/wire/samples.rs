@@ -196,6 +196,7 @@ fn asks() -> Vec<Ask> {
         },
         Ask::Get { request, queue },
         Ask::Purge { request, queue },
+        Ask::DeleteIf { request, queue, if_unused: false, if_empty: true },
         Ask::Counts { request, queue },
         Ask::StoodDown { queue, reign: Epoch(7), had: vec![range] },
         Ask::Apply { request, queue, command: Box::new(Command::DeleteUser { name: "u".into() }) },

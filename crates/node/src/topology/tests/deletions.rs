@@ -76,6 +76,21 @@ fn a_declare_after_a_conditional_delete_creates_a_new_queue() {
 }
 
 #[test]
+fn a_conditional_delete_through_another_node_is_decided_by_the_leader() {
+    let [mut world, _] = both_levels(2);
+    let id = declare(&mut world, 0, durable_queue("q"));
+    let queue = world.node(1).unwrap().queue_meta(id).unwrap();
+    let mut deleter = client(&world, 1);
+    // No deletion is committed for now.
+    (0..2).for_each(|node| world.set_away(node, true));
+    send(&mut world, &mut deleter, Call::DeleteQueue { queue, if_unused: false, if_empty: true });
+    world.run_for(100);
+    assert!((0..2).all(|on| route(&world, on, "", "q").is_empty()));
+    (0..2).for_each(|node| world.set_away(node, false));
+    assert!(matches!(answer(&mut world, &mut deleter), Answer::Deleted(Ok(0))));
+}
+
+#[test]
 fn a_declare_in_the_same_turn_as_the_last_cancel_creates_a_new_non_durable_queue() {
     let mut world = ready(World::new(1, 3));
     let transient = QueueDeclare { durable: false, ..auto_delete("q") };
