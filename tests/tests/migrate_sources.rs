@@ -1,13 +1,16 @@
-//! `leveret migrate` with large messages, queues that restrict their consumers, and targets that refuse.
+//! `leveret migrate` with large messages, queues that restrict their consumers, targets that refuse, and signals.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use std::process::Command;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{
-    Broker, Client, FieldTable, Folder, Management, Options, Outgoing, arguments, basic, leveret,
-    queue, text, web_server,
+    Broker, Client, FieldTable, Folder, Management, Options, Outgoing, PATIENCE, arguments, basic,
+    leveret, queue, text, web_server,
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 struct Brokers {
     old: Broker,
@@ -43,13 +46,18 @@ impl Brokers {
         }
     }
 
-    /// Whether the command succeeded, and its output.
-    fn migrate(&self) -> (bool, String) {
+    /// The command without a target.
+    fn command(&self) -> Command {
         let mut command = Command::new(leveret());
         command.args(["migrate", "--amqp", &self.old.uri(), "--from"]);
         command.arg(format!("http://guest:guest@{}", self.old.management()));
-        command.arg("--data-dir").arg(self.new.data_dir()).current_dir(self.folder.path());
-        let output = command.output().unwrap();
+        command.current_dir(self.folder.path());
+        command
+    }
+
+    /// Whether the command succeeded, and its output.
+    fn migrate(&self) -> (bool, String) {
+        let output = self.command().arg("--data-dir").arg(self.new.data_dir()).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         (output.status.success(), said)
     }
@@ -166,6 +174,120 @@ fn a_full_target_queue_gets_no_duplicates_and_later_runs_take_nothing() {
         brokers.migrate_fails_with("at its length limit");
     }
     assert_eq!((brokers.counts("short"), brokers.redeliveries()), ([3, 5], 0));
+}
+
+#[test]
+fn a_byte_limit_is_counted_as_the_target_counts_it_and_nothing_is_evicted() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    let mut headers = Vec::new();
+    leveret_tests::codec::TableWriter::new(&mut headers).string("h", "x".repeat(100));
+    let properties = PropertiesWriter { headers: Some(&headers), ..Default::default() };
+    let mut resident = Client::connect(&brokers.new);
+    resident.confirms(1);
+    for kind in ["classic", "quorum"] {
+        let of_kind = || arguments([("x-queue-type", text(kind))]);
+        brokers.client.declare_durable(1, kind, of_kind());
+        for _ in 0..30 {
+            let message = Outgoing::new("", kind, vec![b'x'; 100]).with(&properties);
+            brokers.client.publish_confirmed(1, &message);
+        }
+        resident.declare_durable(1, kind, of_kind());
+        resident.publish_confirmed(1, &Outgoing::new("", kind, "resident"));
+    }
+    let policy = r#"{"pattern": "", "definition": {"max-length-bytes": 2100}}"#;
+    let (status, _) =
+        Management(brokers.new.management()).request("PUT", "/api/policies/%2F/p", policy);
+    assert!(status < 300);
+    brokers.migrate_fails_with("quorum in /: the queue at the target is at its length limit");
+    assert_eq!([brokers.counts("classic"), brokers.counts("quorum")], [[10, 21], [21, 10]]);
+    for kind in ["classic", "quorum"] {
+        assert_eq!(resident.get(1, kind, true).unwrap().text(), "resident");
+    }
+}
+
+#[test]
+fn a_connected_consumer_causes_a_warning() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    brokers.fill("used", FieldTable::default(), &[]);
+    brokers.client.consume(1, "used", "other", false);
+    let (succeeded, said) = brokers.migrate();
+    assert!(succeeded && said.contains("used in / has 1 consumers"), "{said}");
+}
+
+/// A migration that has received a signal while a mock target withholds its answer to the first batch.
+struct Interrupted {
+    child: Child,
+    /// The sizes of the batches after the first.
+    batches: Receiver<usize>,
+    first_batch: usize,
+    /// The target answers once this is dropped.
+    stall: Option<SyncSender<()>>,
+}
+
+impl Interrupted {
+    /// More than one prefetch window.
+    const N_MESSAGES: usize = 520;
+
+    fn by(signal: Signal, brokers: &mut Brokers) -> Self {
+        brokers.fill("limited", quorum("x-delivery-limit", 0), &[1; Self::N_MESSAGES]);
+        brokers.fill("next", FieldTable::default(), &[1]);
+        let (report, batches) = sync_channel(Self::N_MESSAGES);
+        let (stall, stalled) = sync_channel(0);
+        let target = web_server(move |asked| {
+            let n = asked.body["messages"].as_array().map_or(0, Vec::len);
+            if n > 0 {
+                report.send(n).unwrap();
+                stalled.recv().unwrap_err();
+            }
+            (200, format!(r#"{{"put": {n}}}"#))
+        });
+        let mut command = brokers.command();
+        command.args(["--url", &format!("http://{target}")]);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let first_batch = batches.recv_timeout(PATIENCE).unwrap();
+        kill_process(Pid::from_child(&child), signal).unwrap();
+        let mut notice = String::new();
+        BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut notice).unwrap();
+        assert!(notice.starts_with("Stopping"), "{notice}");
+        Self { child, batches, first_batch, stall: Some(stall) }
+    }
+
+    /// The exit code, the output, and the number of messages that the target received.
+    fn wait(self) -> (Option<i32>, String, usize) {
+        let output = self.child.wait_with_output().unwrap();
+        drop(self.stall);
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code(), said, self.first_batch + self.batches.try_iter().sum::<usize>())
+    }
+}
+
+#[test]
+fn a_signal_finishes_the_prefetched_messages_and_leaves_the_rest() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    let mut migration = Interrupted::by(Signal::INT, &mut brokers);
+    migration.stall = None;
+    let (code, said, n_received) = migration.wait();
+    assert!(code == Some(1) && said.contains("limited in /: interrupted"), "{said}");
+    assert!(said.contains(&format!("{n_received} messages moved")), "{said}");
+    let [n_left, n_next] = ["limited", "next"].map(|name| brokers.client.counts(1, name).0);
+    assert!(n_left > 0);
+    assert_eq!((n_received + n_left as usize, n_next), (Interrupted::N_MESSAGES, 1));
+}
+
+#[test]
+fn a_signal_gives_the_prefetched_messages_back_when_the_target_hangs() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    let (code, said, _) = Interrupted::by(Signal::TERM, &mut brokers).wait();
+    assert!(code == Some(1) && said.contains("were republished"), "{said}");
+    assert_eq!(brokers.client.counts(1, "limited").0 as usize, Interrupted::N_MESSAGES);
+}
+
+#[test]
+fn a_second_signal_ends_the_command_at_once() {
+    let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
+    let migration = Interrupted::by(Signal::INT, &mut brokers);
+    kill_process(Pid::from_child(&migration.child), Signal::INT).unwrap();
+    assert_eq!(migration.wait().0, Some(130));
 }
 
 #[test]

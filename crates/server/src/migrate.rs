@@ -3,6 +3,7 @@
 
 mod connection;
 mod give_back;
+mod interrupt;
 mod sink;
 mod source;
 
@@ -14,6 +15,7 @@ use clap::Args;
 use connection::{Endpoint, Message};
 use give_back::GiveBack;
 use hyper::Method;
+use interrupt::Interrupt;
 use serde_json::Value;
 use sink::{BATCH_BYTES, Sink};
 use source::{Next, Source};
@@ -119,19 +121,26 @@ async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Resul
     let missing = args.queue.iter().filter(is_missing);
     let mut left_behind: Vec<String> =
         missing.map(|name| format!("{name}: the old broker has no such queue")).collect();
+    let interrupt = Interrupt::listen().context("cannot handle signals")?;
     let mut n_moved = 0;
     for queue in queues {
         let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
         let mut outcome = Outcome::default();
         if let Some(why) = stays(queue) {
             outcome.problems.push(why.to_owned());
-        } else if let Err(error) = drain(args, uri, queue, &mut outcome).await {
+        } else if let Err(error) = drain(args, uri, queue, &interrupt, &mut outcome).await {
             outcome.problems.insert(0, format!("{error:#}"));
         } else if let Some(n @ 1..) = queue["messages_unacknowledged"].as_u64() {
             outcome.problems.push(format!("{n} messages that consumers of the old broker hold"));
+        } else if outcome.n_consumers > 0 {
+            // The count of unacknowledged messages is a statistic that lags by seconds; the count of consumers is current.
+            let (start, n) = (line_start(), outcome.n_consumers);
+            say(&format!(
+                "{start}Warning: {name} in {vhost} has {n} consumers at the old broker; unacknowledged messages may remain there. Stop the consumers and run this again.\n"
+            ));
         }
         if outcome.n_moved > 0 {
-            let start = if live() { "\r" } else { "" };
+            let start = line_start();
             say(&format!("{start}{name} in {vhost}: {} messages\n", outcome.n_moved));
         }
         n_moved += outcome.n_moved;
@@ -155,6 +164,8 @@ async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Resul
 #[derive(Default)]
 struct Outcome {
     n_moved: u64,
+    /// Other consumers at the old broker.
+    n_consumers: u32,
     problems: Vec<String>,
 }
 
@@ -172,17 +183,21 @@ async fn drain(
     args: &MigrateArgs,
     uri: &Uri,
     queue: &Value,
+    interrupt: &Interrupt,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
+    interrupt.check().context("not started")?;
     let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
     let endpoint = Endpoint { uri: uri.in_vhost(vhost), trust: &args.target };
-    let mut source = Source::open(&endpoint, name)?;
+    let mut source = Source::open(&endpoint, name, interrupt.clone())?;
+    outcome.n_consumers = source.n_consumers();
     if source.is_empty() {
         return source.close();
     }
     let mut held = Vec::new();
     let transfer = async {
         let sink = Sink::open(&args.target, vhost, name).await?;
+        interrupt.check()?;
         source.start(queue)?;
         loop {
             let is_last = fill(&mut source, &mut held)?;
@@ -197,11 +212,12 @@ async fn drain(
             }
         }
     };
-    if let Err(error) = transfer.await {
+    if let Err(error) = interrupt.bound(transfer).await {
         outcome.problems = GiveBack::new(&endpoint, queue).run(source, held);
         return Err(error);
     }
-    source.close()
+    source.close()?;
+    interrupt.check()
 }
 
 /// Takes messages until they make a batch; returns whether it is the last one.
@@ -229,6 +245,11 @@ fn limit(queue: &Value, key: &str) -> Option<u64> {
 
 fn live() -> bool {
     std::io::stdout().is_terminal()
+}
+
+/// Overwrites the progress line, if there is one.
+fn line_start() -> &'static str {
+    if live() { "\r" } else { "" }
 }
 
 fn progress(name: &str, moved: u64) {

@@ -31,7 +31,9 @@ pub(super) struct Sink<'a> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Room {
     n_messages: u64,
-    body_bytes: u64,
+    bytes: u64,
+    /// Whether properties count towards `bytes` beside the body, as they do in a quorum queue.
+    counts_properties: bool,
 }
 
 impl<'a> Sink<'a> {
@@ -45,10 +47,10 @@ impl<'a> Sink<'a> {
         let limit = limit.map_or(REQUEST_BYTES_ASSUMED, |bytes| bytes as usize);
         sink.request_bytes = limit.saturating_sub(ENVELOPE_BYTES);
         let room = sink.room().await?;
-        if room.n_messages == 0 || room.body_bytes == 0 {
+        if room.n_messages == 0 || room.bytes == 0 {
             bail!(FULL);
         }
-        sink.has_length_limit = room != Room::UNLIMITED;
+        sink.has_length_limit = room.n_messages < u64::MAX || room.bytes < u64::MAX;
         Ok(sink)
     }
 
@@ -83,7 +85,8 @@ const FULL: &str =
     "the queue at the target is at its length limit; consume from it or raise the limit";
 
 impl Room {
-    const UNLIMITED: Self = Self { n_messages: u64::MAX, body_bytes: u64::MAX };
+    const UNLIMITED: Self =
+        Self { n_messages: u64::MAX, bytes: u64::MAX, counts_properties: false };
 
     fn of(queue: &Value) -> Self {
         let left = |key: &str, used: &str| {
@@ -92,18 +95,25 @@ impl Room {
         };
         Self {
             n_messages: left("max-length", "messages_ready"),
-            body_bytes: left("max-length-bytes", "message_bytes_ready"),
+            bytes: left("max-length-bytes", "message_bytes_ready"),
+            counts_properties: queue["type"] != "classic",
         }
+    }
+
+    /// How many of the bytes a message uses.
+    fn cost(self, message: &Message) -> u64 {
+        let properties = if self.counts_properties { message.properties.len() } else { 0 };
+        (message.body.len() + properties) as u64
     }
 }
 
 /// How many of the first messages go into the next request.
 fn fitting(messages: &[Message], request_bytes: usize, room: Room) -> anyhow::Result<usize> {
-    let (mut json_bytes, mut body_bytes) = (0, 0);
+    let (mut json_bytes, mut queue_bytes) = (0, 0);
     for (n, message) in messages.iter().enumerate() {
         json_bytes += message.json_bytes();
-        body_bytes += message.body.len() as u64;
-        let has_room = (n as u64) < room.n_messages && body_bytes <= room.body_bytes;
+        queue_bytes += room.cost(message);
+        let has_room = (n as u64) < room.n_messages && queue_bytes <= room.bytes;
         if n > 0 && (!has_room || json_bytes > request_bytes.min(BATCH_BYTES)) {
             return Ok(n);
         }
@@ -137,8 +147,8 @@ mod tests {
         assert_eq!(fit(&[BATCH_BYTES, 1], usize::MAX, any), Some(1));
         assert_eq!(fit(&[9000], 10_000, any), None);
         assert_eq!(fit(&[1; 5], 10_000, Room { n_messages: 3, ..any }), Some(3));
-        assert_eq!(fit(&[10; 5], 10_000, Room { body_bytes: 25, ..any }), Some(2));
-        assert_eq!(fit(&[10], 10_000, Room { body_bytes: 9, ..any }), None);
+        assert_eq!(fit(&[10; 5], 10_000, Room { bytes: 25, ..any }), Some(2));
+        assert_eq!(fit(&[10], 10_000, Room { bytes: 9, ..any }), None);
     }
 
     #[test]

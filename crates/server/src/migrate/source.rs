@@ -1,9 +1,10 @@
 //! The old broker's end of a migration: takes the messages of one queue and acknowledges them when told.
 //!
 //! It holds at most one prefetch window of unacknowledged messages, and stops only when the queue has no ready ones, so a
-//! migration that succeeds causes no redelivery.
+//! migration that succeeds causes no redelivery. After a signal it yields the rest of that window and ends.
 
 use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
+use super::interrupt::Interrupt;
 use crate::perf::client::SOCKET_TICK;
 use anyhow::bail;
 use leveret_codec::amqp::{AMQPClass, basic, queue};
@@ -24,6 +25,9 @@ const PREFETCH_BYTES: u64 = 16 * 1024 * 1024;
 
 /// How long a queue may report ready messages without delivering one before its migration fails.
 const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// After a signal, how long a prefetch window that is not full must stay idle before the consumer is cancelled.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// The result of [`Source::next`].
 pub(super) enum Next {
@@ -56,6 +60,9 @@ pub(super) struct Source {
     state: State,
     prefetch: u16,
     n_unacked: usize,
+    /// Delivery tags whose acknowledgement waits for the cancel. They count in `n_unacked`.
+    deferred_acks: Vec<u64>,
+    interrupt: Interrupt,
     /// Idle time since the last message.
     stalled: Duration,
     /// Ready messages and consumers when the queue was opened.
@@ -65,7 +72,11 @@ pub(super) struct Source {
 
 impl Source {
     /// Connects and counts the queue's messages, but takes none.
-    pub(super) fn open(endpoint: &Endpoint<'_>, queue: &str) -> anyhow::Result<Self> {
+    pub(super) fn open(
+        endpoint: &Endpoint<'_>,
+        queue: &str,
+        interrupt: Interrupt,
+    ) -> anyhow::Result<Self> {
         let mut connection = Connection::open(endpoint)?;
         connection.send(&passive_declare(queue))?;
         let counts = loop {
@@ -81,6 +92,8 @@ impl Source {
             state: State::Ended,
             prefetch: 1,
             n_unacked: 0,
+            deferred_acks: Vec::new(),
+            interrupt,
             stalled: Duration::ZERO,
             n_ready: counts.message_count,
             n_consumers: counts.consumer_count,
@@ -89,6 +102,10 @@ impl Source {
 
     pub(super) fn is_empty(&self) -> bool {
         self.n_ready == 0
+    }
+
+    pub(super) fn n_consumers(&self) -> u32 {
+        self.n_consumers
     }
 
     /// Starts to take messages. `listed` is the queue as the old broker's HTTP API lists it.
@@ -118,8 +135,17 @@ impl Source {
     pub(super) fn next(&mut self) -> anyhow::Result<Next> {
         loop {
             let is_full = self.n_unacked >= usize::from(self.prefetch);
+            let is_quiet = is_full || self.stalled >= QUIET_PERIOD;
+            let is_interrupted = self.interrupt.is_requested();
             match self.state {
                 State::Ended | State::LastGets(0) => return Ok(Next::End),
+                State::Getting(_) if is_interrupted => {
+                    self.stop()?;
+                    continue;
+                }
+                // A quorum queue may requeue deliveries that race with the cancel, so wait until none is in transit.
+                State::Consuming(_) if is_interrupted && is_quiet => self.stop()?,
+                State::Consuming(_) if is_interrupted => {}
                 State::Consuming(_) if is_full => return Ok(Next::Flush),
                 State::Consuming(0) | State::Getting(0) if self.n_unacked > 0 => {
                     return Ok(Next::Flush);
@@ -200,15 +226,26 @@ impl Source {
             State::Getting(n) => self.state = State::LastGets(n),
             State::Cancelling | State::LastGets(_) | State::Ended => {}
         }
-        Ok(())
+        self.send_acks()
     }
 
     /// Acknowledges messages, which removes them from the old broker.
     pub(super) fn acknowledge(&mut self, messages: &[Message]) -> anyhow::Result<()> {
-        assert!(messages.len() <= self.n_unacked, "a message is acknowledged once");
-        self.n_unacked -= messages.len();
+        self.deferred_acks.extend(messages.iter().map(|message| message.tag));
+        // An acknowledgement opens the prefetch window, which must fill up before the cancel.
+        let is_consuming = matches!(self.state, State::Consuming(_) | State::Counting);
+        if is_consuming && self.interrupt.is_requested() {
+            return Ok(());
+        }
+        self.send_acks()
+    }
+
+    fn send_acks(&mut self) -> anyhow::Result<()> {
+        let tags = std::mem::take(&mut self.deferred_acks);
+        assert!(tags.len() <= self.n_unacked, "a message is acknowledged once");
+        self.n_unacked -= tags.len();
         Ok(self.connection.send_frames(|out, _| {
-            messages.iter().for_each(|message| put_ack(out, CHANNEL, message.tag, false));
+            tags.iter().for_each(|tag| put_ack(out, CHANNEL, *tag, false));
         })?)
     }
 
