@@ -26,7 +26,8 @@ impl Queue {
 
     /// Reports messages that leave by a drop op and are not dead-lettered.
     pub(super) fn report_drop_op(&self, reason: DropReason, n: u64, fx: &mut Effects) {
-        if let Some(cause) = DropCause::of_op(reason) {
+        // The deletion of a queue has reported all its messages, unacknowledged ones included.
+        if let Some(cause) = DropCause::of_op(reason).filter(|_| !self.closed) {
             self.report_drop(cause, n, fx);
         }
     }

@@ -27,6 +27,19 @@ fn drain(bench: &mut Bench) -> Vec<i64> {
 }
 
 #[test]
+fn a_message_rejected_after_the_deletion_of_its_queue_is_not_reported_again() {
+    let mut bench = with(|settings| settings.dead_letter = None);
+    bench.publish(0..2);
+    bench.consume(spec(1));
+    bench.take(1);
+    bench.settle(1, 0, 1, Settlement::Reject);
+    assert_eq!(bench.fx.dropped.drain(..).count(), 1);
+    bench.queue.close(bench.now, &mut bench.fx);
+    bench.settle(1, 1, 1, Settlement::Reject);
+    assert!(bench.fx.dropped.is_empty());
+}
+
+#[test]
 fn messages_come_out_in_the_order_they_came_in() {
     let mut bench = plain();
     for n in 0..2000 {
