@@ -40,6 +40,8 @@ impl Queue {
     /// Sets whether consumers may be missing. A deletion that had to wait is requested now.
     pub fn set_consumer_wait(&mut self, wait: ConsumerWait, now: Timestamp, fx: &mut Effects) {
         if std::mem::replace(&mut self.consumer_wait, wait) != wait {
+            // Clients that the outage kept away get the whole of `x-expires` to come back.
+            self.last_used = now;
             self.delete_if_abandoned(fx);
             self.assign(now, fx);
         }

@@ -2,7 +2,7 @@
 
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::parameter::ParameterValue;
-use leveret_engine::{Command, ConsumerId, ConsumerSpec, Delivery, QueueId, Settlement};
+use leveret_engine::{Command, ConsumerId, ConsumerSpec, Delivery, QueueId, Settlement, Table};
 use leveret_protocol::{Answer, Call};
 
 use super::support::{Cluster, NOW, durable};
@@ -170,6 +170,22 @@ fn a_queue_does_not_expire_under_a_consumer_that_is_cut_off() {
     scene.world.cut(0, 1);
     scene.run(8_000);
     assert!(scene.exists());
+}
+
+#[test]
+fn the_expiry_of_an_unmirrored_queue_starts_again_when_its_node_is_back() {
+    let mut world = World::new(3, 1);
+    let mut arguments = Table::default();
+    arguments.insert("x-expires", 3_000);
+    let queue = world.declare_as(0, "single", arguments);
+    let mut scene = Scene { world, queue };
+    let (_client, _) = scene.consume(1);
+    scene.pause(0);
+    scene.world.run_until("it leads again", |world| world.leader(queue) == Some(0));
+    scene.run(2_000);
+    assert!(scene.exists());
+    scene.run(3_000);
+    assert!(!scene.exists());
 }
 
 #[test]
