@@ -218,7 +218,7 @@ fn feature_level(status: &Value) -> Vec<String> {
     if level.is_null() {
         return Vec::new();
     }
-    let mut lines = vec![format!("feature level {level} (this node supports up to {supported})")];
+    let mut lines = vec![format!("feature level {level} (this node supports level {supported})")];
     for blocker in status["feature_level_blockers"].as_array().into_iter().flatten() {
         let (name, reason) = (text(&blocker["name"]), text(&blocker["reason"]));
         lines.push(format!("  held back by {name}, which {reason}"));
@@ -253,7 +253,7 @@ mod tests {
             "cluster": "0a", "node": 1, "leader": 1, "nodes": [],
             "feature_level": 0, "feature_level_supported": 1, "feature_level_blockers": blockers,
         }));
-        assert!(text.contains("feature level 0 (this node supports up to 1)"), "{text}");
+        assert!(text.contains("feature level 0 (this node supports level 1)"), "{text}");
         assert!(text.contains("held back by rabbit@2, which runs an older release"), "{text}");
     }
 
