@@ -17,6 +17,9 @@ use crate::{process, rocksdb};
 pub(super) const VERSION: &str = "0.1.0";
 pub(super) const COMMIT: &str = "3b39bb3d37ce5957f5785f91ec3af45daebe6f7a";
 
+/// The release's large crates. The test's load is light, and optimising them takes most of the build's time.
+const UNOPTIMISED: [&str; 6] = ["cluster", "engine", "management", "node", "protocol", "server"];
+
 /// Paths per `cp` command, far below the system's limit on the length of arguments.
 const PATHS_PER_COPY: usize = 200;
 
@@ -110,6 +113,9 @@ fn build(root: &Path, source: &Path, target: &Path) -> anyhow::Result<()> {
     let mut cargo = process::cargo(source, &targets);
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", target);
     cargo.env("CARGO_INCREMENTAL", "0");
+    for name in UNOPTIMISED {
+        cargo.arg("--config").arg(format!("profile.dev.package.leveret-{name}.opt-level=0"));
+    }
     let rocksdb_of = |tree| rocksdb::locked_version(tree, "librocksdb-sys");
     if rocksdb_of(source)? != rocksdb_of(root)? {
         // The compiled library is of another version, so the release compiles its own.
