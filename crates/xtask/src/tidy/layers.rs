@@ -12,16 +12,20 @@ struct Layer {
     reason: &'static str,
 }
 
+const CLIENT: &str = "leveret-client";
 const CLUSTER: &str = "leveret-cluster";
 const CODEC: &str = "leveret-codec";
+const CTL: &str = "leveret-ctl";
 const ENGINE: &str = "leveret-engine";
+const FRONTEND: &str = "leveret-frontend";
 const MANAGEMENT: &str = "leveret-management";
 const NODE: &str = "leveret-node";
+const PERF: &str = "leveret-perf";
 const PROTOCOL: &str = "leveret-protocol";
 const SERVER: &str = "leveret-server";
 const STORE: &str = "leveret-store";
 
-const LAYERS: [Layer; 12] = [
+const LAYERS: [Layer; 16] = [
     Layer { package: CODEC, may_use: &[], reason: "bytes and frames know no queue" },
     Layer { package: STORE, may_use: &[], reason: "the store sees slots and bytes, not AMQP" },
     Layer {
@@ -30,8 +34,24 @@ const LAYERS: [Layer; 12] = [
         reason: "the broker's rules are pure: no store, no connection, no cluster",
     },
     Layer {
-        package: PROTOCOL,
+        package: FRONTEND,
         may_use: &[ENGINE, CODEC],
+        reason: "the contract depends on neither the node nor a client protocol",
+    },
+    Layer { package: CLIENT, may_use: &[CODEC], reason: "a client knows only the wire format" },
+    Layer {
+        package: PERF,
+        may_use: &[CLIENT, CODEC, STORE],
+        reason: "the load generator measures any broker from outside",
+    },
+    Layer {
+        package: CTL,
+        may_use: &[CLIENT, MANAGEMENT, CODEC],
+        reason: "the tools reach a broker through its HTTP API and AMQP",
+    },
+    Layer {
+        package: PROTOCOL,
+        may_use: &[FRONTEND, ENGINE, CODEC],
         reason: "connections and channels see queues only through the engine",
     },
     Layer {
@@ -41,7 +61,7 @@ const LAYERS: [Layer; 12] = [
     },
     Layer {
         package: NODE,
-        may_use: &[ENGINE, PROTOCOL, CLUSTER, STORE],
+        may_use: &[FRONTEND, ENGINE, PROTOCOL, CLUSTER, STORE],
         reason: "a node wires the pure parts; what the wire looks like is the protocol's",
     },
     Layer {
@@ -51,7 +71,9 @@ const LAYERS: [Layer; 12] = [
     },
     Layer {
         package: SERVER,
-        may_use: &[CODEC, STORE, ENGINE, PROTOCOL, CLUSTER, NODE, MANAGEMENT],
+        may_use: &[
+            CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, CLIENT, PERF, CTL,
+        ],
         reason: "the binary may see all, but not the tests or the development commands",
     },
     Layer {
@@ -61,7 +83,7 @@ const LAYERS: [Layer; 12] = [
     },
     Layer {
         package: "leveret-tests",
-        may_use: &[CODEC, STORE, ENGINE, PROTOCOL, CLUSTER, NODE, MANAGEMENT, SERVER],
+        may_use: &[CODEC, STORE, ENGINE, FRONTEND, PROTOCOL, CLUSTER, NODE, MANAGEMENT, SERVER],
         reason: "black-box tests and the simulator may see all that ships",
     },
     Layer {

@@ -1,0 +1,3 @@
+//! Command-line tools that talk to a running broker.
+
+#![forbid(unsafe_code)]

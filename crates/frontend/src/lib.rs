@@ -1,0 +1,3 @@
+//! The contract between a client protocol and the node.
+
+#![forbid(unsafe_code)]

@@ -1,0 +1,3 @@
+//! The load generator behind `leveret perf`.
+
+#![forbid(unsafe_code)]
