@@ -25,7 +25,6 @@ mod publish;
 mod qos;
 mod queue_methods;
 mod reply_to;
-mod returns;
 mod routes;
 mod stream_offset;
 mod transaction;
@@ -40,11 +39,10 @@ use leveret_codec::{
     put_method,
 };
 use leveret_engine::{ChannelCredit, ChannelKey, ConsumerId, QueueId, Settlement};
+use leveret_frontend::{Broker, Call, ChannelInfo, ConsumerInfo, MessageCounters};
 
-use crate::broker::{Broker, Call};
 use crate::connection::shared::{Context, Shared};
 use crate::error::{ConnectionError, Fault};
-use crate::info::{ChannelInfo, ConsumerInfo, MessageCounters};
 use crate::tag_runs::Run;
 
 pub(crate) use close::return_orphan;
@@ -53,9 +51,7 @@ pub(crate) use consume::Consumer;
 use content::Content;
 use flows::Flows;
 use held::Held;
-pub use publish::put::Put;
 use reply_to::ReplyConsumer;
-pub use returns::with_returns;
 use routes::Routes;
 use transaction::Transaction;
 use unacked::{Delivered, Unacked};

@@ -13,6 +13,7 @@ mod closing;
 mod events;
 mod frames;
 mod heartbeat;
+mod protocol;
 pub(crate) mod shared;
 mod time;
 mod token;
@@ -21,18 +22,18 @@ use std::sync::Arc;
 
 use leveret_codec::Splitter;
 use leveret_engine::{ChannelKey, ConnectionId, Delivery, Timestamp, Topology};
+use leveret_frontend::{
+    Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
+    ConnectionState, Output, Peer, Watchers,
+};
 
-use crate::broker::{Broker, Watchers};
-use crate::config::{ConnectionConfig, Peer};
 use crate::handshake::Login;
-use crate::info::{ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState};
 use crate::limits::{HELD_BYTES_MAX, INITIAL_FRAME_MAX, OUTPUT_BYTES_MAX, UNCONFIRMED_MAX};
-use crate::output::Output;
 
 use alarm::Alarm;
 use channels::Channels;
 use heartbeat::Heartbeat;
-use shared::{ConnectionEnd, Context, Shared};
+use shared::{Context, Shared};
 
 /// How far a connection has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,7 +232,7 @@ impl Connection {
             peer: shared.peer.address.clone(),
             user: shared.user_name.clone(),
             vhost: shared.vhost.clone(),
-            mechanism: self.login.mechanism.map_or("", crate::config::Mechanism::name),
+            mechanism: self.login.mechanism.map_or("", leveret_frontend::Mechanism::name),
             client_properties: self.login.client_properties.clone(),
             user_provided_name: self.login.connection_name(),
             state: self.state(),

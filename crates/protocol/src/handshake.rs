@@ -10,14 +10,12 @@ use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
 use leveret_engine::auth::{LogIn, LoginProof};
 use leveret_engine::{BrokerError, Timestamp, User};
+use leveret_frontend::{Answer, Broker, Call, ConnectionEnd, Mechanism, Output};
 
-use crate::broker::{Answer, Broker, Call};
-use crate::config::Mechanism;
-use crate::connection::shared::{Capabilities, ConnectionEnd};
+use crate::connection::shared::Capabilities;
 use crate::connection::{Connection, Phase};
 use crate::error::ConnectionError;
 use crate::limits::FRAME_MIN;
-use crate::output::Output;
 
 pub(crate) use sasl::{Credentials, credentials};
 pub(crate) use start::start;

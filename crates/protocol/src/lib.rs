@@ -16,28 +16,15 @@
 
 #![forbid(unsafe_code)]
 
-mod broker;
 mod channel;
-mod config;
 mod connection;
 mod error;
 mod handshake;
-mod info;
 pub mod limits;
-mod output;
+mod renamed;
 mod tag_runs;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-pub use broker::{
-    Answer, Broker, Call, Counts, Declared, Event, Screening, Tap, TapEvent, Watchers,
-};
-pub use channel::{Put, with_returns};
-pub use config::{ConnectionConfig, Mechanism, PRODUCT_VERSION, Peer};
 pub use connection::Connection;
-pub use connection::shared::ConnectionEnd;
-pub use info::{
-    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, ConsumerInfo, FlowsInfo,
-    MessageCounters,
-};
-pub use output::Output;
+pub use renamed::*;

@@ -3,14 +3,12 @@
 //! have no limit of their own beyond prefetch: they cost less than the messages that their queues
 //! keep for them.
 
+pub use crate::renamed::limits::*;
+
 /// Bytes of frames kept for channels whose call is unanswered, for one connection. Beyond it the
 /// connection is not read: a pipelining client waits instead of filling the memory. Four of the
 /// largest default frames fit.
 pub const HELD_BYTES_MAX: usize = 512 * 1024;
-
-/// Copies of messages that queues are given in one turn of a connection, before others have theirs: what is read at once may
-/// be thousands of messages, and each may go to thousands of queues. A publisher to one queue never has as many.
-pub const TURN_COPIES_MAX: u64 = 16 * 1024;
 
 /// Bytes of output beyond which the connection is not read: a client that asks without reading the
 /// answers waits. Answers are small, so this is far above what a client has in flight.
@@ -32,33 +30,12 @@ pub const INITIAL_FRAME_MAX: u32 = 8192;
 /// clients that work; this is the specification's.
 pub const FRAME_MIN: u32 = 4096;
 
-/// The largest message body whatever the configuration says, as RabbitMQ.
-pub const BODY_BYTES_CEILING: u64 = 512 * 1024 * 1024;
-
-/// Publishes of one connection that wait for their confirm. Queues confirm within milliseconds;
-/// beyond this the connection is not read until they have.
-pub const UNCONFIRMED_MAX: u64 = 1_000_000;
-
 /// Bytes of uncommitted publishes of one channel; RabbitMQ has no such limit. Beyond it the channel
 /// is closed with 406.
 pub const TRANSACTION_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Uncommitted acks and returns of one channel, in runs of consecutive tags.
 pub const TRANSACTION_ACKS_MAX: usize = 1_000_000;
-
-/// Routes a channel remembers. A publisher alternates between few keys or uses thousands; for
-/// the latter no small table helps.
-pub const ROUTES_CACHED: usize = 32;
-
-/// Bytes of memory that a route keeps for its address; longer ones are routed each time.
-pub const ROUTE_ADDRESS_MAX: usize = 128;
-
-/// Exchanges for which a channel remembers what it published, for metrics. It costs memory; with more it forgets one for another.
-pub const EXCHANGES_COUNTED: usize = 64;
-
-/// Queues for which a channel remembers what it took from them, and for each exchange what went into them. What has to do with
-/// further ones is in the sums only; one that is gone makes room.
-pub const QUEUES_COUNTED: usize = 1024;
 
 /// Milliseconds between an error before the connection is open and the closing of the socket, which
 /// slows down guessing of passwords. RabbitMQ's value.

@@ -2,8 +2,8 @@
 //! Hot path: acks in order trim the oldest run.
 
 use leveret_engine::Settlement;
+use leveret_frontend::Broker;
 
-use crate::broker::Broker;
 use crate::channel::unacked::Delivered;
 use crate::channel::{Channel, Mode};
 use crate::connection::shared::{Context, Shared};

@@ -2,8 +2,8 @@
 
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_engine::{BrokerError, ResourceName};
+use leveret_frontend::{Answer, Broker, Call, Counts};
 
-use crate::broker::{Answer, Broker, Call, Counts};
 use crate::channel::{Channel, State, Waiting};
 use crate::connection::shared::Context;
 use crate::error::Fault;

@@ -3,8 +3,8 @@
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_codec::short_string;
 use leveret_engine::{HandOver, QueueId, SeqRange, Settlement};
+use leveret_frontend::{Answer, Broker, Call};
 
-use crate::broker::{Answer, Broker, Call};
 use crate::channel::content::Content;
 use crate::channel::{Channel, Mode, State, Waiting};
 use crate::connection::shared::Context;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use leveret_codec::{put_ack, put_nack};
 use leveret_engine::Settled;
 use leveret_engine::queue::effects::Outcome;
+use leveret_frontend::Output;
 
 use crate::channel::flows::ExchangeIndex;
-use crate::output::Output;
 use crate::tag_runs::{Run, RunValue, TagRuns};
 
 /// What the publishes of one run share: their exchange, and whether there is one queue to answer.

@@ -2,12 +2,11 @@
 
 use leveret_codec::amqp::{AMQPClass, confirm};
 use leveret_engine::Settled;
+use leveret_frontend::{Broker, Output};
 
-use crate::broker::Broker;
 use crate::channel::{Channel, Confirms, Mode};
 use crate::connection::shared::{Context, Shared};
 use crate::error::{ChannelError, ConnectionError, Fault};
-use crate::output::Output;
 
 impl Channel {
     // rabbitmq: confirm.select

@@ -8,8 +8,8 @@ use leveret_engine::{
     ArgumentError, BrokerError, ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, QueueKind,
     QueueMeta, StreamRead, names,
 };
+use leveret_frontend::{Broker, Call, Watchers};
 
-use crate::broker::{Broker, Call, Watchers};
 use crate::channel::deliver::Got;
 use crate::channel::reply_to::REPLY_QUEUE;
 use crate::channel::{Channel, Waiting};

@@ -7,14 +7,12 @@ use leveret_codec::{
     put_deliver, put_delivery, put_get_ok,
 };
 use leveret_engine::{Block, Body, Delivery, QueueId, Record, Returns};
+use leveret_frontend::{MessageCounters, Output, with_returns};
 
-use crate::channel::returns::with_returns;
 use crate::channel::stream_offset::WithOffset;
 use crate::channel::unacked::Delivered;
 use crate::channel::{Channel, Consumer};
 use crate::connection::shared::Shared;
-use crate::info::MessageCounters;
-use crate::output::Output;
 use crate::tag_runs::Run;
 
 /// Where a delivery goes on the wire.

@@ -9,8 +9,8 @@ use leveret_engine::{
     BindingSpec, BrokerError, Command, Destination, Examined, ExchangeDeclare, Permission,
     ResourceName, names,
 };
+use leveret_frontend::{Broker, Call};
 
-use crate::broker::{Broker, Call};
 use crate::channel::{Channel, Waiting};
 use crate::connection::shared::Context;
 use crate::error::Fault;

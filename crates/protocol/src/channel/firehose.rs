@@ -2,10 +2,9 @@
 //! Publishes that have a known route and deliveries do not come here unless somebody watches them.
 // rabbitmq: rabbit_trace
 
-use leveret_codec::Properties;
 use leveret_engine::{Block, Delivery, NewRecord, QueueId, Record, Topology};
+use leveret_frontend::{Broker, Tap, TapEvent, Watchers};
 
-use crate::broker::{Broker, Tap, TapEvent, Watchers};
 use crate::channel::Channel;
 use crate::connection::shared::Shared;
 
@@ -21,7 +20,7 @@ impl Channel {
         let mut block = Block::with_capacity(record.stored_len(), 1);
         block.push(record);
         let event = TapEvent::Published(targets);
-        watchers.tell(&shared.tap(self.key.number, event, block.record(0)), broker);
+        watchers.notify(&shared.tap(self.key.number, event, block.record(0)), broker);
     }
 
     /// Tells of messages that are delivered from a queue.
@@ -36,22 +35,7 @@ impl Channel {
             let record = delivery.block.record(at);
             let redelivered = delivery.redelivered || record.redelivered();
             let event = TapEvent::Delivered { queue, redelivered };
-            watchers.tell(&shared.tap(self.key.number, event, record), broker);
-        }
-    }
-}
-
-impl Watchers {
-    fn tell<B: Broker>(self, tap: &Tap<'_>, broker: &mut B) {
-        if self.firehose {
-            broker.tap(tap);
-        }
-        if self.traces.is_none() {
-            return;
-        }
-        let headers = Properties::new(tap.record.properties()).headers();
-        if let Some(context) = self.traces.context(headers) {
-            broker.follow(context, tap);
+            watchers.notify(&shared.tap(self.key.number, event, record), broker);
         }
     }
 }

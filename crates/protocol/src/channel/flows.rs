@@ -8,9 +8,8 @@ use std::sync::Arc;
 use leveret_engine::QueueId;
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::view::MessageStats;
+use leveret_frontend::{Broker, FlowsInfo};
 
-use crate::broker::Broker;
-use crate::info::FlowsInfo;
 use crate::limits::{EXCHANGES_COUNTED, QUEUES_COUNTED};
 
 /// An exchange among those that the channel has published to.

@@ -7,16 +7,15 @@ use leveret_codec::{
     FRAME_END, Frame, FrameKind, Publish, Splitter, Summary, decode_content_header,
 };
 use leveret_engine::{BODY_BY_REFERENCE, Body, NewRecord, QueueId, Timestamp, names};
+use leveret_frontend::{Broker, SIZE_CLASSES, Screening, size_class};
 use smallvec::SmallVec;
 
-use crate::broker::{Broker, Screening};
 use crate::channel::content::{Content, Pieces, expect_header};
 use crate::channel::message::{self, Message};
 use crate::channel::routes::Place;
 use crate::channel::{BASIC_PUBLISH, Channel, Mode};
 use crate::connection::shared::Context;
 use crate::error::{ConnectionError, Fault};
-use crate::info::{SIZE_CLASSES, size_class};
 
 /// Property bytes without any property.
 const NO_PROPERTIES: &[u8] = &[0, 0];

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, basic};
 use leveret_engine::{ChannelCredit, ConsumerId, QueueId};
+use leveret_frontend::{Broker, Call};
 
-use crate::broker::{Broker, Call};
 use crate::channel::Channel;
 use crate::connection::shared::{Context, Shared};
 use crate::error::{ConnectionError, Fault};

@@ -9,8 +9,8 @@ use leveret_engine::{
     BindingSpec, BrokerError, Destination, Permission, QueueDeclare, QueueKind, QueueMeta,
     ResourceName, names,
 };
+use leveret_frontend::{Broker, Call, Counts};
 
-use crate::broker::{Broker, Call, Counts};
 use crate::channel::exchange_methods::Binding;
 use crate::channel::{Channel, Waiting, reply_to};
 use crate::connection::shared::Context;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use leveret_codec::Summary;
 use leveret_codec::amqp::basic;
 use leveret_engine::names;
+use leveret_frontend::Broker;
 
-use crate::broker::Broker;
 use crate::channel::{Channel, message};
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};

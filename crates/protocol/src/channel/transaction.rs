@@ -8,9 +8,9 @@ use leveret_engine::queue::effects::Outcome;
 use leveret_engine::{
     Block, Exchange, NewRecord, QueueId, Record, Routable, Settled, Settlement, Timestamp,
 };
+use leveret_frontend::{Broker, Screening};
 use smallvec::SmallVec;
 
-use crate::broker::{Broker, Screening};
 use crate::channel::confirm::Confirms;
 use crate::channel::message::{Scratch, expiration, split_address};
 use crate::channel::unacked::{Delivered, Unacked};

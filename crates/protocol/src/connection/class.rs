@@ -3,12 +3,10 @@
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::put_method;
 use leveret_engine::{Command, Timestamp};
+use leveret_frontend::{Broker, Call, ConnectionEnd, Output};
 
-use crate::broker::{Broker, Call};
-use crate::connection::shared::ConnectionEnd;
 use crate::connection::{Connection, Expects, Phase};
 use crate::error::ConnectionError;
-use crate::output::Output;
 
 impl Connection {
     pub(super) fn class_connection<B: Broker>(

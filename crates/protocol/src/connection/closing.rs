@@ -3,13 +3,12 @@
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{put_method, short_string};
 use leveret_engine::Timestamp;
+use leveret_frontend::{Broker, ConnectionEnd, Output};
 
-use crate::broker::Broker;
-use crate::connection::shared::{ConnectionEnd, Context};
+use crate::connection::shared::Context;
 use crate::connection::{Connection, Expects, Phase};
 use crate::error::ConnectionError;
 use crate::limits::{CLOSE_WAIT_MS_MAX, SILENT_CLOSE_MS};
-use crate::output::Output;
 
 impl Connection {
     /// Closes because of an error. Before connection.tune-ok the peer is told nothing.

@@ -3,14 +3,13 @@
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ReplyCode, put_method, short_string};
 use leveret_engine::{ChannelKey, QueueId, Timestamp};
+use leveret_frontend::{Answer, Broker, ConnectionEnd, Event, Output, Put};
 
-use crate::broker::{Answer, Broker, Event};
-use crate::channel::{Channel, Put, return_orphan};
-use crate::connection::shared::{ConnectionEnd, Context};
+use crate::channel::{Channel, return_orphan};
+use crate::connection::shared::Context;
 use crate::connection::{Connection, Phase};
 use crate::error::{ConnectionError, Fault};
 use crate::limits::UNREAD_REPLIES_BYTES_MAX;
-use crate::output::Output;
 
 impl Connection {
     /// Acts on something that happened elsewhere. Events for channels that are gone are dropped.

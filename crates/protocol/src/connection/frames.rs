@@ -3,13 +3,12 @@
 use leveret_codec::amqp::{AMQPClass, channel, connection};
 use leveret_codec::{Frame, FrameKind, Method, decode_method, method_id};
 use leveret_engine::Timestamp;
+use leveret_frontend::{Broker, Output};
 
-use crate::broker::Broker;
 use crate::channel::{Channel, State, held};
 use crate::connection::shared::Context;
 use crate::connection::{Connection, Expects, Phase};
 use crate::error::{ConnectionError, Fault, Scope, octets};
-use crate::output::Output;
 
 /// Class and method of a method, and the fixed fields of a content header. Less than that is a frame of no
 /// known kind to RabbitMQ.

@@ -4,18 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_codec::ReplyCode;
 use leveret_engine::{
     ChannelKey, ConnectionId, ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp, User,
 };
+use leveret_frontend::{Answer, Broker, Call, ConnectionConfig, ConnectionCounters, Output, Peer};
 
-use crate::broker::{Answer, Broker, Call};
 use crate::channel::Consumer;
 use crate::channel::copies::Copies;
 use crate::channel::message::Scratch;
-use crate::config::{ConnectionConfig, Peer};
-use crate::info::ConnectionCounters;
-use crate::output::Output;
 
 /// What the client said it can do.
 // rabbitmq: client capabilities
@@ -152,49 +148,4 @@ impl<B: Broker> Context<'_, B> {
             self.broker.settle(queue, settle);
         }
     }
-}
-
-/// How a connection ended, for the log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ConnectionEnd {
-    /// It has not.
-    #[default]
-    Open,
-    /// The peer left before it sent a byte: a load balancer's health check.
-    HealthCheck,
-    /// The peer did not speak AMQP 0-9-1.
-    WrongProtocol,
-    /// The handshake took too long.
-    HandshakeTimeout,
-    /// A login was refused.
-    LoginRefused {
-        /// Who wanted to log in, as far as known.
-        user: String,
-        /// Why; not for the client.
-        reason: String,
-    },
-    /// The handshake broke a rule; the peer was not told.
-    Handshake(String),
-    /// The client closed it properly.
-    ByClient {
-        /// The client's reply code.
-        code: u16,
-        /// The client's text.
-        text: String,
-    },
-    /// The server closed it.
-    ByServer {
-        /// The reply code.
-        code: ReplyCode,
-        /// The text that the client got.
-        text: String,
-    },
-    /// Nothing came from the client for more than two heartbeats.
-    HeartbeatTimeout {
-        /// The heartbeat in seconds.
-        seconds: u16,
-    },
-    /// The socket went without a close method.
-    SocketLost,
 }

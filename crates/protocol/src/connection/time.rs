@@ -3,12 +3,10 @@
 
 use leveret_codec::put_heartbeat;
 use leveret_engine::Timestamp;
+use leveret_frontend::{Broker, ConnectionEnd, Output};
 
-use crate::broker::Broker;
-use crate::connection::shared::ConnectionEnd;
 use crate::connection::{Connection, Phase};
 use crate::limits::CONSUMER_TIMEOUT_TICK_MS;
-use crate::output::Output;
 
 impl Connection {
     /// Acts on the time. Needed when [`next_deadline`](Self::next_deadline) has come; harmless

@@ -4,11 +4,10 @@
 use leveret_codec::ReplyCode;
 use leveret_engine::auth::TokenError;
 use leveret_engine::{AuthError, Timestamp};
+use leveret_frontend::{Broker, Output};
 
 use super::Connection;
-use crate::broker::Broker;
 use crate::error::ConnectionError;
-use crate::output::Output;
 
 impl Connection {
     /// Takes a new token of the same user. Other users have no secret that expires.

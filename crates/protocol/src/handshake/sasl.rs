@@ -2,8 +2,7 @@
 // rabbitmq: authentication
 
 use leveret_codec::TableView;
-
-use crate::config::{Mechanism, Peer};
+use leveret_frontend::{Mechanism, Peer};
 
 /// Who wants to log in and with what.
 #[derive(Debug, PartialEq, Eq)]

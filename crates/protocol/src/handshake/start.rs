@@ -4,8 +4,7 @@
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::amqp_types::{FieldTable, LongString};
 use leveret_codec::{Table, Value};
-
-use crate::config::{ConnectionConfig, Mechanism, Peer};
+use leveret_frontend::{ConnectionConfig, Mechanism, Peer};
 
 /// What RabbitMQ offers beyond AMQP 0-9-1, all of it offered here.
 const CAPABILITIES: [&str; 9] = [

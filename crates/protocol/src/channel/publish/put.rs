@@ -2,27 +2,14 @@
 //! as when it is moved from one queue to another. Confirmed like any other publish.
 
 use bytes::Bytes;
-use leveret_engine::{BODY_BY_REFERENCE, Body, QueueId};
+use leveret_engine::{BODY_BY_REFERENCE, Body};
+use leveret_frontend::{Broker, Put, Screening};
 
 use super::Checked;
-use crate::broker::{Broker, Screening};
 use crate::channel::Channel;
 use crate::channel::message::{self, Message};
 use crate::connection::shared::Context;
 use crate::error::Fault;
-
-/// A message and the queue that it is for.
-#[derive(Clone, Copy, Debug)]
-pub struct Put<'a> {
-    /// The queue; if it is gone, so is the message, as if it had been in it.
-    pub queue: QueueId,
-    /// Exchange and routing key, each behind a byte with its length.
-    pub address: &'a [u8],
-    /// Property flags and values.
-    pub properties: &'a [u8],
-    /// The payload.
-    pub body: &'a [u8],
-}
 
 impl Channel {
     /// Takes the message. Its properties are only looked at: nothing is rewritten, no permission is asked for.

@@ -6,10 +6,10 @@ use leveret_engine::drops::DropCause;
 use leveret_engine::{
     BrokerError, Exchange, NewRecord, Permission, QueueId, ResourceName, Routable, Routed,
 };
+use leveret_frontend::{Broker, Screening, Watchers};
 use smallvec::SmallVec;
 
 use super::Checked;
-use crate::broker::{Broker, Screening, Watchers};
 use crate::channel::deliver::put_content;
 use crate::channel::message::{self, Message, Scratch};
 use crate::channel::{Channel, Mode};

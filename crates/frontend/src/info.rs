@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_codec::Table;
+use leveret_codec::{ReplyCode, Table};
 use leveret_engine::view::MessageStats;
 use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, QueueId, Timestamp};
 
@@ -26,11 +26,11 @@ pub struct ConnectionCounters {
 }
 
 /// Classes that published bodies are counted in.
-pub(crate) const SIZE_CLASSES: usize = leveret_engine::view::MESSAGE_SIZE_BOUNDS.len() + 1;
+pub const SIZE_CLASSES: usize = leveret_engine::view::MESSAGE_SIZE_BOUNDS.len() + 1;
 
 /// The class of a body: as many bounds of [`leveret_engine::view::MESSAGE_SIZE_BOUNDS`] as it exceeds.
 #[inline]
-pub(crate) fn size_class(bytes: u64) -> usize {
+pub fn size_class(bytes: u64) -> usize {
     leveret_engine::view::MESSAGE_SIZE_BOUNDS.iter().map(|bound| usize::from(bytes > *bound)).sum()
 }
 
@@ -73,7 +73,7 @@ pub struct MessageCounters {
 impl MessageCounters {
     /// Counts a publish. Hot path.
     #[inline]
-    pub(crate) fn note_publish(&mut self, bytes: u64) {
+    pub fn note_publish(&mut self, bytes: u64) {
         self.publish += 1;
         self.publish_bytes += bytes;
         if let Some(n) = self.publish_sizes.get_mut(size_class(bytes)) {
@@ -82,14 +82,14 @@ impl MessageCounters {
     }
 
     /// Adds publishes by size.
-    pub(crate) fn add_sizes(&mut self, sizes: &[u64; SIZE_CLASSES]) {
+    pub fn add_sizes(&mut self, sizes: &[u64; SIZE_CLASSES]) {
         for (sum, n) in self.publish_sizes.iter_mut().zip(sizes) {
             *sum += n;
         }
     }
 
     /// Counts a message without a queue.
-    pub(crate) fn note_unroutable(&mut self, returned: bool) {
+    pub fn note_unroutable(&mut self, returned: bool) {
         if returned {
             self.return_unroutable += 1;
         } else {
@@ -153,6 +153,51 @@ impl ConnectionState {
             Self::Closed => "closed",
         }
     }
+}
+
+/// How a connection ended, for the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConnectionEnd {
+    /// It has not.
+    #[default]
+    Open,
+    /// The peer left before it sent a byte: a load balancer's health check.
+    HealthCheck,
+    /// The peer did not speak AMQP 0-9-1.
+    WrongProtocol,
+    /// The handshake took too long.
+    HandshakeTimeout,
+    /// A login was refused.
+    LoginRefused {
+        /// Who wanted to log in, as far as known.
+        user: String,
+        /// Why; not for the client.
+        reason: String,
+    },
+    /// The handshake broke a rule; the peer was not told.
+    Handshake(String),
+    /// The client closed it properly.
+    ByClient {
+        /// The client's reply code.
+        code: u16,
+        /// The client's text.
+        text: String,
+    },
+    /// The server closed it.
+    ByServer {
+        /// The reply code.
+        code: ReplyCode,
+        /// The text that the client got.
+        text: String,
+    },
+    /// Nothing came from the client for more than two heartbeats.
+    HeartbeatTimeout {
+        /// The heartbeat in seconds.
+        seconds: u16,
+    },
+    /// The socket went without a close method.
+    SocketLost,
 }
 
 /// A connection as management shows it.

@@ -4,7 +4,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use leveret_codec::ReplyCode;
+use leveret_codec::{Properties, ReplyCode};
 use leveret_engine::auth::LogIn;
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::DropCause;
@@ -161,6 +161,20 @@ impl Watchers {
     #[must_use]
     pub fn is_none(&self) -> bool {
         !self.firehose && self.traces.is_none()
+    }
+
+    /// Reports a message to the firehose and to distributed tracing, as far as each is enabled.
+    pub fn notify<B: Broker>(self, tap: &Tap<'_>, broker: &mut B) {
+        if self.firehose {
+            broker.tap(tap);
+        }
+        if self.traces.is_none() {
+            return;
+        }
+        let headers = Properties::new(tap.record.properties()).headers();
+        if let Some(context) = self.traces.context(headers) {
+            broker.follow(context, tap);
+        }
     }
 }
 
@@ -368,9 +382,47 @@ pub enum Event {
 }
 
 impl Event {
-    /// The node closes the connection on behalf of a person or of its own end: 320 with `text`.
+    /// Creates an [`Event::Close`] from a protocol-neutral reason.
+    #[must_use]
+    pub fn close(reason: CloseReason, text: impl Into<String>) -> Self {
+        Self::Close { code: reason.reply_code(), text: text.into() }
+    }
+
+    /// Creates an [`Event::Close`] with [`CloseReason::Forced`].
     #[must_use]
     pub fn forced_close(text: impl Into<String>) -> Self {
-        Self::Close { code: ReplyCode::CONNECTION_FORCED, text: text.into() }
+        Self::close(CloseReason::Forced, text)
+    }
+
+    /// Returns the reason of an [`Event::Close`], or `None` for any other event.
+    #[must_use]
+    pub fn close_reason(&self) -> Option<CloseReason> {
+        let Self::Close { code, .. } = self else { return None };
+        Some(match *code {
+            ReplyCode::CONNECTION_FORCED => CloseReason::Forced,
+            code => CloseReason::Error(code),
+        })
+    }
+}
+
+/// The reason why the node closes a connection. Each protocol maps it to its own error codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CloseReason {
+    /// The client is not at fault: an operator closed the connection, the node is shutting down, or
+    /// the vhost or user was deleted.
+    Forced,
+    /// A broker error, classified by its [`BrokerError::reply_code`].
+    Error(ReplyCode),
+}
+
+impl CloseReason {
+    /// Returns the AMQP 0-9-1 reply code for this reason.
+    #[must_use]
+    pub fn reply_code(self) -> ReplyCode {
+        match self {
+            Self::Forced => ReplyCode::CONNECTION_FORCED,
+            Self::Error(code) => code,
+        }
     }
 }

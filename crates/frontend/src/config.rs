@@ -104,7 +104,8 @@ pub struct Peer {
 
 impl Peer {
     /// A login of it with a password.
-    pub(crate) fn log_in<'a>(&'a self, user: &'a str, password: &'a [u8]) -> LogIn<'a> {
+    #[must_use]
+    pub fn log_in<'a>(&'a self, user: &'a str, password: &'a [u8]) -> LogIn<'a> {
         LogIn {
             protocol: LoginProtocol::Amqp,
             user,

@@ -1,0 +1,116 @@
+//! The [`Protocol`] trait: the interface through which the node drives a client connection.
+
+use std::sync::Arc;
+
+use leveret_engine::{ConnectionId, Delivery, QueueId, Timestamp, Topology};
+
+use crate::broker::{Broker, Event, Watchers};
+use crate::config::{ConnectionConfig, Peer};
+use crate::info::{
+    ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState,
+};
+use crate::output::Output;
+
+/// The server side of one client connection, as a state machine without IO.
+///
+/// The node drives it in turns. A turn is any number of calls to [`receive`](Self::receive),
+/// [`event`](Self::event), [`put`](Self::put) and [`tick`](Self::tick), followed by one call to
+/// [`batch_end`](Self::batch_end). The implementation reaches the node only through the [`Broker`]
+/// argument. No method blocks, reads a clock or touches a socket.
+///
+/// The methods are generic over the broker, so the per-message path has no dynamic dispatch.
+pub trait Protocol: Sized {
+    /// The protocol's name in the management API, such as `AMQP 0-9-1`.
+    const NAME: &'static str;
+
+    /// Creates the state machine for a client that has just connected.
+    fn new(id: ConnectionId, config: Arc<ConnectionConfig>, peer: Peer, now: Timestamp) -> Self;
+
+    /// Processes client input and returns the number of bytes consumed.
+    ///
+    /// The caller passes the remainder again, with more input appended or after the next turn. A
+    /// protocol without a wire format ignores `input` and processes its queued requests.
+    fn receive<B: Broker>(
+        &mut self,
+        input: &[u8],
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    ) -> usize;
+
+    /// Handles an event from the node. Events for closed channels are dropped.
+    fn event<B: Broker>(&mut self, event: Event, now: Timestamp, broker: &mut B, out: &mut Output);
+
+    /// Publishes a message directly to a queue, bypassing exchanges and permission checks. It is
+    /// confirmed like any other publish on `channel`. Does nothing if the channel is not open.
+    fn put<B: Broker>(
+        &mut self,
+        channel: u16,
+        put: &Put<'_>,
+        now: Timestamp,
+        broker: &mut B,
+        out: &mut Output,
+    );
+
+    /// Runs the timers. Required once [`next_deadline`](Self::next_deadline) is reached, and
+    /// harmless at any other time.
+    fn tick<B: Broker>(&mut self, now: Timestamp, broker: &mut B, out: &mut Output);
+
+    /// Ends a turn and sends the publisher confirms that accumulated during it.
+    fn batch_end(&mut self, out: &mut Output);
+
+    /// Sends messages to a consumer. Returns `false` if the consumer is unknown; the caller must
+    /// then requeue the messages.
+    #[must_use]
+    fn deliver(&mut self, delivery: &Delivery, out: &mut Output) -> bool;
+
+    /// Reports delivered messages to the firehose and to distributed tracing.
+    fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B);
+
+    /// Returns whether the firehose is enabled for the connection's vhost. The result is valid
+    /// until [`Broker::routing_version`] changes.
+    fn is_traced(&self, topology: &Topology) -> bool;
+
+    /// Handles the loss of the transport: cancels all consumers and requeues all unacknowledged
+    /// messages. The node deletes the exclusive queues.
+    fn closed<B: Broker>(&mut self, now: Timestamp, broker: &mut B);
+
+    /// Returns whether the connection accepts input. `false` applies backpressure to the client.
+    fn wants_read(&self) -> bool;
+
+    /// Returns whether the transport should be closed once the output is written.
+    fn is_closed(&self) -> bool;
+
+    /// Returns the time at which [`tick`](Self::tick) must be called next.
+    fn next_deadline(&self) -> Option<Timestamp>;
+
+    /// Returns the connection state.
+    fn state(&self) -> ConnectionState;
+
+    /// Returns how the connection ended, or [`ConnectionEnd::Open`] if it has not.
+    fn end(&self) -> ConnectionEnd;
+
+    /// Returns the connection's counters, including those of its channels. Called on every turn, so
+    /// it must be cheap.
+    fn counters(&self) -> ConnectionCounters;
+
+    /// Returns a snapshot of the connection for the management API.
+    fn info(&self) -> ConnectionInfo;
+
+    /// Returns a snapshot of each channel, ordered by number. Also adds the channels' pending
+    /// counts to the shared exchange counters.
+    fn channel_infos(&mut self) -> Vec<ChannelInfo>;
+}
+
+/// A message that the broker itself publishes directly to a queue; see [`Protocol::put`].
+#[derive(Clone, Copy, Debug)]
+pub struct Put<'a> {
+    /// The target queue. If it has been deleted, the message is confirmed and discarded.
+    pub queue: QueueId,
+    /// The exchange and routing key to store with the message, each prefixed with a length byte.
+    pub address: &'a [u8],
+    /// The encoded property flags and values.
+    pub properties: &'a [u8],
+    /// The payload.
+    pub body: &'a [u8],
+}

@@ -1,0 +1,18 @@
+//! Paths of release 0.1.0 whose items have moved to `leveret_frontend` or `leveret_engine`.
+
+pub use leveret_frontend::{
+    Answer, Broker, Call, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
+    ConnectionInfo, ConnectionState, ConsumerInfo, Counts, Declared, Event, FlowsInfo, Mechanism,
+    MessageCounters, Output, PRODUCT_VERSION, Peer, Put, Tap, TapEvent, Watchers, with_returns,
+};
+
+/// The old paths in [`crate::limits`].
+pub(crate) mod limits {
+    pub use leveret_frontend::limits::{
+        BODY_BYTES_CEILING, EXCHANGES_COUNTED, QUEUES_COUNTED, ROUTE_ADDRESS_MAX, ROUTES_CACHED,
+        TURN_COPIES_MAX, UNCONFIRMED_MAX,
+    };
+}
+
+// Unreleased
+pub use leveret_frontend::Screening;
