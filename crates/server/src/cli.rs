@@ -1,16 +1,21 @@
 //! The command line: what there is to type, and what `--help` says.
 
-use crate::cluster::command::ClusterArgs;
+mod banner;
+mod config_commands;
+mod data_commands;
+pub(crate) mod program;
+
+use crate::cli::config_commands::ConfigCommand;
+use crate::cli::data_commands::{BackupArgs, DataArgs, RestoreArgs};
 use crate::config::{ConfigError, Flags, load};
-use crate::config_commands::ConfigCommand;
-use crate::ctl::CtlArgs;
-use crate::data_commands::{BackupArgs, DataArgs, RestoreArgs};
-use crate::migrate::MigrateArgs;
-use crate::perf::PerfArgs;
-use crate::plugins::PluginsArgs;
-use crate::top::TopArgs;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
+use leveret_ctl::cluster::ClusterArgs;
+use leveret_ctl::migrate::MigrateArgs;
+use leveret_ctl::plugins::PluginsArgs;
+use leveret_ctl::top::TopArgs;
+use leveret_ctl::verbs::CtlArgs;
+use leveret_perf::PerfArgs;
 use std::path::PathBuf;
 
 /// A message broker for AMQP 0-9-1 that takes RabbitMQ's place.
@@ -133,7 +138,7 @@ impl Serve {
             cluster_listen: self.cluster_listen.clone(),
             log_level: self.log_level.clone(),
         };
-        let memory = crate::resources::memory_total();
+        let memory = crate::monitor::resources::memory_total();
         load::load(self.config.as_deref(), environment, &flags, memory)
     }
 }

@@ -3,7 +3,6 @@
 //! A broker becomes a node, or stops being one, by starting again within its process: what is to come is written into the
 //! data directory first ([`folder`]), so that a crash in between changes nothing.
 
-pub(crate) mod command;
 mod folder;
 mod mutual_tls;
 mod peering;

@@ -12,8 +12,10 @@ mod oauth2;
 mod password_hashing;
 mod rabbitmq;
 pub(crate) mod reference;
+pub(crate) mod reload;
 mod traces;
 pub mod values;
+pub(crate) mod vhost_defaults;
 
 #[cfg(test)]
 mod tests;

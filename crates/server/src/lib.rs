@@ -7,49 +7,22 @@
 //!                                   └─▶ timers: deadlines of queues, alarms
 //! ```
 //!
-//! Start reading at [`server::Server::start`].
+//! Start reading at [`startup::Server::start`].
 
 #![forbid(unsafe_code)]
 
-pub mod alarms;
-mod backup;
-mod banner;
+mod admin;
 mod cli;
 pub mod clock;
 mod cluster;
 pub mod config;
-mod config_commands;
-pub mod connection_task;
-mod control;
-mod ctl;
-mod data_commands;
-pub mod data_dir;
-mod door;
-pub mod http;
-mod http_client;
-mod inside;
-pub mod listener;
-pub mod logging;
-mod migrate;
-mod new_vhosts;
-#[expect(clippy::disallowed_methods, reason = "a load generator measures real time")]
-mod perf;
-mod plugins;
-mod process_view;
-mod program;
-mod reload;
-mod reserve;
-pub mod resources;
-pub mod server;
-mod service_manager;
-pub mod signals;
-mod socket;
-mod storage;
-mod timers;
-pub mod tls;
-mod tokens;
-mod top;
-mod traces;
-mod webhook;
+pub mod monitor;
+pub mod net;
+mod oauth2;
+mod renamed;
+pub mod startup;
+pub mod storage;
 
-pub use program::run;
+pub use cli::program::run;
+#[doc(hidden)]
+pub use renamed::*;

@@ -7,6 +7,9 @@
 //! the other one:              │ write 2 │ write 3 │ write 4 │ write 5 │ ...
 //! ```
 
+pub(crate) mod backup;
+pub mod data_dir;
+pub(crate) mod reserve;
 mod set_aside;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -6,8 +6,8 @@
 //! | `cluster.joining` | it is to become one at the next start: what it will remember |
 //! | `cluster.leaving` | it is to be alone at the next start |
 
-use crate::data_dir::write_whole;
-use crate::server::{MESSAGES, META};
+use crate::startup::{MESSAGES, META};
+use crate::storage::data_dir::write_whole;
 use leveret_cluster::replication::wire::ClusterId;
 use leveret_cluster::replication::{NodeId, NodeRole};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Connections between nodes, encrypted by TLS 1.3 with a certificate on both sides.
 
 use crate::config::ClusterTls;
-use crate::tls::{TlsError, certificates, private_key};
+use crate::net::tls::{TlsError, certificates, private_key};
 use leveret_cluster::transport::{BoxFuture, Stream, Wrap};
 use std::io;
 use std::path::Path;

@@ -12,9 +12,9 @@ use axum::routing::{get, post};
 use leveret_cluster::replication::{ClusterCommand, FeatureLevel, NodeId, NodeRole, Reply};
 use leveret_cluster::transport::Transport;
 use leveret_cluster::{LevelBlocker, MetaConsensus as _, NotDecided, RaftConsensus};
+use leveret_ctl::control_api::{FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER};
 use leveret_engine::view::Registry as _;
 use leveret_node::Node;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,32 +22,12 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tracing::info;
 
-/// The paths.
-pub(super) const STATUS: &str = "/control/cluster";
-pub(super) const INIT: &str = "/control/cluster/init";
-pub(super) const JOIN: &str = "/control/cluster/join";
-pub(super) const LEAVE: &str = "/control/cluster/leave";
-pub(super) const FORGET: &str = "/control/cluster/forget";
-pub(super) const TRANSFER: &str = "/control/cluster/transfer";
-
 /// How long a node that leaves waits for the others to go on without it.
 const LEFT_WITHIN: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// How long it may take until an answer is on its way.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(200);
-
-/// A node of the cluster, by name or number.
-#[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Named {
-    pub(super) node: String,
-}
-
-/// Where a node is that belongs to the cluster.
-#[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Seed {
-    pub(super) seed: String,
-}
 
 /// What the answers are made from.
 #[derive(Clone)]

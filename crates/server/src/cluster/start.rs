@@ -4,8 +4,8 @@ use super::folder::{self, FolderError, Remembered};
 use super::mutual_tls::MutualTls;
 use crate::clock::Clock;
 use crate::config::{ClusterRole, ClusterTls, Config};
-use crate::listener::{self, ListenError, address};
-use crate::tls::TlsError;
+use crate::net::listener::{self, ListenError, address};
+use crate::net::tls::TlsError;
 use leveret_cluster::replication::wire::{ClusterId, Refused};
 use leveret_cluster::replication::{Incarnation, NodeId, NodeRole, StoreMark};
 use leveret_cluster::transport::{GreetError, Identity, Transport, Wrap};
@@ -181,7 +181,7 @@ fn settings(config: &Config, clock: &Arc<Clock>) -> Result<Settings, ClusterErro
         secret: secret.as_bytes().into(),
         wrap: wrap(&cluster.tls)?,
         clock: Arc::new(move || clock.now()),
-        draw: crate::server::random,
+        draw: crate::startup::random,
     };
     let address =
         if cluster.advertise.is_empty() { reached_at(config) } else { cluster.advertise.clone() };
@@ -228,7 +228,7 @@ impl Settings {
 
     /// A new cluster with this node as its first.
     pub(crate) fn found(&self) -> Remembered {
-        let cluster = ClusterId(u128::from_le_bytes(crate::server::random()));
+        let cluster = ClusterId(u128::from_le_bytes(crate::startup::random()));
         Remembered::new(cluster, NodeId(1), &self.address, self.role, &[])
     }
 }

@@ -2,7 +2,7 @@
 //! over a stream that is opened for one request.
 
 use crate::clock::Clock;
-use crate::http;
+use crate::net::http;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use hyper::client::conn::http1;

@@ -6,7 +6,7 @@
 
 use super::environment::Environment;
 use super::load::{ConfigError, host_name};
-use crate::server::{MESSAGES, META};
+use crate::startup::{MESSAGES, META};
 use std::path::{Path, PathBuf};
 
 /// The variable that the container image sets to its volume.

@@ -1,0 +1,96 @@
+//! What a command ends with when it fails: a code by which scripts tell failures apart, as rabbitmqctl has them.
+
+use std::process::ExitCode;
+
+/// `EX_USAGE` of sysexits.h: the command makes no sense.
+pub const USAGE: u8 = 64;
+/// The exit code after a second interrupt, as a shell reports an interrupted command.
+pub(crate) const INTERRUPTED: u8 = 130;
+/// `EX_DATAERR`: what it is about is not there.
+const NOTHING: u8 = 65;
+/// `EX_NOUSER`: there is no such user.
+const NO_USER: u8 = 67;
+/// `EX_UNAVAILABLE`: the broker does not answer, or does not do this.
+const UNAVAILABLE: u8 = 69;
+/// `EX_SOFTWARE`: the broker refuses.
+const REFUSED: u8 = 70;
+
+/// A failure with a code of its own.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct Failure {
+    code: u8,
+    text: String,
+}
+
+impl Failure {
+    pub(crate) fn usage(text: impl Into<String>) -> Self {
+        Self { code: USAGE, text: text.into() }
+    }
+
+    pub(crate) fn unavailable(text: impl Into<String>) -> Self {
+        Self { code: UNAVAILABLE, text: text.into() }
+    }
+
+    pub(crate) fn refused(text: impl Into<String>) -> Self {
+        Self { code: REFUSED, text: text.into() }
+    }
+
+    /// What is missing, as the path of a request names it.
+    // rabbitmq: rabbitmqctl's words
+    pub(crate) fn missing(path: &str) -> Self {
+        let path = path.split_once('?').map_or(path, |(path, _)| path);
+        let decode = |part| percent_encoding::percent_decode_str(part).decode_utf8_lossy();
+        let parts: Vec<_> = path.trim_start_matches("/api/").split('/').map(decode).collect();
+        let parts: Vec<&str> = parts.iter().map(|part| &**part).collect();
+        let (code, text) = match parts[..] {
+            ["users" | "user-limits", user, ..] => {
+                (NO_USER, format!("User \"{user}\" does not exist"))
+            }
+            ["nodes", node, ..] => (NOTHING, format!("Node {node} does not exist")),
+            ["connections", name] => (NOTHING, format!("Connection {name} does not exist")),
+            ["queues" | "exchanges" | "policies" | "operator-policies", vhost, name, ..] => {
+                let kind = parts[0].trim_end_matches('s').replace("policie", "policy");
+                let text = format!("there is no such {kind}: '{name}' in virtual host '{vhost}'");
+                (NOTHING, text)
+            }
+            ["vhosts", vhost, ..] | [_, vhost] => {
+                (NOTHING, format!("Virtual host '{vhost}' does not exist"))
+            }
+            _ => (NOTHING, format!("there is no such thing: {path}")),
+        };
+        Self { code, text }
+    }
+
+    /// What the process ends with after an error.
+    pub fn code_of(error: &anyhow::Error) -> ExitCode {
+        error.downcast_ref::<Self>().map_or(ExitCode::FAILURE, |failure| failure.code.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_missing_is_named_as_a_person_calls_it() {
+        for (path, code, text) in [
+            ("/api/queues/%2Fnope", NOTHING, "Virtual host '/nope' does not exist"),
+            ("/api/vhosts/a/permissions", NOTHING, "Virtual host 'a' does not exist"),
+            ("/api/user-limits/anna/max-channels", NO_USER, "User \"anna\" does not exist"),
+            (
+                "/api/queues/%2F/jobs?if-empty=false",
+                NOTHING,
+                "there is no such queue: 'jobs' in virtual host '/'",
+            ),
+            (
+                "/api/operator-policies/a/b",
+                NOTHING,
+                "there is no such operator-policy: 'b' in virtual host 'a'",
+            ),
+        ] {
+            let missing = Failure::missing(path);
+            assert_eq!((missing.code, &*missing.text), (code, text));
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The target's end of a migration: stores batches of messages in one queue, within the target's request size and the queue's
+//! length limits. A batch that exceeded those would be refused in part, or would push other messages out.
+
+use super::connection::Message;
+use crate::target::Target;
+use crate::verbs::segment;
+use anyhow::{Context as _, bail};
+use hyper::Method;
+use serde_json::{Value, json};
+
+/// Bytes of JSON at which a batch is sent. A larger message is sent alone.
+pub(super) const BATCH_BYTES: usize = 8 * 1024 * 1024;
+
+/// The request size of a target that does not report it: the default `management.max_body_size` of 0.1.0.
+const REQUEST_BYTES_ASSUMED: usize = 20_000_000;
+
+/// Bytes of a request beside its messages.
+const ENVELOPE_BYTES: usize = r#"{"messages":[]}"#.len();
+
+/// A queue of the target.
+pub(super) struct Sink<'a> {
+    target: &'a Target,
+    /// The virtual host and the queue, as segments of a path.
+    queue_path: String,
+    /// Bytes that the messages of one request may have.
+    request_bytes: usize,
+    has_length_limit: bool,
+}
+
+/// How much more a queue takes before it reaches its length limits.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct Room {
+    n_messages: u64,
+    bytes: u64,
+    /// Whether properties count towards `bytes` beside the body, as they do in a quorum queue.
+    counts_properties: bool,
+}
+
+impl<'a> Sink<'a> {
+    /// Checks everything that can be known before a message is taken from the old broker, where a failure costs a redelivery.
+    pub(super) async fn open(target: &'a Target, vhost: &str, queue: &str) -> anyhow::Result<Self> {
+        let alarms = target.get("/api/health/checks/alarms").await;
+        alarms.context("the target is not ready for messages")?;
+        let queue_path = format!("{}/{}", segment(vhost), segment(queue));
+        let mut sink = Self { target, queue_path, request_bytes: 0, has_length_limit: true };
+        let limit = sink.post(&[]).await?["request_bytes_max"].as_u64();
+        let limit = limit.map_or(REQUEST_BYTES_ASSUMED, |bytes| bytes as usize);
+        sink.request_bytes = limit.saturating_sub(ENVELOPE_BYTES);
+        let room = sink.room().await?;
+        if room.n_messages == 0 || room.bytes == 0 {
+            bail!(FULL);
+        }
+        sink.has_length_limit = room.n_messages < u64::MAX || room.bytes < u64::MAX;
+        Ok(sink)
+    }
+
+    /// Stores as many of the first messages as fit, at least one, and returns their number once the target has confirmed them.
+    pub(super) async fn store(&self, messages: &[Message]) -> anyhow::Result<usize> {
+        let n = fitting(messages, self.request_bytes, self.room().await?)?;
+        let answer = self.post(&messages[..n]).await?;
+        // A proxy or a login page may answer 200 as well, and the caller deletes the originals.
+        if answer["put"] != n {
+            bail!("the target did not confirm the messages");
+        }
+        Ok(n)
+    }
+
+    async fn post(&self, messages: &[Message]) -> anyhow::Result<Value> {
+        let path = format!("/api/leveret/queues/{}/messages", self.queue_path);
+        let mut body = json!({});
+        body["messages"] = messages.iter().map(Message::to_json).collect();
+        self.target.call(Method::POST, &path, Some(&body)).await.context("the target")
+    }
+
+    async fn room(&self) -> anyhow::Result<Room> {
+        if !self.has_length_limit {
+            return Ok(Room::UNLIMITED);
+        }
+        let queue = self.target.get(&format!("/api/queues/{}", self.queue_path)).await;
+        Ok(Room::of(&queue.context("the target")?))
+    }
+}
+
+const FULL: &str =
+    "the queue at the target is at its length limit; consume from it or raise the limit";
+
+impl Room {
+    const UNLIMITED: Self =
+        Self { n_messages: u64::MAX, bytes: u64::MAX, counts_properties: false };
+
+    fn of(queue: &Value) -> Self {
+        let left = |key: &str, used: &str| {
+            let used = queue[used].as_u64().unwrap_or(0);
+            super::limit(queue, key).map_or(u64::MAX, |limit| limit.saturating_sub(used))
+        };
+        Self {
+            n_messages: left("max-length", "messages_ready"),
+            bytes: left("max-length-bytes", "message_bytes_ready"),
+            counts_properties: queue["type"] != "classic",
+        }
+    }
+
+    /// How many of the bytes a message uses.
+    fn cost(self, message: &Message) -> u64 {
+        let properties = if self.counts_properties { message.properties.len() } else { 0 };
+        (message.body.len() + properties) as u64
+    }
+}
+
+/// How many of the first messages go into the next request.
+fn fitting(messages: &[Message], request_bytes: usize, room: Room) -> anyhow::Result<usize> {
+    let (mut json_bytes, mut queue_bytes) = (0, 0);
+    for (n, message) in messages.iter().enumerate() {
+        json_bytes += message.json_bytes();
+        queue_bytes += room.cost(message);
+        let has_room = (n as u64) < room.n_messages && queue_bytes <= room.bytes;
+        if n > 0 && (!has_room || json_bytes > request_bytes.min(BATCH_BYTES)) {
+            return Ok(n);
+        }
+        if !has_room {
+            bail!(FULL);
+        }
+        if json_bytes > request_bytes {
+            let bytes = message.body.len();
+            bail!(
+                "a message of {bytes} bytes is too large for the target; raise amqp.max_message_size"
+            );
+        }
+    }
+    Ok(messages.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn messages(sizes: &[usize]) -> Vec<Message> {
+        sizes.iter().map(|size| Message { body: vec![0; *size], ..Message::default() }).collect()
+    }
+
+    #[test]
+    fn a_batch_ends_at_the_first_limit_and_a_large_message_goes_alone() {
+        let fit = |sizes: &[usize], request, room| fitting(&messages(sizes), request, room).ok();
+        let any = Room::UNLIMITED;
+        assert_eq!(fit(&[3000; 5], 10_000, any), Some(2));
+        assert_eq!(fit(&[1, BATCH_BYTES], usize::MAX, any), Some(1));
+        assert_eq!(fit(&[BATCH_BYTES, 1], usize::MAX, any), Some(1));
+        assert_eq!(fit(&[9000], 10_000, any), None);
+        assert_eq!(fit(&[1; 5], 10_000, Room { n_messages: 3, ..any }), Some(3));
+        assert_eq!(fit(&[10; 5], 10_000, Room { bytes: 25, ..any }), Some(2));
+        assert_eq!(fit(&[10], 10_000, Room { bytes: 9, ..any }), None);
+    }
+
+    #[test]
+    fn the_size_estimate_is_an_upper_bound() {
+        for (name, size) in [("", 0), ("\u{1}\"", 1), ("key", 1000)] {
+            let (exchange, routing_key) = (name.repeat(50), name.repeat(50));
+            let (properties, body) = (vec![0; size], vec![0; size]);
+            let message = Message { tag: 1, exchange, routing_key, properties, body };
+            assert!(message.to_json().to_string().len() < message.json_bytes());
+        }
+    }
+}

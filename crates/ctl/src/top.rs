@@ -1,0 +1,200 @@
+//! `leveret top`: a live view of a broker in the terminal. Asks the management API every second or so; draws text.
+
+mod list;
+mod screen;
+
+use crate::target::{LocalHost, Target};
+use clap::Args;
+use list::{List, Sort, count, rate};
+use screen::Screen;
+use serde_json::Value;
+use std::fmt::Write as _;
+use std::io::IsTerminal as _;
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::sync::mpsc::Receiver;
+
+/// Watch a broker: its queues, rates and connections, live.
+///
+/// Keys: v shows connections instead of queues, and back; m, r, n and c sort by messages, rate, name and consumers (of
+/// connections by bytes out, bytes in, name and channels); q ends.
+#[derive(Debug, Args)]
+pub struct TopArgs {
+    #[command(flatten)]
+    target: Target,
+    /// What is listed first.
+    #[arg(long, value_enum, default_value = "queues")]
+    list: List,
+    /// Only queues and connections of this virtual host.
+    #[arg(short = 'p', long, value_name = "VHOST")]
+    vhost: Option<String>,
+    /// Seconds between two looks.
+    #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
+    interval: f64,
+    /// What the list is sorted by.
+    #[arg(long, value_enum, default_value = "messages")]
+    sort: Sort,
+    /// Look once, print and end.
+    #[arg(long)]
+    once: bool,
+}
+
+/// Rows that fit on no screen are not asked for.
+const ROWS_MAX: usize = 200;
+
+/// Runs the command.
+///
+/// # Errors
+/// When there is no broker, or it refuses.
+pub fn run(mut args: TopArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
+    args.target.set_local_host(host);
+    let args = &args;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        if args.once || !std::io::stdout().is_terminal() {
+            let seen = Seen::look(args, (args.list, args.sort), ROWS_MAX).await?;
+            screen::print(&format!("{}\n", seen.text(100, ROWS_MAX + 10)));
+            return Ok(ExitCode::SUCCESS);
+        }
+        // Before the screen is taken, so that an error stays readable.
+        Seen::look(args, (args.list, args.sort), 1).await?;
+        watch(args).await
+    })
+}
+
+async fn watch(args: &TopArgs) -> anyhow::Result<ExitCode> {
+    let screen = Screen::take()?;
+    let mut keys: Receiver<u8> = screen.keys();
+    let (mut list, mut sort) = (args.list, args.sort);
+    let interval = Duration::from_secs_f64(args.interval.clamp(0.2, 3600.0));
+    loop {
+        let (width, height) = screen.size();
+        let rows = height.saturating_sub(8).min(ROWS_MAX);
+        let text = match Seen::look(args, (list, sort), rows).await {
+            Ok(seen) => seen.text(width, height),
+            Err(error) => format!("leveret top\n\n{error:#}\n\nasking again; q ends"),
+        };
+        screen.show(&text);
+        tokio::select! {
+            () = tokio::time::sleep(interval) => {}
+            _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
+            key = keys.recv() => match key {
+                Some(b'q') | None => return Ok(ExitCode::SUCCESS),
+                Some(b'v') => list = list.next(),
+                Some(key) => sort = Sort::of_key(key).unwrap_or(sort),
+            },
+        }
+    }
+}
+
+/// One look.
+struct Seen {
+    overview: Value,
+    node: Value,
+    shown: (List, Sort),
+    rows: Value,
+}
+
+impl Seen {
+    async fn look(
+        args: &TopArgs,
+        shown @ (list, sort): (List, Sort),
+        rows: usize,
+    ) -> anyhow::Result<Self> {
+        let overview = args.target.get("/api/overview").await?;
+        let name = overview["node"].as_str().unwrap_or_default();
+        // Those who do not monitor see queues all the same.
+        let node = args.target.get(&format!("/api/nodes/{}", crate::verbs::segment(name))).await;
+        let rows = args.target.get(&list.path(args.vhost.as_deref(), sort, rows.max(1))).await?;
+        Ok(Self { overview, node: node.unwrap_or(Value::Null), shown, rows })
+    }
+
+    fn text(&self, width: usize, height: usize) -> String {
+        let (list, sort) = self.shown;
+        let name_width = width.saturating_sub(62).clamp(16, 60);
+        let line = |[name, a, b, c, d, e]: [&str; 6]| {
+            format!("{name:<name_width$} {a:>10} {b:>10} {c:>11} {d:>11} {e:>9}\n")
+        };
+        let mut text = format!("{}\n{}", self.head(), line(list.heads()));
+        let items = self.rows["items"].as_array().map(Vec::as_slice).unwrap_or_default();
+        for item in items.iter().take(height.saturating_sub(8)) {
+            text += &line(list.cells(item, name_width).each_ref().map(String::as_str));
+        }
+        let total = self.rows["filtered_count"].as_u64().unwrap_or(0);
+        let (what, other) = match list {
+            List::Queues => ("queues", "connections"),
+            List::Connections => ("connections", "queues"),
+        };
+        let _infallible = write!(
+            text,
+            "{} of {total} {what}, by {}; m r n c sort, v {other}, q ends",
+            items.len(),
+            list.sorted_by(sort)
+        );
+        text
+    }
+
+    fn head(&self) -> String {
+        let (overview, node) = (&self.overview, &self.node);
+        let (objects, queued) = (&overview["object_totals"], &overview["queue_totals"]);
+        let stats = &overview["message_stats"];
+        let alarms = match (node["mem_alarm"] == true, node["disk_free_alarm"] == true) {
+            (false, false) => "",
+            (true, false) => "   ALARM: memory",
+            (false, true) => "   ALARM: disk",
+            (true, true) => "   ALARM: memory and disk",
+        };
+        format!(
+            "leveret top   {} up {} s{alarms}\n\
+             {} connections, {} channels, {} consumers, {} queues\n\
+             {} ready, {} unacknowledged   in {}/s, out {}/s, acknowledged {}/s\n\
+             memory {} of {}, disk free {}\n",
+            overview["cluster_name"].as_str().unwrap_or_default(),
+            node["uptime"].as_u64().unwrap_or(0) / 1000,
+            count(&objects["connections"]),
+            count(&objects["channels"]),
+            count(&objects["consumers"]),
+            count(&objects["queues"]),
+            count(&queued["messages_ready"]),
+            count(&queued["messages_unacknowledged"]),
+            rate(&stats["publish_details"]["rate"]),
+            rate(&stats["deliver_get_details"]["rate"]),
+            rate(&stats["ack_details"]["rate"]),
+            crate::verbs::bytes(&node["mem_used"]),
+            crate::verbs::bytes(&node["mem_limit"]),
+            crate::verbs::bytes(&node["disk_free"]),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_view_has_totals_alarms_and_queues() {
+        let seen = Seen {
+            overview: json!({"cluster_name": "c", "object_totals": {"queues": 2}, "queue_totals": {"messages_ready": 7}}),
+            node: json!({"uptime": 61_000, "mem_alarm": true, "mem_used": 1_500_000}),
+            shown: (List::Queues, Sort::Messages),
+            rows: json!({"filtered_count": 2, "items": [
+                {"name": "jobs", "vhost": "/", "messages_ready": 5, "message_stats": {"publish_details": {"rate": 2.5}}},
+                {"name": "a\u{1b}[2J", "vhost": "shop", "messages_ready": 2, "consumers": 3},
+            ]}),
+        };
+        let text = seen.text(80, 24);
+        for part in [
+            "c up 61 s   ALARM: memory",
+            "2 queues",
+            "7 ready",
+            "memory 1.5 MB",
+            "jobs                        5          0         2.5         0.0         0\n",
+            "shop: a?[2J",
+            "2 of 2 queues, by messages",
+        ] {
+            assert!(text.contains(part), "{part} is not in\n{text}");
+        }
+        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+    }
+}

@@ -1,0 +1,189 @@
+//! What `leveret top` lists: queues, or the connections of clients.
+
+use crate::verbs::{bytes, segment};
+use clap::ValueEnum;
+use serde_json::{Value, json};
+
+/// Which list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum List {
+    Queues,
+    Connections,
+}
+
+/// What a list is sorted by: what is much comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Sort {
+    /// Messages in a queue; bytes that a client is sent.
+    Messages,
+    /// Messages that come into a queue; bytes that come from a client.
+    Rate,
+    Name,
+    /// Consumers of a queue; channels of a connection.
+    Consumers,
+}
+
+/// The columns of queues that are asked for.
+const QUEUES: &str = "name,vhost,state,messages_ready,messages_unacknowledged,consumers,\
+                      message_stats.publish_details.rate,message_stats.deliver_get_details.rate";
+
+/// The columns of connections that are asked for.
+const CONNECTIONS: &str = "name,user_provided_name,vhost,user,state,channels,\
+                           recv_oct_details.rate,send_oct_details.rate";
+
+/// Characters of a user's name that there is room for.
+const USER_WIDTH: usize = 10;
+
+impl Sort {
+    pub(super) fn of_key(key: u8) -> Option<Self> {
+        match key {
+            b'm' => Some(Self::Messages),
+            b'r' => Some(Self::Rate),
+            b'n' => Some(Self::Name),
+            b'c' => Some(Self::Consumers),
+            _ => None,
+        }
+    }
+}
+
+impl List {
+    /// The list that is shown after this one.
+    pub(super) fn next(self) -> Self {
+        match self {
+            Self::Queues => Self::Connections,
+            Self::Connections => Self::Queues,
+        }
+    }
+
+    /// Where its first rows are.
+    pub(super) fn path(self, vhost: Option<&str>, sort: Sort, rows: usize) -> String {
+        let (list, columns) = match (self, vhost.map(segment)) {
+            (Self::Queues, None) => ("queues".to_owned(), QUEUES),
+            (Self::Queues, Some(vhost)) => (format!("queues/{vhost}"), QUEUES),
+            (Self::Connections, None) => ("connections".to_owned(), CONNECTIONS),
+            (Self::Connections, Some(vhost)) => {
+                (format!("vhosts/{vhost}/connections"), CONNECTIONS)
+            }
+        };
+        let sort = match (sort, self) {
+            (Sort::Name, _) => "name",
+            (Sort::Messages, Self::Queues) => "messages&sort_reverse=true",
+            (Sort::Messages, Self::Connections) => "send_oct_details.rate&sort_reverse=true",
+            (Sort::Rate, Self::Queues) => "message_stats.publish_details.rate&sort_reverse=true",
+            (Sort::Rate, Self::Connections) => "recv_oct_details.rate&sort_reverse=true",
+            (Sort::Consumers, Self::Queues) => "consumers&sort_reverse=true",
+            (Sort::Consumers, Self::Connections) => "channels&sort_reverse=true",
+        };
+        format!("/api/{list}?page=1&page_size={rows}&sort={sort}&columns={columns}")
+    }
+
+    pub(super) fn heads(self) -> [&'static str; 6] {
+        match self {
+            Self::Queues => ["queue", "ready", "unacked", "in /s", "out /s", "consumers"],
+            Self::Connections => ["client", "user", "state", "in /s", "out /s", "channels"],
+        }
+    }
+
+    /// What the list is sorted by, in its own words.
+    pub(super) fn sorted_by(self, sort: Sort) -> &'static str {
+        match (sort, self) {
+            (Sort::Name, _) => "name",
+            (Sort::Messages, Self::Queues) => "messages",
+            (Sort::Messages, Self::Connections) => "bytes out",
+            (Sort::Rate, Self::Queues) => "rate",
+            (Sort::Rate, Self::Connections) => "bytes in",
+            (Sort::Consumers, Self::Queues) => "consumers",
+            (Sort::Consumers, Self::Connections) => "channels",
+        }
+    }
+
+    /// One row, whose name has so much room.
+    pub(super) fn cells(self, item: &Value, name_width: usize) -> [String; 6] {
+        let name = match self {
+            Self::Queues => item["name"].as_str().unwrap_or_default(),
+            Self::Connections => client(item),
+        };
+        let name = cut(&in_vhost(name, item), name_width);
+        match self {
+            Self::Queues => [
+                name,
+                count(&item["messages_ready"]),
+                count(&item["messages_unacknowledged"]),
+                rate(&item["message_stats"]["publish_details"]["rate"]),
+                rate(&item["message_stats"]["deliver_get_details"]["rate"]),
+                count(&item["consumers"]),
+            ],
+            Self::Connections => [
+                name,
+                cut(item["user"].as_str().unwrap_or_default(), USER_WIDTH),
+                cut(item["state"].as_str().unwrap_or_default(), USER_WIDTH),
+                byte_rate(&item["recv_oct_details"]["rate"]),
+                byte_rate(&item["send_oct_details"]["rate"]),
+                count(&item["channels"]),
+            ],
+        }
+    }
+}
+
+/// What a client calls itself, or else where it comes from.
+fn client(connection: &Value) -> &str {
+    let name = connection["name"].as_str().unwrap_or_default();
+    let peer = name.split_once(" -> ").map_or(name, |(peer, _)| peer);
+    connection["user_provided_name"].as_str().unwrap_or(peer)
+}
+
+/// A name, with its vhost where that is not the usual one.
+fn in_vhost(name: &str, item: &Value) -> String {
+    match item["vhost"].as_str() {
+        Some("/") | None => name.to_owned(),
+        Some(vhost) => format!("{vhost}: {name}"),
+    }
+}
+
+/// A text that fits; what would move the cursor is left out.
+fn cut(text: &str, width: usize) -> String {
+    let printable = text.chars().map(|c| if c.is_control() { '?' } else { c });
+    let mut shown: String = printable.take(width).collect();
+    if text.chars().count() > width {
+        shown.pop();
+        shown.push('…');
+    }
+    shown
+}
+
+pub(super) fn count(value: &Value) -> String {
+    value.as_u64().unwrap_or(0).to_string()
+}
+
+pub(super) fn rate(value: &Value) -> String {
+    format!("{:.1}", value.as_f64().unwrap_or(0.0))
+}
+
+fn byte_rate(value: &Value) -> String {
+    bytes(&json!(value.as_f64().unwrap_or(0.0).round() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_names_are_cut() {
+        let name = cut(&"x".repeat(50), 16);
+        assert_eq!((name.chars().count(), name.ends_with('…')), (16, true));
+        assert_eq!(cut("a\u{1b}[2J", 16), "a?[2J");
+    }
+
+    #[test]
+    fn a_connection_goes_by_the_name_that_its_client_gives() {
+        let mut item = json!({
+            "name": "10.0.0.7:5000 -> 10.0.0.1:5672", "vhost": "shop", "user": "warehouse-robots",
+            "state": "flow", "channels": 3, "recv_oct_details": {"rate": 1_500_000.4},
+        });
+        let cells = List::Connections.cells(&item, 30);
+        let shown = ["shop: 10.0.0.7:5000", "warehouse…", "flow", "1.5 MB", "0 bytes", "3"];
+        assert_eq!(cells, shown);
+        item["user_provided_name"] = json!("robot 7");
+        assert_eq!(List::Connections.cells(&item, 30)[0], "shop: robot 7");
+    }
+}

@@ -1,0 +1,6 @@
+//! Administration: the backend of the management API, and the control socket.
+
+pub(crate) mod backend;
+pub(crate) mod control;
+mod internal_client;
+pub(crate) mod process_view;

@@ -1,0 +1,202 @@
+//! The door for changes on behalf of a person: gives the node the time, and waits for its answers.
+
+use crate::admin::internal_client;
+use crate::admin::internal_client::redrive::Redrives;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::config::vhost_defaults::Beginnings;
+use leveret_engine::auth::{LogIn, User};
+use leveret_engine::command::Outcome;
+use leveret_engine::view::{
+    BoxFuture, DeleteOnly, HandGet, HandGot, HandPeek, HandPublish, HandPublished, HandRefused,
+    Propose, PutMessage, Redrive, RedriveView, Registry,
+};
+use leveret_engine::{AuthError, BrokerError, Command, ConnectionId, QueueId, Timestamp};
+use leveret_node::Node;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tracing::warn;
+
+/// How long a change waits for the other nodes of a cluster before its caller is told that the outcome is open.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
+
+const UNACKNOWLEDGED_TEXT: &str = "the change was not acknowledged by every node and may still be applied; \
+                                   check the current state before retrying";
+
+/// A node and the clock of the process.
+pub(crate) struct AdminBackend {
+    pub(crate) node: Arc<Node>,
+    pub(crate) clock: Arc<Clock>,
+    redrives: Redrives,
+    beginnings: Beginnings,
+    message_bytes_max: usize,
+}
+
+impl AdminBackend {
+    pub(crate) fn new(node: Arc<Node>, clock: Arc<Clock>, config: &Config) -> Self {
+        let redrives = Redrives::new(Arc::clone(&node), Arc::clone(&clock));
+        let message_bytes_max = config.amqp.max_message_size.0 as usize;
+        Self { node, clock, redrives, beginnings: Beginnings::new(config), message_bytes_max }
+    }
+
+    async fn wait_for(&self, command: Command) -> Result<Outcome, BrokerError> {
+        self.wait_for_or(command, || {}).await
+    }
+
+    /// `on_error` runs when the command fails, even if the request has been dropped by then.
+    async fn wait_for_or(
+        &self,
+        command: Command,
+        on_error: impl FnOnce() + Send + 'static,
+    ) -> Result<Outcome, BrokerError> {
+        let (answer, later) = oneshot::channel();
+        let done = Box::new(move |outcome: Result<Outcome, BrokerError>| {
+            if outcome.is_err() {
+                on_error();
+            }
+            // Whoever asked may have gone.
+            let _unheard = answer.send(outcome);
+        });
+        self.node.propose_known(command, self.clock.now(), done);
+        let outcome = async { later.await.unwrap_or(Err(BrokerError::ShuttingDown)) };
+        if self.node.membership().is_none() {
+            return outcome.await;
+        }
+        let unsettled = |_| Err(BrokerError::Unsettled(UNACKNOWLEDGED_TEXT.into()));
+        tokio::time::timeout(ACKNOWLEDGED_WITHIN, outcome).await.unwrap_or_else(unsettled)
+    }
+
+    /// Applies a command; a vhost that it makes begins as the configuration says.
+    async fn change(&self, command: Command) -> Result<Outcome, BrokerError> {
+        let vhost = match command.deed() {
+            Command::PutVhost(spec) => Some(Arc::clone(&spec.name)),
+            _ => None,
+        };
+        let outcome = self.wait_for(command).await?;
+        if let (Some(vhost), Outcome::Put { created: true }) = (vhost, &outcome) {
+            for command in self.beginnings.commands(&vhost) {
+                self.begin_with(command, &vhost).await;
+            }
+        }
+        Ok(outcome)
+    }
+
+    async fn begin_with(&self, command: Command, vhost: &str) {
+        let mut is_there = false;
+        if let Command::PutUser(user) = &command {
+            self.node.with_topology(&mut |topology| is_there = topology.user(&user.name).is_some());
+        }
+        if !is_there && let Err(error) = self.wait_for(command).await {
+            warn!(vhost, %error, "the new vhost does not begin as `new_vhosts` says");
+        }
+    }
+
+    async fn delete(
+        &self,
+        vhost: &str,
+        name: &str,
+        only: DeleteOnly,
+        user: &Arc<str>,
+    ) -> Result<u64, BrokerError> {
+        let queue = self.node.find_queue(vhost, name)?;
+        let counts = self.node.decide_delete_if(&queue, only);
+        if only.if_unused && counts.consumers > 0 {
+            return Err(BrokerError::InUse(queue.resource()));
+        }
+        if only.if_empty && counts.ready > 0 {
+            return Err(BrokerError::NotEmpty(queue.resource()));
+        }
+        let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
+        let command = Command::DeleteQueue { vhost, name, id: Some(queue.id) };
+        let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
+        let on_error = move || {
+            if only != DeleteOnly::default() {
+                node.spare(queue.id, clock.now());
+            }
+        };
+        self.wait_for_or(command.by(user), on_error).await?;
+        Ok(counts.ready)
+    }
+}
+
+impl Propose for AdminBackend {
+    fn log_in(&self, login: &LogIn<'_>) -> Result<Arc<User>, AuthError> {
+        self.node.log_in(login, self.clock.now())
+    }
+
+    fn forget_login_counts(&self) {
+        self.node.forget_login_counts();
+    }
+
+    fn propose(&self, command: Command) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
+        Box::pin(self.change(command))
+    }
+
+    fn delete_queue<'a>(
+        &'a self,
+        vhost: &'a str,
+        name: &'a str,
+        only: DeleteOnly,
+        user: &'a Arc<str>,
+    ) -> BoxFuture<'a, Result<u64, BrokerError>> {
+        Box::pin(self.delete(vhost, name, only, user))
+    }
+
+    fn purge_queue<'a>(
+        &'a self,
+        vhost: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<u64, BrokerError>> {
+        Box::pin(async move { self.node.purge_queue(vhost, name, self.clock.now()) })
+    }
+
+    fn cancel_delayed(&self, queue: QueueId, id: u64) -> bool {
+        self.node.cancel_delayed(queue, id, self.clock.now())
+    }
+
+    fn publish(&self, message: HandPublish) -> BoxFuture<'_, Result<HandPublished, HandRefused>> {
+        Box::pin(internal_client::publish(&self.node, &self.clock, message))
+    }
+
+    fn get(&self, wanted: HandGet) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
+        Box::pin(internal_client::get(&self.node, &self.clock, wanted))
+    }
+
+    fn peek(&self, wanted: HandPeek) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
+        Box::pin(internal_client::peek(&self.node, &self.clock, wanted))
+    }
+
+    fn put<'a>(
+        &'a self,
+        vhost: &'a str,
+        queue: &'a str,
+        messages: Vec<PutMessage>,
+    ) -> BoxFuture<'a, Result<(), HandRefused>> {
+        Box::pin(internal_client::put(&self.node, &self.clock, vhost, queue, messages))
+    }
+
+    fn message_bytes_max(&self) -> usize {
+        self.message_bytes_max
+    }
+
+    fn redrive(&self, wanted: Redrive) -> Option<u64> {
+        self.redrives.begin(wanted)
+    }
+
+    fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    fn redrives(&self) -> Vec<RedriveView> {
+        self.redrives.views()
+    }
+
+    fn cancel_redrive(&self, id: u64) -> bool {
+        self.redrives.cancel(id)
+    }
+
+    fn close_connection(&self, id: ConnectionId, reason: &str) -> bool {
+        self.node.close_connection(id, reason)
+    }
+}

@@ -1,0 +1,185 @@
+//! What management shows of the process: its name, where it listens, what it uses.
+
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::monitor::alarms::{Alarms, Thresholds};
+use crate::monitor::resources::{self, Readings};
+use crate::net::tls::Certificates;
+use leveret_cluster::RaftConsensus;
+use leveret_engine::view::{
+    AgreementView, Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, Registry, Resources,
+    StoreView,
+};
+use leveret_engine::{QueueKind, Timestamp};
+use leveret_node::{Node, distribution};
+use leveret_store::{GROUP_BOUNDS_BYTES, LATENCY_BOUNDS_MICROS, MessageStore};
+use parking_lot::Mutex;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The global parameter that renames the cluster.
+// rabbitmq: cluster_name
+const CLUSTER_NAME: &str = "cluster_name";
+
+/// What does not change while the process runs.
+pub(crate) struct ProcessFacts {
+    pub(crate) name: String,
+    pub(crate) cluster_name: String,
+    pub(crate) product_version: String,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) connection_max: Option<u64>,
+    pub(crate) sockets_total: u64,
+    pub(crate) listeners: Vec<ListenerView>,
+    pub(crate) default_queue_type: Option<QueueKind>,
+}
+
+/// The facts, and what the last look at the machine found.
+pub(crate) struct ProcessView {
+    node: Arc<Node>,
+    store: Arc<dyn MessageStore>,
+    meta: Arc<RaftConsensus>,
+    facts: ProcessFacts,
+    clock: Arc<Clock>,
+    started: Timestamp,
+    thresholds: Mutex<Thresholds>,
+    /// What TLS listeners accept with, if there are any.
+    certificates: Option<Certificates>,
+    last: Mutex<(Readings, Alarms)>,
+    config: watch::Receiver<Arc<Config>>,
+}
+
+impl ProcessView {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        store: Arc<dyn MessageStore>,
+        meta: Arc<RaftConsensus>,
+        clock: Arc<Clock>,
+        facts: ProcessFacts,
+        (thresholds, certificates): (Thresholds, Option<Certificates>),
+        config: watch::Receiver<Arc<Config>>,
+    ) -> Self {
+        let started = clock.now();
+        let thresholds = Mutex::new(thresholds);
+        let last = Mutex::default();
+        Self { node, store, meta, facts, clock, started, thresholds, certificates, last, config }
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.facts.data_dir
+    }
+
+    pub(crate) fn thresholds(&self) -> Thresholds {
+        *self.thresholds.lock()
+    }
+
+    /// The alarms stand there from now on.
+    pub(crate) fn set_thresholds(&self, thresholds: Thresholds) {
+        *self.thresholds.lock() = thresholds;
+    }
+
+    /// Keeps what a look at the machine found.
+    pub(crate) fn note(&self, readings: Readings, alarms: Alarms) {
+        *self.last.lock() = (readings, alarms);
+    }
+
+    pub(crate) fn readings(&self) -> Readings {
+        self.last.lock().0
+    }
+}
+
+impl NodeView for ProcessView {
+    fn name(&self) -> &str {
+        &self.facts.name
+    }
+
+    fn data_dir(&self) -> String {
+        self.facts.data_dir.display().to_string()
+    }
+
+    fn configuration(&self) -> String {
+        let config = self.config.borrow().without_secrets();
+        toml::to_string(&config).unwrap_or_else(|error| error.to_string())
+    }
+
+    fn default_queue_type(&self) -> Option<QueueKind> {
+        self.facts.default_queue_type
+    }
+
+    fn certificates(&self) -> Vec<CertificateView> {
+        self.certificates.as_ref().map(|tls| tls.borrow().shown.clone()).unwrap_or_default()
+    }
+
+    fn cluster_name(&self) -> String {
+        let mut given = None;
+        self.node.with_topology(&mut |topology| {
+            given = topology
+                .global_parameter(CLUSTER_NAME)
+                .and_then(|value| value.as_str())
+                .map(str::to_owned);
+        });
+        given.unwrap_or_else(|| self.facts.cluster_name.clone())
+    }
+
+    fn store(&self) -> Option<StoreView> {
+        let figures = self.store.figures();
+        Some(StoreView {
+            groups: figures.writes,
+            group_bytes: distribution(&figures.group_bytes, &GROUP_BOUNDS_BYTES, 1),
+            sync_seconds: distribution(&figures.sync_micros, &LATENCY_BOUNDS_MICROS, 1_000_000),
+            window_records: figures.window_records,
+            window_bytes: figures.window_bytes,
+            chunks: figures.chunks,
+            chunk_reads: figures.chunk_reads,
+            chunk_read_bytes: figures.chunk_read_bytes,
+            disk_bytes: figures.disk_bytes,
+            memory_bytes: figures.memory_bytes,
+            slow_writes: figures.slow_writes,
+        })
+    }
+
+    fn agreement(&self) -> Option<AgreementView> {
+        Some(self.meta.figures())
+    }
+
+    fn product_version(&self) -> &str {
+        &self.facts.product_version
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        self.clock.now().since(self.started)
+    }
+
+    fn listeners(&self) -> Vec<ListenerView> {
+        self.facts.listeners.clone()
+    }
+
+    fn alarms(&self) -> Vec<Alarm> {
+        let (_, alarms) = *self.last.lock();
+        let all = [(Alarm::Disk, alarms.disk), (Alarm::Memory, alarms.memory)];
+        all.into_iter().filter(|(_, on)| *on).map(|(alarm, _)| alarm).collect()
+    }
+
+    fn peer_alarms(&self) -> Vec<PeerAlarm> {
+        self.node.peer_alarms()
+    }
+
+    fn resources(&self) -> Resources {
+        let (readings, thresholds) = (self.readings(), self.thresholds());
+        Resources {
+            memory_used: readings.memory_used,
+            memory_limit: thresholds.memory,
+            disk_free: readings.disk_free.unwrap_or(0),
+            disk_limit: thresholds.disk,
+            descriptors_used: readings.descriptors_used,
+            descriptors_total: resources::descriptor_limit(),
+            sockets_total: self.facts.sockets_total,
+            processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
+            os_pid: std::process::id(),
+        }
+    }
+
+    fn connection_max(&self) -> Option<u64> {
+        self.facts.connection_max
+    }
+}

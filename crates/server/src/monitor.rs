@@ -1,0 +1,8 @@
+//! Monitoring: resource alarms, periodic tasks, logging, trace export and the event webhook.
+
+pub mod alarms;
+pub mod logging;
+pub mod resources;
+pub(crate) mod timers;
+pub(crate) mod traces;
+pub(crate) mod webhook;

@@ -1,0 +1,7 @@
+//! Sockets: AMQP and HTTP listeners, the task of each client connection, TLS and outgoing HTTP.
+
+pub mod connection_task;
+pub mod http;
+pub(crate) mod http_client;
+pub mod listener;
+pub mod tls;
