@@ -1,4 +1,4 @@
-//! Every path of the API and the handler behind it. What a resource looks like is in its file.
+//! The HTTP API's route table and middleware. Each submodule holds the handlers of one resource.
 
 mod bindings;
 mod connections;
@@ -43,10 +43,10 @@ use percent_encoding::percent_decode;
 use std::sync::Arc;
 use tower::util::MapRequest;
 
-/// The state as handlers get it.
+/// The shared state that handlers receive.
 type App = Arc<State>;
 
-/// What handlers answer with.
+/// The return type of handlers.
 type Answer = Result<Response, ApiError>;
 
 pub(crate) use definitions::import_bytes as import_definitions;
@@ -68,16 +68,16 @@ pub(crate) fn router(state: App) -> Router {
         .layer(from_fn(options))
         .layer(from_fn(well_formed))
         .with_state(state);
-    // Before the routes are looked at.
+    // The trailing slash must be removed before routing.
     let api = MapRequest::new(api, without_last_slash);
-    // Outside of the nest, where a path is still whole.
+    // These layers wrap the nested router, so they see the full path including `/api`.
     Router::new()
         .nest_service("/api", api)
         .layer(from_fn(audit::log))
         .layer(map_response(for_this_caller_only))
 }
 
-/// What an answer says is JSON and nothing else, and nobody on the way keeps it.
+/// Adds headers that forbid MIME sniffing and caching of API responses.
 async fn for_this_caller_only(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -85,8 +85,8 @@ async fn for_this_caller_only(mut response: Response) -> Response {
     response
 }
 
-/// Leaves out a slash at the end of a path: Flower asks for `/api/queues/`.
-// rabbitmq: cowboy takes both for the same path
+/// Strips a trailing slash from the path. Flower, for example, requests `/api/queues/`.
+// rabbitmq: cowboy treats both as the same path
 fn without_last_slash(mut request: Request) -> Request {
     let uri = request.uri();
     let Some(path) = uri.path().strip_suffix('/').filter(|path| !path.is_empty()) else {
@@ -99,7 +99,7 @@ fn without_last_slash(mut request: Request) -> Request {
     request
 }
 
-/// Answers OPTIONS with the methods of the path, which a wrong method is told as well.
+/// Turns the 405 response to an OPTIONS request into a 200, keeping its `Allow` header.
 async fn options(request: Request, next: Next) -> Response {
     let asked = request.method() == Method::OPTIONS;
     let mut response = next.run(request).await;
@@ -109,14 +109,14 @@ async fn options(request: Request, next: Next) -> Response {
     response
 }
 
-/// Whoever asks for nothing of the API is sent to the page that describes it.
+/// Redirects `/api` to the API reference page.
 async fn to_description() -> Response {
-    // From `/api`, whatever is before it.
+    // The location is relative, so it also works behind a path prefix.
     (StatusCode::MOVED_PERMANENTLY, [(LOCATION, "api/index.html")]).into_response()
 }
 
-/// Refuses a path that is not encoded as paths are: nothing is there.
-// rabbitmq: cowboy answers 400 to a broken escape
+/// Rejects a path with a malformed percent escape (400) or invalid UTF-8 (404).
+// rabbitmq: cowboy returns 400 for a malformed escape
 async fn well_formed(request: Request, next: Next) -> Response {
     let path = request.uri().path().as_bytes();
     let is_hex = |at: usize| path.get(at).is_some_and(u8::is_ascii_hexdigit);
@@ -299,7 +299,7 @@ fn policy_routes() -> Router<App> {
         )
 }
 
-/// What RabbitMQ does not have.
+/// Routes that RabbitMQ does not have.
 fn own_routes() -> Router<App> {
     Router::new()
         .route("/leveret/authenticate", post(users::authenticate))
@@ -316,18 +316,18 @@ fn own_routes() -> Router<App> {
         )
 }
 
-/// Answers with a JSON value.
+/// Returns a 200 response with a JSON body.
 fn reply(value: serde_json::Value) -> Answer {
     Ok(axum::Json(value).into_response())
 }
 
-/// 201 for what was created, 204 for what was there.
+/// Returns 201 if the object was created, or 204 if it already existed.
 fn put_reply(created: bool) -> Answer {
     let status = if created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
     Ok(status.into_response())
 }
 
-/// The same for what a command has put.
+/// Returns 201 or 204 according to the outcome of a command.
 fn outcome_reply(outcome: &Outcome) -> Answer {
     put_reply(match outcome {
         Outcome::Put { created }
@@ -343,27 +343,27 @@ fn no_content() -> Answer {
 }
 
 impl State {
-    /// Runs `f` with the topology.
+    /// Runs `f` with read access to the topology.
     fn read<R>(&self, f: impl FnOnce(&Topology) -> R) -> R {
         read(&*self.registry, f)
     }
 
-    /// Refuses the name of another node than this one.
+    /// Fails with 404 unless `name` is this node.
     fn known_node(&self, name: &str) -> Result<(), ApiError> {
         if name == self.node.name() { Ok(()) } else { Err(ApiError::not_found()) }
     }
 
-    /// Whether this is a node of the cluster, this one included.
+    /// Returns whether `name` is this node or another member of its cluster.
     fn has_node(&self, name: &str) -> bool {
         name == self.node.name() || self.other_node(name).is_some()
     }
 
-    /// Another node of the cluster.
+    /// Returns the cluster member called `name`, unless it is this node.
     fn other_node(&self, name: &str) -> Option<MemberView> {
         self.cluster.members().into_iter().find(|member| !member.here && *member.name == *name)
     }
 
-    /// Runs `f` with the topology once the caller is known to see the vhost's objects.
+    /// Checks that the caller may see the vhost's objects, then runs `f` with the topology.
     fn look<R>(
         &self,
         caller: &Caller,
@@ -373,22 +373,22 @@ impl State {
         self.read(|topology| caller.look_into(topology, vhost).map(|()| f(topology)))
     }
 
-    /// Refuses a vhost that does not exist, whoever asks.
+    /// Fails with 404 if the vhost does not exist. Does not check permissions.
     fn check_there(&self, vhost: &str) -> Result<(), ApiError> {
         self.read(|topology| exists(topology, vhost))
     }
 
-    /// Applies a command for the caller, as events will say.
+    /// Proposes a command and attributes it to the caller in events.
     async fn propose(&self, caller: &Caller, command: Command) -> Result<Outcome, BrokerError> {
         self.propose.propose(command.by(caller.name())).await
     }
 
-    /// Applies a command that puts a record, and says whether it was created.
+    /// Proposes a command that creates or updates an object, and returns 201 or 204.
     async fn put(&self, caller: &Caller, command: Command) -> Answer {
         outcome_reply(&self.propose(caller, command).await?)
     }
 
-    /// Applies a command that deletes a record; 404 when there was none.
+    /// Proposes a command that deletes an object, and returns 204, or 404 if it did not exist.
     async fn remove(&self, caller: &Caller, command: Command) -> Answer {
         match self.propose(caller, command).await? {
             Outcome::Deleted { existed: false } | Outcome::Unbound { existed: false } => {
@@ -399,7 +399,7 @@ impl State {
     }
 }
 
-/// The name of an exchange as a path has it.
+/// Converts a path segment to an exchange name; `amq.default` is the default exchange.
 fn exchange_name(segment: &str) -> &str {
     if segment == DEFAULT_EXCHANGE_ALIAS { "" } else { segment }
 }

@@ -1,5 +1,8 @@
-//! One log line for every request that can change something: who, from where, what, and whether it was done. Bodies are
-//! not in it, since they have passwords. Requests that only look have a line when their login is refused.
+//! The audit log: one line per mutating request, with the user, client address, method, path and
+//! status.
+//!
+//! Bodies are never logged, because they can contain passwords. Read-only requests are logged only
+//! if their login fails.
 
 use crate::Client;
 use crate::caller::{Proven, credentials};
@@ -9,7 +12,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use leveret_engine::auth::User;
 
-/// What these lines can be told by, as `log.level` filters.
+/// The log target of audit lines, for use in `log.level` filters.
 const TARGET: &str = "audit";
 
 pub(crate) async fn log(mut request: Request, next: Next) -> Response {
@@ -22,7 +25,7 @@ pub(crate) async fn log(mut request: Request, next: Next) -> Response {
     let response = next.run(request).await;
     let status = response.status().as_u16();
     let user = proven.user().map(name);
-    // Whoever has proved nothing may still have said a name.
+    // An unauthenticated request may still have claimed a user name.
     let claimed = said.as_deref().filter(|said| user.is_none() && !said.is_empty());
     let login_refused = response.status() == StatusCode::UNAUTHORIZED && claimed.is_some();
     let only_looks = matches!(method, Method::GET | Method::HEAD | Method::OPTIONS);

@@ -1,5 +1,5 @@
-//! Request bodies: read within a bound of size and time, understood as JSON, and taken apart with
-//! RabbitMQ's leniency about types and its words about what is missing.
+//! Reads request bodies within size and time limits and parses them as JSON, with RabbitMQ's
+//! lenient type conversions and error texts.
 
 use crate::State;
 use crate::error::ApiError;
@@ -15,14 +15,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a client may take to send a body; a large definitions file over a slow line fits.
+/// Timeout for receiving a body. It allows for a large definitions file on a slow link.
 const BODY_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// A body that is too large is received to its end, if that is not farther away than this, and dropped: who still sends
-/// does not listen, and would learn only that the connection is gone.
+/// An oversized body is read and discarded up to this size. A client that is still sending does not
+/// read the response, and would otherwise see only a closed connection.
 const DROPPED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// Reads a body of at most `bytes_max`; `None` if it is larger or ends too early.
+/// Reads a body of at most `bytes_max` bytes. Returns `None` if it is larger or truncated.
 async fn read(mut body: Body, bytes_max: usize) -> Option<Vec<u8>> {
     let (mut bytes, mut received) = (Vec::new(), 0);
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
@@ -39,7 +39,7 @@ async fn read(mut body: Body, bytes_max: usize) -> Option<Vec<u8>> {
     (received <= bytes_max).then_some(bytes)
 }
 
-/// The fields of a body. An empty body has none.
+/// The top-level fields of a JSON body. An empty body has none.
 #[derive(Debug, Default)]
 pub(crate) struct Fields(pub(crate) Map<String, Value>);
 
@@ -52,7 +52,7 @@ impl FromRequest<Arc<State>> for Fields {
 }
 
 impl Fields {
-    /// Reads a body of at most `bytes_max`.
+    /// Reads and parses a body of at most `bytes_max` bytes.
     pub(crate) async fn read(request: Request, bytes_max: usize) -> Result<Self, ApiError> {
         let boundary = boundary(request.headers());
         let read = read(request.into_body(), bytes_max);
@@ -69,12 +69,13 @@ impl Fields {
     }
 }
 
-/// What stands between the parts of a form, as browsers and `curl -F file=@definitions.json` send one.
+/// Returns the multipart boundary if the body is a form upload, as sent by browsers and `curl -F
+/// file=@definitions.json`.
 fn boundary(headers: &HeaderMap) -> Option<String> {
     multer::parse_boundary(headers.get(header::CONTENT_TYPE)?.to_str().ok()?).ok()
 }
 
-/// The content of the part of a form that is named `file`.
+/// Returns the content of the form part named `file`.
 // rabbitmq: rabbit_mgmt_wm_definitions, seen with 3.10 and 4.3
 async fn file_of(form: Vec<u8>, boundary: String) -> Option<Bytes> {
     let mut parts = Multipart::new(Body::from(form).into_data_stream(), boundary);
@@ -87,7 +88,7 @@ async fn file_of(form: Vec<u8>, boundary: String) -> Option<Bytes> {
 }
 
 impl Fields {
-    /// Understands a body as an object.
+    /// Parses a body as a JSON object.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ApiError> {
         if bytes.iter().all(u8::is_ascii_whitespace) {
             return Ok(Self::default());
@@ -104,17 +105,17 @@ impl Fields {
         }
     }
 
-    /// The body once more, for another node.
+    /// Serialises the body again, for forwarding to another node.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(&self.0).unwrap_or_default()
     }
 
-    /// The value of a field; `null` counts as absent.
+    /// Returns the value of a field. `null` counts as absent.
     pub(crate) fn get(&self, key: &str) -> Option<&Value> {
         self.0.get(key).filter(|value| !value.is_null())
     }
 
-    /// Refuses a body that lacks one of these, and names all that are missing.
+    /// Fails if any of the keys is missing. The error lists all missing keys.
     pub(crate) fn need(&self, keys: &[&str]) -> Result<(), ApiError> {
         let missing: Vec<String> = keys
             .iter()
@@ -127,7 +128,7 @@ impl Fields {
         Err(ApiError::bad_request(format!("[{}]", missing.join(","))))
     }
 
-    /// A text that may be absent.
+    /// Returns an optional string field.
     pub(crate) fn text(&self, key: &str) -> Result<Option<&str>, ApiError> {
         match self.get(key) {
             None => Ok(None),
@@ -136,13 +137,13 @@ impl Fields {
         }
     }
 
-    /// A text that must be there.
+    /// Returns a required string field.
     pub(crate) fn needed_text(&self, key: &str) -> Result<&str, ApiError> {
         self.need(&[key])?;
         self.text(key)?.ok_or_else(|| ApiError::bad_request(format!("{key} is not a string: null")))
     }
 
-    /// A truth value, which old tools send as a text; absent is false.
+    /// Returns a boolean field, which older tools send as a string. An absent field is false.
     // rabbitmq: rabbitmqadmin v1 sends "true"
     pub(crate) fn flag(&self, key: &str) -> Result<bool, ApiError> {
         match self.get(key) {
@@ -155,7 +156,7 @@ impl Fields {
         }
     }
 
-    /// A number without a fraction, which old tools send as a text.
+    /// Returns an integer field, which older tools send as a string.
     pub(crate) fn integer(&self, key: &str) -> Result<Option<i64>, ApiError> {
         let wrong =
             |value: &Value| ApiError::bad_request(format!("{key} is not a number: {value}"));
@@ -168,12 +169,12 @@ impl Fields {
         }
     }
 
-    /// The `arguments`, an object; none if absent.
+    /// Returns the `arguments` object as a table, which is empty if the field is absent.
     pub(crate) fn arguments(&self) -> Result<Table, ApiError> {
         match self.get("arguments") {
             None => Ok(Table::new()),
             Some(Value::Object(fields)) => Ok(json::to_table(fields)),
-            // Erlang cannot tell an empty object from an empty list.
+            // RabbitMQ renders an empty object as an empty list, and clients send that back.
             Some(Value::Array(values)) if values.is_empty() => Ok(Table::new()),
             Some(other) => {
                 Err(ApiError::bad_request(format!("arguments is not an object: {other}")))
@@ -181,14 +182,16 @@ impl Fields {
         }
     }
 
-    /// Refuses `arguments` with a `null` in them.
+    /// Fails if `arguments` contains a `null`.
     pub(crate) fn refuse_null_arguments(&self) -> Result<(), ApiError> {
         self.get("arguments").map_or(Ok(()), json::refuse_null)
     }
 
-    /// Words, as a list or with commas between them.
+    /// Returns a list of strings, given as a JSON array or as a comma-separated string.
     pub(crate) fn words(&self, key: &str) -> Result<Option<Vec<Arc<str>>>, ApiError> {
-        let wrong = |value: &Value| ApiError::bad_request(format!("{key} are not words: {value}"));
+        let wrong = |value: &Value| {
+            ApiError::bad_request(format!("{key} is not a list of strings: {value}"))
+        };
         match self.get(key) {
             None => Ok(None),
             Some(Value::String(text)) => {

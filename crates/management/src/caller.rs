@@ -1,4 +1,4 @@
-//! Who calls: HTTP basic authentication against the broker's users, and what their tags allow.
+//! Authenticates HTTP requests and authorises them by user tag and vhost permissions.
 
 use crate::error::ApiError;
 use crate::others;
@@ -20,8 +20,8 @@ const MONITORING: &str = "monitoring";
 const POLICYMAKER: &str = "policymaker";
 const MANAGEMENT: &str = "management";
 
-/// Who is behind a request, once that is proved: what the request says of itself may be another name, or none. Whoever
-/// wants to know puts it into the extensions of the request.
+/// A slot for the authenticated user, which may differ from the name that the request claims. The
+/// audit middleware puts it into the request extensions, and [`Caller`] fills it.
 #[derive(Clone, Default)]
 pub(crate) struct Proven(Arc<OnceLock<Arc<User>>>);
 
@@ -31,7 +31,7 @@ impl Proven {
     }
 }
 
-/// Somebody who logged in and carries one of the tags that let users into the API.
+/// An authenticated user with at least one tag that grants API access.
 pub(crate) struct Caller {
     user: Arc<User>,
 }
@@ -53,7 +53,7 @@ impl FromRequestParts<Arc<State>> for Caller {
 }
 
 impl Caller {
-    /// Somebody who says this name and password; the server put into the extensions from where.
+    /// Authenticates with a user name and password. `extensions` holds the client's address.
     pub(crate) fn log_in(
         state: &State,
         extensions: &Extensions,
@@ -79,7 +79,7 @@ impl Caller {
         Self::proved(user, extensions)
     }
 
-    /// Lets a user in who is known to be the one behind a request.
+    /// Records the authenticated user for the audit log, and checks for a management tag.
     fn proved(user: Arc<User>, extensions: &Extensions) -> Result<Self, ApiError> {
         if let Some(Proven(proven)) = extensions.get() {
             proven.get_or_init(|| Arc::clone(&user));
@@ -92,11 +92,11 @@ impl Caller {
     }
 }
 
-/// Somebody who has logged in at another node.
+/// Returns the user that a peer has already authenticated and names in the request headers.
 fn named(state: &State, headers: &HeaderMap) -> Result<Arc<User>, ApiError> {
     let Some(name) = others::user_of(headers) else { return Ok(Arc::new(User::operator())) };
     if let Some(scopes) = others::scopes_of(headers) {
-        // A user of the same name is somebody else.
+        // A token user is unrelated to an internal user of the same name.
         let (grant, tags) = Grant::of(scopes.split_whitespace(), None);
         return Ok(Arc::new(User::of_token(name.into(), tags, grant)));
     }
@@ -104,7 +104,8 @@ fn named(state: &State, headers: &HeaderMap) -> Result<Arc<User>, ApiError> {
     user.ok_or_else(|| ApiError::login_failed("Not_Authorized"))
 }
 
-/// The name and password that a request says. A bearer token is a password without a name.
+/// Returns the user name and password from the `Authorization` header. A bearer token is returned
+/// as the password, with an empty name.
 pub(crate) fn credentials(headers: &HeaderMap) -> Result<(String, String), ApiError> {
     let failed = || ApiError::login_failed("Not_Authorized");
     let header = headers.get(AUTHORIZATION).ok_or_else(failed)?;
@@ -123,12 +124,12 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Result<(String, String), ApiEr
 }
 
 impl Caller {
-    /// The user.
+    /// Returns the authenticated user.
     pub(crate) fn user(&self) -> &Arc<User> {
         &self.user
     }
 
-    /// The name, as the broker notes who did what.
+    /// Returns the user name, to which changes are attributed.
     pub(crate) fn name(&self) -> &Arc<str> {
         &self.user.name
     }
@@ -141,7 +142,7 @@ impl Caller {
         if self.has_any(tags) { Ok(()) } else { Err(ApiError::not_allowed(reason)) }
     }
 
-    /// Whether the caller sees the objects of other people.
+    /// Returns whether the caller may see other users' connections, channels and consumers.
     pub(crate) fn is_monitor(&self) -> bool {
         self.has_any(&[ADMINISTRATOR, MONITORING])
     }
@@ -150,17 +151,17 @@ impl Caller {
         self.user.has_tag(ADMINISTRATOR)
     }
 
-    /// Refuses all but administrators.
+    /// Requires the `administrator` tag.
     pub(crate) fn administrator(&self) -> Result<(), ApiError> {
         self.need(&[ADMINISTRATOR], "Not administrator user")
     }
 
-    /// Refuses all but those who monitor.
+    /// Requires the `monitoring` or `administrator` tag.
     pub(crate) fn monitor(&self) -> Result<(), ApiError> {
         self.need(&[ADMINISTRATOR, MONITORING], "Not monitor user")
     }
 
-    /// Refuses all but those who monitor, and the user who is asked about.
+    /// Requires the `monitoring` or `administrator` tag, unless the caller is `user`.
     // rabbitmq: seen with 4.3
     pub(crate) fn monitor_or(&self, user: &str) -> Result<(), ApiError> {
         if *self.user.name == *user {
@@ -169,54 +170,55 @@ impl Caller {
         self.need(&[ADMINISTRATOR, MONITORING], NO_OBJECT)
     }
 
-    /// Refuses those who may not see policies and parameters at all.
+    /// Requires the `policymaker` or `administrator` tag.
     pub(crate) fn policymaker(&self) -> Result<(), ApiError> {
         self.need(&[ADMINISTRATOR, POLICYMAKER], NO_OBJECT)
     }
 
-    /// Refuses those who may not change policies and parameters of this vhost.
+    /// Requires the `policymaker` or `administrator` tag, and access to the vhost.
     pub(crate) fn policymaker_of(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
         self.policymaker()?;
         self.let_in(topology, vhost)
     }
 
-    /// Refuses whoever has no permissions in the vhost; administrators need none to look.
+    /// Requires permissions in the vhost. Administrators need none to read.
     // rabbitmq: seen with 3.10 and 4.3
     fn let_in(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
         if self.sees(topology, vhost) { Ok(()) } else { Err(no_entry()) }
     }
 
-    /// Whether the caller has permissions in the vhost.
+    /// Returns whether the caller has permissions in the vhost.
     pub(crate) fn may_enter(&self, topology: &Topology, vhost: &str) -> bool {
         topology.check_vhost(&self.user, vhost).is_ok()
     }
 
-    /// Whether the vhost's objects are in the caller's lists.
+    /// Returns whether the caller may list the objects in the vhost.
     // rabbitmq: seen with 3.10 and 4.3
     pub(crate) fn sees(&self, topology: &Topology, vhost: &str) -> bool {
         self.is_administrator() || self.may_enter(topology, vhost)
     }
 
-    /// Whether the vhost itself is in the caller's lists: who monitors sees that it is there, and not what is in it.
+    /// Returns whether the caller may list the vhost itself. The `monitoring` tag reveals every
+    /// vhost, but not its contents.
     // rabbitmq: seen with 3.10 and 4.3
     pub(crate) fn knows_of(&self, topology: &Topology, vhost: &str) -> bool {
         self.is_monitor() || self.may_enter(topology, vhost)
     }
 
-    /// Refuses a vhost that does not exist or whose objects the caller does not see.
+    /// Fails if the vhost does not exist or the caller may not list its objects.
     pub(crate) fn look_into(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
         exists(topology, vhost)?;
         self.let_in(topology, vhost)
     }
 
-    /// Refuses a vhost that does not exist or that is not in the caller's lists.
+    /// Fails if the vhost does not exist or the caller may not list it.
     // rabbitmq: seen with 4.3, for consumers and limits
     pub(crate) fn look_at(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
         exists(topology, vhost)?;
         if self.knows_of(topology, vhost) { Ok(()) } else { Err(no_entry()) }
     }
 
-    /// Refuses whoever could not open a connection to the vhost: there no tag helps.
+    /// Fails unless the caller could open an AMQP connection to the vhost. No tag overrides this.
     // rabbitmq: seen with 3.10 and 4.3
     pub(crate) fn connect_to(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
         if self.may_enter(topology, vhost) {
@@ -226,27 +228,28 @@ impl Caller {
         }
     }
 
-    /// The same for making things: a vhost that is missing is named.
+    /// Like [`Self::look_into`], but reports a missing vhost as `vhost_not_found`, as requests that
+    /// create objects do.
     pub(crate) fn make_in(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
         exists(topology, vhost).map_err(|error| error.or_missing("vhost_not_found"))?;
         self.look_into(topology, vhost)
     }
 }
 
-/// RabbitMQ's words for whoever lacks a tag for policies and parameters.
+/// RabbitMQ's error text for a user who lacks the tag for an object.
 const NO_OBJECT: &str = "User not authorised to access object";
 
-/// Refuses a vhost that does not exist.
+/// Fails with 404 if the vhost does not exist.
 pub(crate) fn exists(topology: &Topology, vhost: &str) -> Result<(), ApiError> {
     topology.vhost(vhost).map(|_| ()).ok_or_else(ApiError::not_found)
 }
 
 fn no_entry() -> ApiError {
-    // rabbitmq: a vhost that one may not enter is hidden
+    // rabbitmq: an inaccessible vhost is reported as not found
     ApiError::hidden()
 }
 
-/// Runs `f` with the topology and returns what it returns.
+/// Runs `f` with read access to the topology and returns its result.
 pub(crate) fn read<R>(registry: &dyn Registry, f: impl FnOnce(&Topology) -> R) -> R {
     let mut work = Some(f);
     let mut result = None;
@@ -255,6 +258,6 @@ pub(crate) fn read<R>(registry: &dyn Registry, f: impl FnOnce(&Topology) -> R) -
             result = Some(work(topology));
         }
     });
-    #[expect(clippy::expect_used, reason = "with_topology runs its argument before it returns")]
-    result.expect("the registry shows its topology")
+    #[expect(clippy::expect_used, reason = "with_topology always calls its closure")]
+    result.expect("with_topology must call its closure")
 }

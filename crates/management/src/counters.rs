@@ -1,5 +1,7 @@
-//! The order of counters in samples, and RabbitMQ's names for them. Names and values stand in the same
-//! order; a history knows its values by their index.
+//! The layout of counters in a sample, and RabbitMQ's names for them.
+//!
+//! A sample is an array of values. Each list of names has the same order as its values, and the
+//! `*_AT` constants are offsets into the array.
 
 use leveret_engine::QueueCounts;
 use leveret_engine::auth::LoginProtocol;
@@ -8,14 +10,14 @@ use leveret_engine::view::{
     VhostTotals,
 };
 
-/// Counters of what is published.
+/// Publish counters.
 pub(crate) const PUBLISHED: [&str; 4] =
     ["publish", "confirm", "return_unroutable", "drop_unroutable"];
 
-/// Counters of what passes through an exchange.
+/// Exchange counters.
 pub(crate) const PASSED: [&str; 2] = ["publish_in", "publish_out"];
 
-/// Counters of what is delivered.
+/// Delivery counters.
 pub(crate) const DELIVERED: [&str; 8] = [
     "get",
     "get_no_ack",
@@ -27,7 +29,7 @@ pub(crate) const DELIVERED: [&str; 8] = [
     "get_empty",
 ];
 
-/// Counters of what comes and goes on the node.
+/// Connection, channel and queue churn counters.
 pub(crate) const CHURN: [&str; 7] = [
     "connection_created",
     "connection_closed",
@@ -38,34 +40,34 @@ pub(crate) const CHURN: [&str; 7] = [
     "queue_deleted",
 ];
 
-/// What the message store does: group commits written, chunks read back.
+/// Message store counters: group commits written and chunks read.
 pub(crate) const DISK: [&str; 2] = ["disk_writes", "disk_reads"];
 
-/// Lengths of queues.
+/// Queue lengths.
 pub(crate) const LENGTHS: [&str; 3] = ["messages", "messages_ready", "messages_unacknowledged"];
 
-/// Bytes of connections.
+/// Connection byte counters.
 pub(crate) const BYTES: [&str; 2] = ["recv_oct", "send_oct"];
 
-/// Where the lengths of a node or a queue begin.
+/// Offset of the queue lengths in a sample of a node, vhost or queue.
 pub(crate) const LENGTHS_AT: usize = PUBLISHED.len() + DELIVERED.len();
 
-/// Where the bytes of a vhost begin.
+/// Offset of the byte counters in a vhost's sample.
 pub(crate) const VHOST_BYTES_AT: usize = LENGTHS_AT + LENGTHS.len();
 
-/// Where the churn of a node begins.
+/// Offset of the churn counters in a node's sample.
 pub(crate) const CHURN_AT: usize = LENGTHS_AT + LENGTHS.len();
 
-/// Where a node's counters of the disk begin.
+/// Offset of the disk counters in a node's sample.
 pub(crate) const DISK_AT: usize = CHURN_AT + CHURN.len();
 
-/// In the order of [`DISK`].
+/// Returns the values for [`DISK`].
 pub(crate) fn disk(node: &dyn NodeView) -> [u64; 2] {
     let store = node.store().unwrap_or_default();
     [store.groups, store.chunk_reads]
 }
 
-/// What logins come by.
+/// Returns RabbitMQ's name for a login protocol.
 pub(crate) fn login_protocol(protocol: LoginProtocol) -> &'static str {
     match protocol {
         LoginProtocol::Amqp => "amqp091",
@@ -73,7 +75,7 @@ pub(crate) fn login_protocol(protocol: LoginProtocol) -> &'static str {
     }
 }
 
-/// Published, then delivered.
+/// Returns the values for [`PUBLISHED`], followed by those for [`DELIVERED`].
 pub(crate) fn messages(stats: &MessageStats) -> [u64; LENGTHS_AT] {
     [
         stats.publish,
@@ -91,14 +93,14 @@ pub(crate) fn messages(stats: &MessageStats) -> [u64; LENGTHS_AT] {
     ]
 }
 
-/// A queue's counters as those of messages; what queues do not count is 0.
+/// Converts a queue's counters to message statistics. Counters that queues lack are 0.
 pub(crate) fn queue_messages(figures: &QueueFigures) -> MessageStats {
     let mut stats = MessageStats { publish: figures.stats.published, ..MessageStats::default() };
     stats.add_delivered(&figures.stats);
     stats
 }
 
-/// What queues hold.
+/// The total number of messages in a set of queues.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Lengths {
     pub(crate) ready: u64,
@@ -106,19 +108,19 @@ pub(crate) struct Lengths {
 }
 
 impl Lengths {
-    /// Adds what one queue holds.
+    /// Adds the counts of one queue.
     pub(crate) fn add(&mut self, counts: &QueueCounts) {
         self.ready += counts.ready;
         self.unacked += counts.unacked;
     }
 
-    /// In the order of [`LENGTHS`].
+    /// Returns the values for [`LENGTHS`].
     pub(crate) fn values(self) -> [u64; 3] {
         [self.ready + self.unacked, self.ready, self.unacked]
     }
 }
 
-/// What came and went.
+/// Returns the values for [`CHURN`].
 pub(crate) fn churn(totals: &Totals) -> [u64; 7] {
     [
         totals.connections_opened,
@@ -151,7 +153,7 @@ pub(crate) fn of_channel(channel: &ChannelView) -> Box<[u64]> {
     messages(&channel.stats).into()
 }
 
-/// In the order of [`PASSED`].
+/// Returns the values for [`PASSED`].
 pub(crate) fn passed(totals: &ExchangeTotals) -> [u64; 2] {
     [totals.published, totals.routed]
 }

@@ -1,4 +1,4 @@
-//! What the API refuses, as RabbitMQ's status codes and bodies `{"error": ..., "reason": ...}`.
+//! API errors, with RabbitMQ's status codes and its `{"error": ..., "reason": ...}` body.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -6,14 +6,14 @@ use leveret_engine::BrokerError;
 use leveret_engine::view::NotChanged;
 use serde_json::{Value, json};
 
-/// A refusal.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ApiError {
     status: StatusCode,
     error: &'static str,
-    /// A text as a rule; RabbitMQ also answers with a list of words.
+    /// Usually a string. RabbitMQ reports some errors as a list.
     reason: Value,
-    /// Whether a browser should ask for a password.
+    /// Whether to send `WWW-Authenticate`, which makes a browser prompt for a password.
     challenge: bool,
 }
 
@@ -22,70 +22,71 @@ impl ApiError {
         Self { status, error, reason: reason.into(), challenge: false }
     }
 
-    /// 400: the request makes no sense.
+    /// 400: the request is invalid.
     pub(crate) fn bad_request(reason: impl Into<Value>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad_request", reason)
     }
 
-    /// 400: the body is no JSON object.
+    /// 400: the body is not a JSON object.
     pub(crate) fn not_json() -> Self {
         Self::bad_request("not_json")
     }
 
-    /// 400 with a word of its own.
+    /// 400 with a custom `error` field.
     pub(crate) fn bad(error: &'static str, reason: impl Into<Value>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, error, reason)
     }
 
-    /// 400: a value is not what it should be, in RabbitMQ's form of two words.
+    /// 400: a value is invalid. The reason is a two-element list, as in RabbitMQ.
     // rabbitmq: an Erlang tuple, such as `{not_int, priority}`
     pub(crate) fn bad_value(word: &'static str, what: &str) -> Self {
         Self::bad_request(json!([word, what]))
     }
 
-    /// 401: the login failed, or there was none. The odd spelling is RabbitMQ's.
+    /// 401: credentials are missing or wrong. RabbitMQ spells this `not_authorized`, with a z.
     pub(crate) fn login_failed(reason: impl Into<Value>) -> Self {
         Self { challenge: true, ..Self::new(StatusCode::UNAUTHORIZED, "not_authorized", reason) }
     }
 
-    /// 401: logged in, and not allowed to do this.
+    /// 401: the user is authenticated but not authorised. RabbitMQ spells this `not_authorised`.
     pub(crate) fn not_allowed(reason: impl Into<Value>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "not_authorised", reason)
     }
 
-    /// 400 in the words of RabbitMQ's checks of policies, parameters and limits.
+    /// 400 in the format of RabbitMQ's policy, parameter and limit validation.
     pub(crate) fn validation(reason: &str) -> Self {
         Self::bad_request(format!("Validation failed\n\n{reason}\n"))
     }
 
-    /// 400: a pattern of a permission that is no regular expression, as an Erlang tuple of texts.
-    // rabbitmq: a text is a list of its letters' numbers
+    /// 400: a permission pattern is not a valid regular expression. The reason mimics an Erlang
+    /// tuple.
+    // rabbitmq: an Erlang string is a list of code points
     pub(crate) fn invalid_regexp(pattern: impl Into<Value>, reason: &str, at: usize) -> Self {
         Self::bad_request(json!(["invalid_regexp", pattern.into(), [letters(reason), at]]))
     }
 
-    /// 404: what may not be seen is as good as not there.
+    /// 404: the caller may not see the object.
     pub(crate) fn hidden() -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", "Not Found")
     }
 
-    /// 404 in words.
+    /// 404 with a specific reason.
     pub(crate) fn missing(reason: impl Into<Value>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", reason)
     }
 
-    /// 404: there is no such object.
+    /// 404: the object does not exist.
     pub(crate) fn not_found() -> Self {
         Self::new(StatusCode::NOT_FOUND, "Object Not Found", "Not Found")
     }
 
-    /// The same, and what was done before it.
+    /// Appends context in parentheses to the reason.
     pub(crate) fn after(mut self, done: &str) -> Self {
         self.reason = Value::String(format!("{} ({done})", self.reason()));
         self
     }
 
-    /// The same, with a reason of two words as Erlang prints a tuple.
+    /// Formats a two-element reason as an Erlang tuple.
     pub(crate) fn with_term(mut self) -> Self {
         if let Some([Value::String(word), Value::String(what)]) =
             self.reason.as_array().map(Vec::as_slice)
@@ -95,34 +96,36 @@ impl ApiError {
         self
     }
 
-    /// The reason as a text.
+    /// Returns the reason as a string.
     pub(crate) fn reason(&self) -> String {
         self.reason.as_str().map_or_else(|| self.reason.to_string(), str::to_owned)
     }
 
-    /// The same; what is not there is named, as the newer handlers of RabbitMQ do. What is hidden is not.
+    /// Gives a generic 404 a specific reason, as RabbitMQ's newer handlers do. Other errors,
+    /// including [`Self::hidden`], are unchanged.
     pub(crate) fn or_missing(self, reason: &'static str) -> Self {
         if self == Self::not_found() { Self::missing(reason) } else { self }
     }
 
-    /// 429: so many logins from this address have failed that this one was not looked at.
+    /// 429: too many logins from this address have failed, so the credentials were not checked.
     pub(crate) fn too_many_failures() -> Self {
         let reason = "Too many failed logins from this address; try again in a minute";
         Self::new(StatusCode::TOO_MANY_REQUESTS, "too_many_requests", reason)
     }
 
-    /// 503: it cannot be done now, or it is not known whether it was; the reason says what to do.
+    /// 503: the operation is not possible now, or its outcome is unknown. The reason says what to
+    /// do.
     pub(crate) fn unavailable(reason: impl Into<Value>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "service_unavailable", reason)
     }
 
-    /// 405: the path is there, the method is not.
+    /// 405: the path exists but does not support the method.
     pub(crate) fn method_not_allowed() -> Self {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "Method Not Allowed")
     }
 }
 
-/// What is said of a pattern that is no regular expression, as Erlang prints it in 80 columns.
+/// Returns RabbitMQ's error text for an invalid pattern, wrapped at 80 columns as Erlang prints it.
 pub(crate) fn bad_pattern(reason: &str, at: usize) -> String {
     const WIDTH: usize = 80;
     let before = "pattern should be regular expression but is invalid: ";
@@ -135,7 +138,7 @@ pub(crate) fn bad_pattern(reason: &str, at: usize) -> String {
     format!("{before}{{\"{reason}\",\n{indent}{at}}}")
 }
 
-/// A text as Erlang's JSON shows a list.
+/// Converts a string to a list of code points, which is how RabbitMQ renders an Erlang string.
 pub(crate) fn letters(text: &str) -> Value {
     text.chars().map(u32::from).collect()
 }
@@ -164,9 +167,11 @@ impl From<BrokerError> for ApiError {
             }
             BrokerError::Unsettled(reason) => Self::unavailable(&*reason),
             BrokerError::HomeNodeDown { queue, node } => Self::unavailable(format!(
-                "{queue} has no copy that can lead: start node '{node}' again, or see `leveret ctl cluster_status`"
+                "{queue} has no replica that can become leader; restart node '{node}', or check `leveret ctl cluster_status`"
             )),
-            BrokerError::ShuttingDown => Self::unavailable("the broker ends: ask another node"),
+            BrokerError::ShuttingDown => {
+                Self::unavailable("the broker is shutting down; retry on another node")
+            }
             other => Self::bad_request(other.explain()),
         }
     }
@@ -183,7 +188,7 @@ impl From<NotChanged> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        // rabbitmq: cowboy answers a wrong method with the methods that are there, and no more
+        // rabbitmq: cowboy sends a 405 with an `Allow` header and no body
         if self.status == StatusCode::METHOD_NOT_ALLOWED {
             return self.status.into_response();
         }

@@ -1,5 +1,5 @@
-//! A broker for the tests of this crate: a real topology, and queues, connections and a process
-//! that are plain values.
+//! A fake broker for this crate's tests. The topology is real; queue statistics, connections and
+//! process state are plain values.
 
 use crate::{Client, Hashing, Samples, State, metrics_router, router};
 use axum::Router;
@@ -39,11 +39,11 @@ pub(crate) struct Fake {
     pub(crate) alarms: Mutex<Vec<Alarm>>,
     pub(crate) peer_alarms: Mutex<Vec<PeerAlarm>>,
     pub(crate) connection_max: Mutex<Option<u64>>,
-    /// Who was asked to go, and why.
+    /// The connections that were closed, with the reason.
     pub(crate) closed: Mutex<Vec<(ConnectionId, String)>>,
-    /// What was published by hand.
+    /// The messages published over HTTP.
     pub(crate) by_hand: Mutex<Vec<HandPublish>>,
-    /// What was put into queues.
+    /// The messages appended directly to queues.
     pub(crate) put: Mutex<Vec<PutMessage>>,
     pub(crate) redrives: Mutex<Vec<RedriveView>>,
     pub(crate) samples: Arc<Samples>,
@@ -51,7 +51,7 @@ pub(crate) struct Fake {
 }
 
 impl Fake {
-    /// A broker as it is after its first start.
+    /// Returns a broker with the default vhost and user.
     pub(crate) fn new() -> Arc<Self> {
         let mut topology = Topology::new(TopologyConfig::default());
         let password = PasswordHash::new(HashAlgorithm::default(), b"guest", [1; 4]);
@@ -81,7 +81,7 @@ impl Fake {
         self.topology.lock().unwrap().vhost("/").unwrap().queue(name).unwrap().id
     }
 
-    /// Says what a queue holds.
+    /// Sets a queue's ready and published message counts.
     pub(crate) fn fill(&self, name: &str, ready: u64, published: u64) {
         let counts = QueueCounts { ready, ..QueueCounts::default() };
         let stats = QueueStats { published, ..QueueStats::default() };
@@ -101,7 +101,7 @@ impl Fake {
         }
     }
 
-    /// Sends a request as `guest` from this machine.
+    /// Sends a request as `guest` from localhost.
     pub(crate) async fn call(
         self: &Arc<Self>,
         method: &str,
@@ -146,7 +146,7 @@ impl Fake {
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
     pub(crate) headers: axum::http::HeaderMap,
-    /// `null` where there is none.
+    /// `null` if the response has no body.
     pub(crate) body: Value,
 }
 
@@ -416,7 +416,7 @@ impl Propose for Fake {
         Box::pin(async move { outcome })
     }
 
-    /// What was published to a queue of this name, through the default exchange.
+    /// Returns the published messages whose routing key is the queue's name.
     fn get(&self, wanted: HandGet) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
         let messages = self.by_hand.lock().unwrap();
         let got = messages.iter().filter(|message| message.routing_key == wanted.queue);
@@ -425,7 +425,7 @@ impl Propose for Fake {
         Box::pin(async move { Ok(got) })
     }
 
-    /// What was published by hand, to whichever queue.
+    /// Returns the published messages, regardless of the queue.
     fn peek(&self, wanted: HandPeek) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
         let messages = self.by_hand.lock().unwrap();
         let seen = messages.iter().take(wanted.count as usize);

@@ -1,5 +1,5 @@
-//! Hashes of new passwords. A slow one is made on a thread of its own, a few at a time, so that neither clients nor other
-//! requests wait for it.
+//! Hashes new passwords. Slow algorithms run on blocking threads with limited concurrency, so they
+//! delay neither clients nor other requests.
 
 use crate::work::finished;
 use leveret_engine::auth::{HashAlgorithm, PasswordHash, SALT_BYTES};
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-/// Slow hashes that are made at once, at most: each takes a processor for about a tenth of a second.
+/// Maximum number of concurrent slow hashes. Each takes about 100 ms of CPU time.
 const AT_ONCE: usize = 2;
 
-/// Makes hashes of new passwords.
+/// Hashes new passwords with the configured algorithm.
 #[derive(Clone)]
 pub struct Hashing {
     algorithm: HashAlgorithm,
@@ -19,13 +19,13 @@ pub struct Hashing {
 }
 
 impl Hashing {
-    /// Hashes with `algorithm`, each time with a random salt that `salt` draws.
+    /// Creates a hasher that uses `algorithm` and calls `salt` for a random salt per password.
     #[must_use]
     pub fn new(algorithm: HashAlgorithm, salt: fn() -> [u8; SALT_BYTES]) -> Self {
         Self { algorithm, salt, turns: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
-    /// Hashes a password; waits until it is its turn.
+    /// Hashes a password. With a slow algorithm, first waits for a permit.
     pub(crate) async fn hash(&self, password: &str) -> PasswordHash {
         let (algorithm, salt, password) = (self.algorithm, (self.salt)(), password.to_owned());
         let make = move || PasswordHash::new(algorithm, password.as_bytes(), salt);
@@ -33,7 +33,8 @@ impl Hashing {
             return make();
         }
         let turn = Arc::clone(&self.turns).acquire_owned().await;
-        // The turn ends with the work, even if nobody waits for it any more.
+        // The closure holds the permit, so it lasts until the hash is done even if the request is
+        // cancelled.
         let work = spawn_blocking(move || {
             let _turn = turn;
             make()
@@ -53,7 +54,7 @@ mod tests {
         let turns = Arc::clone(&slow.turns).acquire_many_owned(AT_ONCE as u32).await.unwrap();
         let waiting = tokio::spawn(async move { slow.hash("other").await.verify(b"other") });
         assert!(quick.hash("secret").await.verify(b"secret"));
-        // Others, with turns of their own, do the same work twice meanwhile.
+        // Let time pass: a hasher with its own permits computes two hashes.
         let others = Hashing::new(HashAlgorithm::Pbkdf2Sha256, || [1; SALT_BYTES]);
         for _ in 0..2 {
             assert!(others.hash("third").await.verify(b"third"));

@@ -1,4 +1,4 @@
-//! JSON and the broker's own values: argument tables, parameter values, names.
+//! Converts argument tables and parameter values to and from JSON.
 
 use crate::error::ApiError;
 use leveret_engine::parameter::ParameterValue;
@@ -6,7 +6,7 @@ use leveret_engine::view::{Table, Value as Field};
 use serde_json::{Map, Number, Value, json};
 use std::sync::Arc;
 
-/// A table as JSON. Types that JSON does not have become the nearest one, as in RabbitMQ.
+/// Converts a table to JSON. As in RabbitMQ, types that JSON lacks map to the nearest JSON type.
 pub(crate) fn table(table: &Table) -> Value {
     let fields = table.iter().map(|(key, value)| (key.to_owned(), field(value)));
     Value::Object(fields.collect())
@@ -37,7 +37,7 @@ fn float(value: f64) -> Value {
     Number::from_f64(value).map_or(Value::Null, Value::Number)
 }
 
-/// JSON as a table: whole numbers are long, texts are long strings.
+/// Converts JSON to a table. Integers become `Long` and strings become `LongString`.
 // rabbitmq: rabbit_mgmt_util args
 pub(crate) fn to_table(fields: &Map<String, Value>) -> Table {
     Table(fields.iter().map(|(key, value)| (key.clone(), to_field(value))).collect())
@@ -56,7 +56,8 @@ fn to_field(value: &Value) -> Field {
     }
 }
 
-/// Refuses what somebody writes by hand with a `null` in it. A file may have one: AMQP clients set them, and exports show them.
+/// Fails if the value contains a `null`. Definitions files are not checked, because AMQP clients
+/// can set void values and exports contain them.
 // rabbitmq: rabbit_misc type_val
 pub(crate) fn refuse_null(value: &Value) -> Result<(), ApiError> {
     match value {
@@ -67,7 +68,7 @@ pub(crate) fn refuse_null(value: &Value) -> Result<(), ApiError> {
     }
 }
 
-/// A parameter's value as JSON.
+/// Converts a parameter value to JSON.
 pub(crate) fn parameter(value: &ParameterValue) -> Value {
     match value {
         ParameterValue::Null => Value::Null,
@@ -80,13 +81,13 @@ pub(crate) fn parameter(value: &ParameterValue) -> Value {
     }
 }
 
-/// The settings of a policy as JSON.
+/// Converts a policy definition to JSON.
 pub(crate) fn definition(fields: &[(Arc<str>, ParameterValue)]) -> Value {
     let fields = fields.iter().map(|(key, value)| (key.to_string(), parameter(value)));
     Value::Object(fields.collect())
 }
 
-/// JSON as a parameter's value.
+/// Converts JSON to a parameter value.
 pub(crate) fn to_parameter(value: &Value) -> ParameterValue {
     match value {
         Value::Null => ParameterValue::Null,
@@ -101,12 +102,12 @@ pub(crate) fn to_parameter(value: &Value) -> ParameterValue {
     }
 }
 
-/// JSON as Erlang writes it.
+/// Formats JSON as an Erlang term.
 pub(crate) fn term(value: &Value) -> String {
     leveret_engine::policy::term(&to_parameter(value))
 }
 
-/// JSON as the settings of a policy.
+/// Converts JSON to a policy definition.
 pub(crate) fn to_definition(fields: &Map<String, Value>) -> Vec<(Arc<str>, ParameterValue)> {
     fields.iter().map(|(key, value)| (key.as_str().into(), to_parameter(value))).collect()
 }

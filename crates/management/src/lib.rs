@@ -1,16 +1,17 @@
-//! The management HTTP API and the Prometheus endpoint, with RabbitMQ's paths and JSON, so that
-//! tools, dashboards and client test suites need no change.
+//! The management HTTP API, the web UI and the Prometheus endpoint. Paths, JSON and metric names
+//! are RabbitMQ's, so its tools, dashboards and client test suites work unchanged.
 //!
-//! This crate hands out routers and opens no socket. It reads the broker through `Registry` and
-//! `NodeView` and changes it through `Propose`, and knows nothing else of it.
+//! This crate builds routers and opens no sockets. It reads the broker through `Registry` and
+//! `NodeView`, changes it through `Propose`, and reaches peers through `Cluster`.
 //!
 //! ```text
-//!  request ─▶ caller (who, from where, which level) ─▶ api/* ─▶ Registry, NodeView   read
-//!                                                          └──▶ Propose               change
-//!          ◀─ list (filter, sort, page, columns) ◀─ JSON ◀─────┘
+//!  request ─▶ caller (authenticate, check tags) ─▶ api/* ─▶ Registry, NodeView   read
+//!                                                    ├────▶ Propose              change
+//!                                                    ├────▶ aggregate ─▶ peers   merge
+//!          ◀─ list (filter, sort, page, columns) ◀───┘
 //! ```
 //!
-//! Start reading at [`router`]; each file of `api` is one resource.
+//! Start reading at [`router`]. Each file in `api/` handles one resource.
 
 #![forbid(unsafe_code)]
 
@@ -45,40 +46,41 @@ use leveret_engine::view::{Cluster, NodeView, Propose, Registry};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// What the API works on.
+/// The broker interfaces and settings that handlers use.
 #[derive(Clone)]
 pub struct State {
-    /// Reads the broker.
+    /// Read access to the topology, queues and connections.
     pub registry: Arc<dyn Registry>,
-    /// Tells about the process.
+    /// Information about this node's process.
     pub node: Arc<dyn NodeView>,
-    /// Changes the broker.
+    /// Write access to the broker.
     pub propose: Arc<dyn Propose>,
-    /// The other nodes.
+    /// Access to cluster membership and peers.
     pub cluster: Arc<dyn Cluster>,
-    /// The last minutes of its counters, which the server adds to every [`ROUND_EVERY`].
+    /// Recent counter samples. The server adds one every [`ROUND_EVERY`].
     pub samples: Arc<Samples>,
-    /// Bytes of the largest request body; definitions files are the largest.
+    /// Maximum size of a request body in bytes. Definitions files are the largest bodies.
     pub body_bytes_max: usize,
-    /// Hashes new passwords.
+    /// The hasher for new passwords.
     pub hashing: Hashing,
 }
 
-/// Where a request comes from. The server puts it into the extensions of every request; without
-/// it a request counts as coming from another machine.
+/// The origin of a request, which the server puts into the request extensions. A request without
+/// one is treated as remote.
 #[derive(Clone, Copy, Debug)]
 pub enum Client {
-    /// Over the network. Who it is, a user name and password tell.
+    /// A network client, which authenticates with a user name and password.
     Network(SocketAddr),
-    /// Over the socket in the data directory, which only the account that the broker runs in can open: that
-    /// account could read and change everything in the directory anyway, so it may do all.
+    /// A client of the Unix socket in the data directory. Only the broker's OS account can open
+    /// that socket, and it can already modify the directory, so it has full access.
     Trusted,
-    /// From another node of the cluster, which has proved who it is and says for whom it asks. Its number.
+    /// An authenticated cluster peer, with its node number. The request headers name the user that
+    /// it acts for.
     Node(u64),
 }
 
 impl Client {
-    /// Its address without a port; empty over the socket in the data directory and from a node.
+    /// Returns the client's IP address, or an empty string for the Unix socket and for peers.
     #[must_use]
     pub fn address(&self) -> String {
         match self {
@@ -87,7 +89,7 @@ impl Client {
         }
     }
 
-    /// Whether it is on this machine.
+    /// Returns whether the client counts as local.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         match self {
@@ -102,25 +104,27 @@ impl std::fmt::Display for Client {
         match self {
             Self::Network(address) => address.fmt(f),
             Self::Node(number) => write!(f, "node {number}"),
-            Self::Trusted => f.write_str("the data directory's socket"),
+            Self::Trusted => f.write_str("local control socket"),
         }
     }
 }
 
-/// The management API, everything under `/api`, and the web page that asks it.
+/// Builds the router for the HTTP API under `/api` and for the web UI.
 pub fn router(state: State) -> Router {
     api::router(Arc::new(state)).merge(page::router())
 }
 
-/// The Prometheus endpoint, by RabbitMQ at `/metrics`. It asks for no password, as RabbitMQ's.
+/// Builds the router for the Prometheus endpoint at `path`, usually `/metrics`. As in RabbitMQ, it
+/// needs no authentication.
 pub fn metrics_router(state: State, path: &str) -> Router {
     metrics::router(Arc::new(state), path)
 }
 
-/// Takes in a definitions document, as RabbitMQ exports it. What is there already stays as it is.
+/// Imports a definitions document in RabbitMQ's export format. Existing queues and exchanges are
+/// not modified.
 ///
 /// # Errors
-/// What is wrong with the document, in words for the person who wrote it.
+/// Returns a human-readable description of the problem.
 pub async fn import_definitions(state: &State, document: &[u8]) -> Result<(), String> {
     api::import_definitions(&Arc::new(state.clone()), document).await
 }

@@ -1,5 +1,4 @@
-//! Lists as RabbitMQ answers them: filtered by name, sorted, cut into pages, reduced to columns,
-//! all as the query asks.
+//! Filters, sorts, paginates and projects lists according to RabbitMQ's query parameters.
 
 use crate::error::ApiError;
 use crate::others::{self, Others};
@@ -15,65 +14,66 @@ use std::cmp::Ordering;
 #[cfg(test)]
 mod tests;
 
-/// Items of a page when the query does not say.
+/// Default page size.
 const PAGE_SIZE_DEFAULT: usize = 100;
 
-/// Items of the largest page.
+/// Maximum page size for clients.
 const PAGE_SIZE_MAX: usize = 500;
 
-/// What a query asks of a list.
+/// The list options in a request's query string.
 #[derive(Debug, Default)]
 pub(crate) struct ListQuery {
-    /// As it came.
+    /// The raw query parameters.
     pairs: Vec<(String, String)>,
-    /// What is wrong with it is said once there is a list: what is not there is said first.
+    /// The requested page. A parse error is deferred until the list is built, so that a 404 takes
+    /// precedence.
     page: Option<Result<Page, ApiError>>,
     name: Option<NameFilter>,
     sort: Option<String>,
     sort_reverse: bool,
     columns: Vec<String>,
     pub(crate) ranges: Ranges,
-    /// Whether only what queues are is asked for, and not how they do.
+    /// Whether to omit queue statistics.
     // rabbitmq: disable_stats
     pub(crate) without_stats: bool,
-    /// Whether that is to be with their numbers of messages.
+    /// Whether to include message counts even without statistics.
     // rabbitmq: enable_queue_totals
     pub(crate) with_totals: bool,
 }
 
-/// A page of a list.
+/// The requested page of a list.
 #[derive(Clone, Copy, Debug)]
 struct Page {
-    /// From 1 on.
+    /// The page number, starting at 1.
     number: usize,
-    /// Items of each page.
+    /// Items per page.
     size: usize,
 }
 
 impl Page {
-    /// Items of a list up to the end of the page.
+    /// Returns the number of items on this page and all earlier ones.
     fn upto(self) -> usize {
         self.number.saturating_mul(self.size)
     }
 }
 
-/// Which samples a query asks for.
+/// The sample ranges that the query requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ranges {
-    /// Of `messages` and the like.
+    /// For queue lengths, such as `messages`.
     pub(crate) lengths: Option<Range>,
-    /// Of `message_stats`.
+    /// For `message_stats`.
     pub(crate) messages: Option<Range>,
-    /// Of bytes received and sent.
+    /// For bytes received and sent.
     pub(crate) data: Option<Range>,
 }
 
 #[derive(Clone, Debug)]
 enum NameFilter {
-    /// A part of the name in lower case.
+    /// A lower-case substring of the name.
     Part(String),
     Pattern(Pattern),
-    /// An expression that is none fits no name.
+    /// An invalid regular expression, which matches no name.
     // rabbitmq: rabbit_mgmt_util filter_value
     Nothing,
 }
@@ -88,23 +88,23 @@ impl NameFilter {
     }
 }
 
-/// An item of a list before it is shown: of a long list only those on the page are.
+/// A list item that is converted to JSON lazily, so that a long list converts only one page.
 pub(crate) trait Row {
-    /// What the filter looks at.
+    /// Returns the name that the filter matches.
     fn name(&self) -> Option<&str>;
 
-    /// Where it is, if it is in a vhost: lists are sorted by this and the name if the query does not say otherwise.
+    /// Returns the item's vhost, if it has one. The default sort order is by vhost, then name.
     fn vhost(&self) -> Option<&str>;
 
-    /// The value of a column by which a list is sorted. `None` if it takes [`Self::show`] to know it; that is so for all rows
-    /// of a list or for none.
+    /// Returns the value of a sort column, or `None` if that requires [`Self::show`]. For a given
+    /// column, either all rows of a list return `None` or none do.
     fn column(&self, column: &str) -> Option<Value>;
 
-    /// The item as it is answered.
+    /// Converts the item to JSON.
     fn show(&self) -> Value;
 }
 
-/// An item that is shown already.
+/// An item that is already JSON.
 impl Row for Value {
     fn name(&self) -> Option<&str> {
         self.get("name").and_then(Self::as_str)
@@ -161,13 +161,13 @@ impl ListQuery {
         })
     }
 
-    /// Answers with the list as it was asked for.
+    /// Returns the list as a response, with the query applied.
     // rabbitmq: rabbit_mgmt_util reply_list_or_paginate
     pub(crate) fn reply<R: Row>(&self, rows: Vec<R>) -> Result<Response, ApiError> {
         self.shape(rows).map(|shaped| axum::Json(shaped).into_response())
     }
 
-    /// The same with what other nodes have, which was asked for with [`Self::of_part`].
+    /// Like [`Self::reply`], but merges in the peers' results for the query from [`Self::of_part`].
     pub(crate) fn reply_with<R: Row>(
         &self,
         rows: Vec<R>,
@@ -178,19 +178,20 @@ impl ListQuery {
         shaped.map(|shaped| others.mark(axum::Json(shaped).into_response()))
     }
 
-    /// Answers with the columns of a single object that were asked for.
+    /// Returns a single object as a response, reduced to the requested columns.
     pub(crate) fn reply_one(&self, item: &Value) -> Result<Response, ApiError> {
         Ok(axum::Json(self.reduce_one(item)).into_response())
     }
 
-    /// The query by which another node is asked for its part: of a page, what could be on it.
+    /// Returns the query string to send to peers. For page n, it requests pages 1 to n, since any
+    /// of those items can end up on the merged page.
     pub(crate) fn of_part(&self) -> String {
         let mut pairs: Vec<(&str, String)> = Vec::new();
         for (key, value) in &self.pairs {
             match &**key {
                 "page" => pairs.push(("page", "1".to_owned())),
                 "page_size" => {}
-                // What it is sorted by is needed to sort it.
+                // Merging needs the sort columns, even if the client did not request them.
                 "columns" => {
                     let sort = self.sort.as_deref().into_iter();
                     let more = sort.chain(["name", "vhost"]).map(|column| format!(",{column}"));
@@ -207,7 +208,8 @@ impl ListQuery {
         pairs.collect::<Vec<_>>().join("&")
     }
 
-    /// The query without what shapes the answer: for parts that are put together before they are shaped.
+    /// Returns the query string without filtering, sorting, paging and columns, for results that
+    /// are merged before these are applied.
     pub(crate) fn of_whole(&self) -> String {
         let mut whole = Self { pairs: self.pairs.clone(), ..Self::default() };
         let shapes = ["columns", "name", "page", "page_size", "sort", "sort_reverse", "use_regex"];
@@ -215,7 +217,7 @@ impl ListQuery {
         whole.of_part()
     }
 
-    /// Puts together what this node and others have.
+    /// Merges the local rows with the peers' results.
     fn join<R: Row>(&self, rows: Vec<R>, parts: Vec<Value>) -> Result<Value, ApiError> {
         let page = self.page.clone().transpose()?;
         let whole = Self {
@@ -251,10 +253,10 @@ impl ListQuery {
     fn shape<R: Row>(&self, rows: Vec<R>) -> Result<Value, ApiError> {
         let tells = |column: &str| rows.first().is_none_or(|row| row.column(column).is_some());
         match self.page.clone().transpose()? {
-            // Only what is on the page is shown.
+            // Convert only the rows on the page to JSON.
             Some(page) if self.sort.as_deref().is_none_or(tells) => self.cut(page, rows),
             Some(page) => self.cut(page, rows.iter().map(Row::show).collect()),
-            // Without a page the name is not looked at.
+            // The name filter applies only to paginated requests.
             None => {
                 let shown = self.sorted(rows.iter().map(Row::show).collect(), usize::MAX);
                 Ok(Value::Array(self.reduce(shown)))
@@ -295,7 +297,8 @@ impl ListQuery {
         }))
     }
 
-    /// The first `upto` rows in the order that is asked for, or by vhost and name. Rows without names have their order.
+    /// Sorts by the requested column, or else by vhost and name. Unnamed rows keep their order.
+    /// Rows after the first `upto` may be dropped.
     // rabbitmq: rabbit_mgmt_util reply_list
     fn sorted<R: Row>(&self, mut rows: Vec<R>, upto: usize) -> Vec<R> {
         if let Some(column) = &self.sort {
@@ -316,7 +319,7 @@ impl ListQuery {
             let order = (a.vhost(), a.name()).cmp(&(b.vhost(), b.name()));
             if self.sort_reverse { order.reverse() } else { order }
         };
-        // Of a long list only the pages up to the one that is shown.
+        // Sort only the rows up to the end of the requested page.
         if upto < rows.len() {
             rows.select_nth_unstable_by(upto, order);
             rows.truncate(upto);
@@ -342,7 +345,7 @@ impl ListQuery {
     }
 }
 
-/// The page that is asked for.
+/// Parses the `page` and `page_size` parameters.
 // rabbitmq: rabbit_mgmt_util pagination_params
 fn page(page: &str, size: Option<&str>, size_max: usize) -> Result<Page, ApiError> {
     let number = |text: &str| {
@@ -362,7 +365,7 @@ fn page(page: &str, size: Option<&str>, size_max: usize) -> Result<Page, ApiErro
     }
 }
 
-/// Seconds back and seconds from one sample to the next; no samples unless both are there.
+/// Parses a sample range from an age and a step in seconds. Returns `None` unless both are given.
 fn range(age: Option<&str>, step: Option<&str>) -> Result<Option<Range>, ApiError> {
     let (Some(age), Some(step)) = (age, step) else { return Ok(None) };
     let ms = |text: &str| match text.parse::<u64>() {
@@ -383,7 +386,8 @@ fn find<'a>(item: &'a Value, path: &[&str]) -> Option<&'a Value> {
     path.iter().try_fold(item, |value, key| value.get(key))
 }
 
-/// The parts of a value that paths name: of a list, those of each item; of what has no fields, all.
+/// Projects a value onto the given paths. Arrays are projected item by item, and scalars are
+/// returned whole.
 // rabbitmq: rabbit_mgmt_util extract_column_items, seen with 3.10 and 4.3
 fn select(value: &Value, paths: &[&[&str]]) -> Value {
     if paths.iter().any(|path| path.is_empty()) {
@@ -401,12 +405,12 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
                 if inner.is_empty() {
                     continue;
                 }
-                // Arguments are one value, whose names are not columns.
+                // `arguments` is atomic: its keys are not columns.
                 let whole = name == "arguments";
                 let part = if whole { field.clone() } else { select(field, &inner) };
                 kept.insert(name.clone(), part);
             }
-            // Erlang cannot tell an object without fields from an empty list.
+            // RabbitMQ renders an empty object as an empty list.
             if kept.is_empty() { Value::Array(Vec::new()) } else { Value::Object(kept) }
         }
         Value::Array(items) => items.iter().map(|item| select(item, paths)).collect(),
@@ -414,7 +418,7 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
     }
 }
 
-/// Numbers before texts; what is absent comes first.
+/// Orders absent values first, then numbers, booleans and everything else.
 fn compare(a: Option<&Value>, b: Option<&Value>) -> Ordering {
     let rank = |value: Option<&Value>| match value {
         None | Some(Value::Null) => 0,

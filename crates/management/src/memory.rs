@@ -1,18 +1,18 @@
-//! What the memory of the process is used for, in RabbitMQ's words.
+//! The process's memory breakdown, in RabbitMQ's categories.
 
 use crate::State;
 use crate::caller::read;
 use leveret_engine::settings::QueueKind;
 use serde_json::{Map, Value, json};
 
-/// Bytes by use.
+/// Memory use in bytes, by category.
 pub(crate) struct Memory {
-    /// All that the process has.
+    /// The resident set size of the process.
     pub(crate) rss: u64,
-    /// Messages in the queues of each type, in the order of [`QueueKind::ALL`].
+    /// Message memory per queue type, in the order of [`QueueKind::ALL`].
     queues: [u64; QueueKind::ALL.len()],
     store: u64,
-    /// What is counted nowhere.
+    /// Memory that no other category accounts for.
     rest: u64,
 }
 
@@ -33,7 +33,7 @@ impl Memory {
         Self { rss, queues, store, rest }
     }
 
-    /// Names and help in metrics.
+    /// Returns the name, help text and value of each `/metrics/memory-breakdown` gauge.
     pub(crate) fn figures(&self) -> [(&'static str, &'static str, u64); 5] {
         let [classic, quorum, stream] = self.queues;
         [
@@ -53,7 +53,8 @@ impl Memory {
         ]
     }
 
-    /// As the HTTP API shows it. What has no counterpart here is 0.
+    /// Returns the categories for the HTTP API, each mapped through `of`. Erlang-only categories
+    /// are 0.
     pub(crate) fn fields(&self, of: impl Fn(u64) -> u64) -> Map<String, Value> {
         let [classic, quorum, stream] = self.queues;
         let uses = [

@@ -1,5 +1,6 @@
-//! The Prometheus endpoint: RabbitMQ's names for what this node counts, written as text. Values are
-//! the node's own, so that a sum over nodes is the cluster.
+//! The Prometheus endpoint, with RabbitMQ's metric names.
+//!
+//! Each node reports only its own values, so the sum over all nodes is the cluster total.
 
 mod cluster;
 mod flows;
@@ -41,12 +42,12 @@ async fn aggregated(extract::State(state): App) -> impl IntoResponse {
     answer(&state, &Wanted::all("aggregated"))
 }
 
-/// Everything, and of queues, channels, exchanges and connections each one instead of their sums.
+/// Reports all metrics, with one series per queue, channel, exchange and connection.
 async fn per_object(extract::State(state): App) -> impl IntoResponse {
     answer(&state, &Wanted::all("per-object"))
 }
 
-/// The groups of figures that the query names, of single objects; without a name none.
+/// Reports per-object metrics of the groups named by `family` parameters, and no others.
 async fn detailed(
     extract::State(state): App,
     Query(pairs): Query<Vec<(String, String)>>,
@@ -66,7 +67,7 @@ async fn detailed(
     }
 }
 
-// rabbitmq: a pattern that is none
+// rabbitmq: the error text for an invalid `queue` pattern
 fn refusal(error: &BrokerError) -> String {
     match error {
         BrokerError::InvalidPattern { reason, at, .. } => {
@@ -76,7 +77,7 @@ fn refusal(error: &BrokerError) -> String {
     }
 }
 
-/// What memory is used for, as far as it is known.
+/// Reports memory use by category.
 async fn memory_breakdown(extract::State(state): App) -> impl IntoResponse {
     let mut page = Page::new("rabbitmq_");
     node::identity(&state, "memory-breakdown", &mut page);
@@ -86,7 +87,7 @@ async fn memory_breakdown(extract::State(state): App) -> impl IntoResponse {
     ([(CONTENT_TYPE, TEXT_FORMAT)], page.text())
 }
 
-// rabbitmq: a registry that there is not
+// rabbitmq: the response for an unknown registry
 async fn unknown() -> impl IntoResponse {
     (StatusCode::NOT_FOUND, "Unknown Registry")
 }
@@ -109,14 +110,15 @@ fn answer(state: &State, wanted: &Wanted) -> impl IntoResponse + use<> {
     ([(CONTENT_TYPE, TEXT_FORMAT)], page.text())
 }
 
-/// Which page is asked for, and what is to be on it.
+/// The endpoint being scraped, and the filters in its query.
 struct Wanted {
     endpoint: &'static str,
-    /// RabbitMQ's names for groups of figures; `None` is all but those of the cluster.
+    /// The requested metric groups, by RabbitMQ's names. `None` selects all but the cluster-wide
+    /// ones.
     families: Option<Vec<String>>,
-    /// Only these vhosts; empty for all.
+    /// The vhosts to include; empty means all.
     vhosts: Vec<String>,
-    /// Only queues with such names; empty for all.
+    /// Patterns for the queue names to include; empty means all.
     queues: Vec<Pattern>,
 }
 
@@ -125,7 +127,7 @@ impl Wanted {
         Self { endpoint, families: None, vhosts: Vec::new(), queues: Vec::new() }
     }
 
-    /// What the names of figures begin with.
+    /// Returns the prefix of RabbitMQ's metric names on this endpoint.
     fn prefix(&self) -> &'static str {
         if self.endpoint == "detailed" { "rabbitmq_detailed_" } else { "rabbitmq_" }
     }
@@ -134,7 +136,7 @@ impl Wanted {
         self.families.as_ref().is_none_or(|all| all.iter().any(|one| one == family))
     }
 
-    /// What is told of the cluster has to be asked for.
+    /// Returns whether a cluster-wide group is selected. These must be requested by name.
     fn has_of_cluster(&self, family: &str) -> bool {
         self.families.is_some() && self.has(family)
     }
@@ -147,26 +149,27 @@ impl Wanted {
         self.queues.is_empty() || self.queues.iter().any(|pattern| pattern.matches(name))
     }
 
-    /// Whether it is about single objects, not their sums.
+    /// Returns whether objects are reported individually rather than summed.
     fn tells_each(&self) -> bool {
         self.endpoint != "aggregated"
     }
 
-    /// The labels of objects; `None` on the page that has their sums.
+    /// Returns the labels of each object, or `None` on the aggregated endpoint.
     fn labels<T>(&self, objects: &[T], label: impl Fn(&T) -> String) -> Option<Vec<String>> {
         self.tells_each().then(|| objects.iter().map(label).collect())
     }
 
-    /// What objects have counted; on the page that has their sums `all`, which does not go down with an object.
+    /// Returns the counters of each object. The aggregated endpoint gets the node-wide `all`
+    /// instead of their sum, which would decrease when an object is deleted.
     fn counted<T, C>(&self, all: C, objects: &[T], count: impl Fn(&T) -> C) -> Vec<C> {
         if self.tells_each() { objects.iter().map(count).collect() } else { vec![all] }
     }
 }
 
-/// How old the oldest ready message is; RabbitMQ has no figure for it.
+/// The age of the oldest ready message. RabbitMQ has no such metric.
 const OLDEST: &str = "leveret_queue_oldest_message_age_seconds";
 
-/// Whole seconds since something was; 0 if it never was.
+/// Returns the whole seconds elapsed since `since`, or 0 for `None`.
 fn age_seconds(since: Option<Timestamp>, now: Timestamp) -> u64 {
     since.map_or(0, |since| now.since(since) / 1000)
 }

@@ -1,4 +1,4 @@
-//! A moment as RabbitMQ writes it: `2026-12-01T14:03:42.123+00:00`.
+//! Formats timestamps as RabbitMQ does: `2026-12-01T14:03:42.123+00:00`.
 
 use leveret_engine::Timestamp;
 
@@ -12,11 +12,12 @@ pub(crate) fn rfc3339(at: Timestamp) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}+00:00")
 }
 
-/// The date that is so many days after 1970-01-01. Years are counted from March, so that a leap day is a year's last.
+/// Converts days since 1970-01-01 to year, month and day. Years start in March internally, so the
+/// leap day comes last.
 fn date(days: u64) -> (u64, u64, u64) {
     /// Days from 0000-03-01 to 1970-01-01.
     const BEFORE_1970: u64 = 719_468;
-    /// Days of four hundred years.
+    /// Days in a 400-year Gregorian cycle.
     const ERA: u64 = 146_097;
     let days = days + BEFORE_1970;
     let (era, day) = (days / ERA, days % ERA);

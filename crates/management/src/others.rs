@@ -1,7 +1,10 @@
-//! What the other nodes of the cluster know: each is asked for its part of an answer by the same request, and what they
-//! say is put together. A node that is alone asks nobody.
+//! Aggregates API responses across the cluster, and forwards requests to peers.
 //!
-//! Who asks is said by a name, which the other node trusts since the asking node has proved who it is.
+//! The node that receives a request sends it to every peer, marked as local-only, and merges their
+//! partial results with its own. A standalone broker has no peers to query.
+//!
+//! The user's name is passed in a header. The peer trusts it because the connection between nodes
+//! is authenticated.
 
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -17,35 +20,35 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-/// Names the user for whom a node asks, percent-encoded.
+/// The header with the percent-encoded name of the user that a node acts for.
 const USER: &str = "leveret-user";
 
-/// What the user's token allows, percent-encoded, if it logged in with one.
+/// The header with the user's percent-encoded token scopes, if the user logged in with a token.
 const SCOPES: &str = "leveret-scopes";
 
-/// Says that a node wants the other's own part, and not that of all nodes.
+/// The header that requests only the receiving node's own data, without aggregation.
 const PART: &str = "leveret-part";
 
-/// Names the nodes whose parts are missing in an answer.
+/// The response header that lists the nodes whose data is missing.
 const MISSING: HeaderName = HeaderName::from_static("leveret-missing-nodes");
 
-/// What a request says that other nodes are asked, too.
+/// The parts of an incoming request that are needed to send it to peers.
 pub(crate) struct Asked {
     method: String,
     path: String,
     query: String,
-    /// The header that clients give a reason in.
+    /// The `x-reason` header, which gives the reason for closing a connection.
     reason: Option<String>,
-    /// Whether only this node's part is wanted.
+    /// Whether a peer requested only this node's data.
     pub(crate) own: bool,
 }
 
-/// The user for whom a node asks.
+/// Returns the name of the user that the sending node acts for.
 pub(crate) fn user_of(headers: &HeaderMap) -> Option<String> {
     decoded(headers, USER)
 }
 
-/// The scopes of that user, if they stand in the place of permissions.
+/// Returns that user's token scopes, which replace stored permissions.
 pub(crate) fn scopes_of(headers: &HeaderMap) -> Option<String> {
     decoded(headers, SCOPES)
 }
@@ -59,7 +62,7 @@ fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-/// Whether a request is one of a node that wants this node's part.
+/// Returns whether the request is from a peer that wants only this node's data.
 pub(crate) fn is_for_part(parts: &Parts) -> bool {
     matches!(parts.extensions.get(), Some(Client::Node(_))) && parts.headers.contains_key(PART)
 }
@@ -71,7 +74,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Asked {
         let reason = parts.headers.get("x-reason").and_then(|value| value.to_str().ok());
         Ok(Self {
             method: parts.method.to_string(),
-            // The prefix of all paths is off here.
+            // A nested router sees the path without the `/api` prefix.
             path: format!("/api{}", parts.uri.path()),
             query: parts.uri.query().unwrap_or_default().to_owned(),
             reason: reason.map(str::to_owned),
@@ -81,13 +84,13 @@ impl<S: Send + Sync> FromRequestParts<S> for Asked {
 }
 
 impl Asked {
-    /// The same with another query.
+    /// Returns the same request with a different query string.
     pub(crate) fn with_query(&self, query: String) -> Self {
         let (method, path) = (self.method.clone(), self.path.clone());
         Self { method, path, query, reason: self.reason.clone(), own: self.own }
     }
 
-    /// The same for what is at another path, to be read.
+    /// Returns a GET request for a different path.
     pub(crate) fn at(&self, path: &str) -> Self {
         Self {
             method: "GET".to_owned(),
@@ -120,17 +123,17 @@ impl Asked {
     }
 }
 
-/// The parts of the other nodes.
+/// The partial results collected from peers.
 #[derive(Debug, Default)]
 pub(crate) struct Others {
-    /// What each has said.
+    /// The JSON body from each peer that responded with 200.
     pub(crate) parts: Vec<Value>,
-    /// Nodes that have said nothing.
+    /// The peers that are unreachable or did not respond with 200.
     pub(crate) missing: Vec<Arc<str>>,
 }
 
 impl Others {
-    /// Says in an answer whose parts are missing.
+    /// Adds the header that lists the missing nodes, if there are any.
     pub(crate) fn mark(&self, mut response: Response) -> Response {
         let names = self.missing.join(", ");
         if let (false, Ok(names)) = (names.is_empty(), HeaderValue::from_str(&names)) {
@@ -141,7 +144,7 @@ impl Others {
 }
 
 impl State {
-    /// Asks each other node for its part.
+    /// Collects every peer's partial result.
     pub(crate) async fn others(&self, caller: &Caller, asked: &Asked) -> Others {
         let mut others = Others::default();
         for (name, told) in self.ask_all(caller, asked).await {
@@ -155,14 +158,14 @@ impl State {
         others
     }
 
-    /// Passes a request on to the node that has what it is about, whichever that is.
+    /// Sends the request to every peer and returns the first response that is not a 404.
     pub(crate) async fn elsewhere(&self, caller: &Caller, asked: &Asked) -> Option<Response> {
         let told = self.ask_all(caller, asked).await;
         let found = told.into_iter().filter_map(|(_, told)| told);
         found.filter(|told| told.status != 404).map(relay).next()
     }
 
-    /// What each other node has said, whatever that is.
+    /// Sends the request to every peer and returns all responses, whatever their status.
     pub(crate) async fn answers(&self, caller: &Caller, asked: &Asked) -> Vec<Told> {
         self.ask_all(caller, asked).await.into_iter().filter_map(|(_, told)| told).collect()
     }
@@ -180,7 +183,9 @@ impl State {
             let question = asked.question(caller, true, Vec::new());
             asking.spawn(async move {
                 let told = cluster.ask(&member.name, question).await;
-                let told = told.inspect_err(|error| tracing::debug!(%error, "a part is missing"));
+                let told = told.inspect_err(
+                    |error| tracing::debug!(%error, "peer did not respond to an API request"),
+                );
                 (member.name, told.ok())
             });
         }
@@ -190,7 +195,7 @@ impl State {
         told
     }
 
-    /// Passes a request on to a node.
+    /// Forwards the request to `node` and relays the response.
     pub(crate) async fn pass_on(
         &self,
         node: &str,
@@ -213,14 +218,14 @@ fn relay(told: Told) -> Response {
     response
 }
 
-/// Adds what another node counts to what this one does: numbers are added, samples by their times, lists are put
-/// together.
+/// Merges a peer's statistics into `to`. Numbers are summed, samples are matched by timestamp, and
+/// other lists are concatenated.
 pub(crate) fn add(to: &mut Value, more: Value) {
     match (to, more) {
         (Value::Object(to), Value::Object(more)) => {
             for (key, value) in more {
                 match to.get_mut(&key) {
-                    // Averages of samples are added as these are; a time is no sum.
+                    // Averages are summed like their samples; timestamps are not.
                     Some(own) if key != "timestamp" => add(own, value),
                     Some(_) => {}
                     None => drop(to.insert(key, value)),

@@ -1,5 +1,5 @@
-//! The web page on the management port: files inside the binary, served as they are. It asks the API like any other
-//! client; nothing here knows a queue.
+//! Serves the web UI from static files embedded in the binary. The UI is an ordinary client of the
+//! HTTP API.
 
 use axum::Router;
 use axum::http::header::{
@@ -9,7 +9,8 @@ use axum::http::header::{
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 
-/// Only what the binary itself serves, so that nothing that got into a name of a queue can run or call home.
+/// The Content Security Policy. It allows only same-origin resources, so markup injected through a
+/// name cannot run scripts or contact other hosts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
 
@@ -25,7 +26,8 @@ macro_rules! files {
 const FILES: [(&str, &str, &str); 20] = files![
     ("/", HTML, "index.html"),
     ("/api/index.html", HTML, "api.html"),
-    // Where RabbitMQ 3.x has its script, which is not ours to hand out.
+    // RabbitMQ 3.x serves rabbitmqadmin here. leveret does not ship it, and explains where to get
+    // it.
     ("/cli/", HTML, "cli.html"),
     ("/cli/rabbitmqadmin", "text/x-shellscript; charset=utf-8", "rabbitmqadmin.sh"),
     ("/web/icon.svg", "image/svg+xml", "icon.svg"),
@@ -59,7 +61,7 @@ fn serve(kind: &'static str, text: &'static str) -> Response {
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (X_FRAME_OPTIONS, "DENY"),
         (REFERRER_POLICY, "no-referrer"),
-        // All of it is as large as one picture, and a newer binary brings a newer page.
+        // The files are small, and an upgrade must take effect at once.
         (CACHE_CONTROL, "no-cache"),
     ];
     (headers, text).into_response()

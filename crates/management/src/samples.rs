@@ -1,5 +1,7 @@
-//! What counters and lengths were in the last minutes, from which rates are made. A round of looks
-//! every few seconds over all objects, in bounded memory; a message costs nothing here.
+//! Keeps recent samples of counters and queue lengths, from which rates are computed.
+//!
+//! All objects are sampled in one round every few seconds. Memory is bounded, and there is no
+//! per-message cost.
 
 mod history;
 
@@ -12,67 +14,67 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often the server takes a round. RabbitMQ's default interval of statistics.
+/// The interval between sampling rounds, equal to RabbitMQ's default statistics interval.
 pub const ROUND_EVERY: Duration = Duration::from_secs(5);
 
-/// Rounds kept: ten minutes, as RabbitMQ's policy `basic` keeps samples of five seconds, from the last multiple of five
-/// seconds back, which is up to one round ago.
+/// Number of rounds retained. This covers ten minutes (RabbitMQ's `basic` retention policy) back
+/// from the last multiple of five seconds, which is up to one round ago.
 const ROUNDS_KEPT: usize = 122;
 
-/// Samples kept of all objects together; about 150 bytes each. With more objects each keeps less than
-/// ten minutes. An object at rest has one sample, however long it is at rest.
+/// Maximum number of samples across all objects, at about 150 bytes each. With many objects, each
+/// retains less than ten minutes. An idle object needs only one sample.
 const SAMPLES_MAX: usize = 200_000;
 
-/// Objects that are sampled. What is beyond has no rates; two samples of each are about 30 MiB.
+/// Maximum number of objects sampled; the rest have no rates. Two samples of each take about 30
+/// MiB.
 const OBJECTS_MAX: usize = 100_000;
 
-/// What has a history.
+/// An object that is sampled.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Subject {
-    /// The node: its messages, lengths and churn.
+    /// The node: message counters, queue lengths and churn.
     Node,
-    /// A queue: its messages and lengths.
+    /// A queue: message counters and lengths.
     Queue(QueueId),
-    /// A channel: its messages.
+    /// A channel: message counters.
     Channel(ChannelKey),
-    /// A connection: its bytes.
+    /// A connection: byte counters.
     Connection(ConnectionId),
-    /// An exchange, by its vhost's name and its own: what passes through it.
+    /// An exchange, by vhost and name: messages in and out.
     Exchange(Arc<str>, Arc<str>),
-    /// A vhost, by its name: its messages, lengths and bytes.
+    /// A vhost, by name: message counters, queue lengths and byte counters.
     Vhost(Arc<str>),
 }
 
-/// The history of everything on this node.
+/// The recent samples of all objects on this node.
 #[derive(Default)]
 pub struct Samples(Mutex<Kept>);
 
 #[derive(Default)]
 struct Kept {
-    /// When rounds were, in milliseconds, oldest first.
+    /// The time of each round in milliseconds, oldest first.
     rounds: VecDeque<u64>,
     series: HashMap<Subject, Series>,
 }
 
-/// The samples of one object: one for each round in which something had changed, oldest first.
+/// The samples of one object, oldest first: one for each round in which its values changed.
 #[derive(Default)]
 struct Series {
     points: VecDeque<Point>,
-    /// The last round in which the object was there.
+    /// The time of the last round in which the object existed.
     seen: u64,
-    /// How often it could have handed out a message at once, if it is a queue.
+    /// For a queue, the moving average of its consumer capacity.
     capacity: f64,
 }
 
 struct Point {
     at: u64,
-    /// Empty if all are 0: most queues of a node may never have been used.
+    /// Empty if all values are 0, which saves memory when most queues are unused.
     values: Box<[u64]>,
 }
 
 impl Samples {
-    /// Looks at everything once. Takes each queue's lock for a moment; for the server's timer, on a
-    /// thread that may be busy.
+    /// Samples every object once. Locks each queue briefly, so call it on a thread that may block.
     pub fn take(&self, registry: &dyn Registry, node: &dyn NodeView, now: Timestamp) {
         let rows = look(registry, node);
         let mut kept = self.lock();
@@ -90,18 +92,19 @@ impl Samples {
         series.retain(|_, series| series.seen == now.0);
     }
 
-    /// Forgets everything.
+    /// Discards all samples.
     pub(crate) fn reset(&self) {
         *self.lock() = Kept::default();
     }
 
-    /// Since when nothing has changed in an object; `None` if nobody has looked at it yet.
+    /// Returns when the object's values last changed, or `None` if it has not been sampled yet.
     pub(crate) fn idle_since(&self, subject: &Subject) -> Option<Timestamp> {
         self.lock().series.get(subject)?.points.back().map(|point| Timestamp(point.at))
     }
 
-    /// The part of the last rounds in which a queue could have handed out a message at once, later ones counting more; if
-    /// nobody has looked at it yet, whether it could now. 0 without consumers.
+    /// Returns the queue's consumer capacity: a moving average of the rounds in which it could have
+    /// delivered a message immediately. Uses the current state if the queue has not been sampled
+    /// yet. Returns 0 without consumers.
     pub(crate) fn capacity(&self, queue: QueueId, figures: &QueueFigures) -> f64 {
         if figures.counts.consumers == 0 {
             return 0.0;
@@ -110,7 +113,7 @@ impl Samples {
         self.lock().series.get(&Subject::Queue(queue)).map_or(now, |series| series.capacity)
     }
 
-    /// Runs `f` with the history of an object; quick, since the next round waits for it.
+    /// Runs `f` with an object's history. `f` must be quick, because it blocks the next round.
     pub(crate) fn with<R>(&self, subject: &Subject, f: impl FnOnce(&History<'_>) -> R) -> R {
         let kept = self.lock();
         let points = kept.series.get(subject).map(|series| &series.points);
@@ -118,16 +121,16 @@ impl Samples {
     }
 
     fn lock(&self) -> MutexGuard<'_, Kept> {
-        // Whoever panicked in it left whole samples behind.
+        // A panic under the lock cannot leave a partial sample, so poisoning is ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// An object as a round finds it.
+/// An object's values in the current round.
 struct Row {
     subject: Subject,
     values: Box<[u64]>,
-    /// Of a queue: whether a message would be handed out at once.
+    /// For a queue, whether a new message would be delivered immediately.
     delivers_at_once: bool,
 }
 
@@ -138,7 +141,7 @@ impl Row {
     }
 }
 
-/// What the last round counts in a queue's capacity.
+/// Weight of the latest round in the moving average of consumer capacity.
 const CAPACITY_WEIGHT: f64 = 0.3;
 
 impl Series {
@@ -159,7 +162,7 @@ impl Series {
         self.points.push_back(Point { at, values });
         while self.points.len() > per_object {
             self.points.pop_front();
-            // What was before is not known any more: no chart is to show a leap from zero.
+            // Backdate the oldest sample, so that charts do not show a jump from zero.
             if let Some(oldest) = self.points.front_mut() {
                 oldest.at = 0;
             }
@@ -167,7 +170,7 @@ impl Series {
     }
 }
 
-/// Every object and its values now, at most as many as are sampled: what is beyond is not looked at.
+/// Reads the current values of up to [`OBJECTS_MAX`] objects.
 fn look(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
     let values = counters::of_node(&registry.totals(), node);
     let mut rows = vec![Row::new(Subject::Node, values)];
@@ -187,7 +190,7 @@ fn look(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
     rows
 }
 
-/// Adds the queues, and the vhosts with what their queues hold together.
+/// Appends a row for each queue, and one for each vhost with the total length of its queues.
 fn look_at_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
     let mut vhosts: Vec<(Arc<str>, Vec<QueueId>)> = Vec::new();
     let mut room = OBJECTS_MAX;
@@ -199,7 +202,7 @@ fn look_at_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
         }
     });
     let totals = registry.vhost_totals();
-    // At once: what growing leaves behind stays resident until the next round.
+    // Reserve once: memory freed by repeated growth would stay resident until the next round.
     rows.reserve((OBJECTS_MAX - room).next_power_of_two());
     for (vhost, queues) in vhosts {
         let mut lengths = Lengths::default();

@@ -1,4 +1,4 @@
-//! The API as tools call it, over the router with a real topology behind.
+//! Tests of the HTTP API through the router, against a real topology.
 
 mod alarms;
 mod messages;
@@ -13,7 +13,7 @@ use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Calls as `guest` and expects a status.
+/// Sends a request as `guest`, asserts the status and returns the body.
 async fn expect(
     fake: &Arc<Fake>,
     method: &str,
@@ -54,7 +54,7 @@ async fn nobody_on_the_way_keeps_an_answer() {
     assert_eq!(reply.headers[header::CACHE_CONTROL], "no-cache, no-store");
 }
 
-// ---- logging in ---------------------------------------------------------------------------------
+// ---- authentication and authorisation -----------------------------------------------------------
 
 #[tokio::test]
 async fn without_a_good_password_nobody_comes_in() {
@@ -132,7 +132,7 @@ async fn lists_show_the_vhosts_that_a_user_may_enter() {
     let reply = fake.call_as("man:pw", "GET", "/api/vhosts?columns=name", None).await;
     assert_eq!(reply.body, json!([{"name": "/"}]));
     let reply = fake.call_as("man:pw", "GET", "/api/queues/other", None).await;
-    // rabbitmq: it is hidden
+    // rabbitmq: an inaccessible vhost is reported as not found
     assert_eq!(reply.body, json!({"error": "not_found", "reason": "Not Found"}));
 }
 
@@ -203,7 +203,7 @@ async fn a_vhost_made_with_a_token_gives_nothing_to_a_user_of_the_same_name() {
     assert!(permissions.as_array().unwrap().iter().all(|p| p["vhost"] != "new"), "{permissions}");
 }
 
-// ---- what test suites do first ------------------------------------------------------------------
+// ---- setup and cleanup by test suites -----------------------------------------------------------
 
 #[tokio::test]
 async fn a_vhost_is_prepared_as_the_differential_test_does() {
@@ -267,7 +267,7 @@ async fn a_queue_shows_what_it_is_and_holds() {
     let policy = json!({"pattern": "^q", "definition": {"max-length": 9}});
     expect(&fake, "PUT", "/api/policies/%2F/short", Some(policy), 201).await;
     let queue = fake.get("/api/queues/%2F/q").await;
-    assert!(queue.get("message_stats").is_none(), "nothing has happened");
+    assert!(queue.get("message_stats").is_none(), "an unused queue has no statistics");
     fake.fill("q", 3, 8);
     let queue = fake.get("/api/queues/%2F/q").await;
     for (key, value) in [
@@ -365,7 +365,7 @@ async fn bindings_are_made_named_and_removed() {
     assert_eq!(implicit.as_array().unwrap().len(), 1);
 }
 
-// ---- people, policies, parameters ---------------------------------------------------------------
+// ---- users, policies, parameters ----------------------------------------------------------------
 
 #[tokio::test]
 async fn users_are_shown_with_hashes_and_never_passwords() {
@@ -431,10 +431,7 @@ async fn a_policy_that_names_unknown_nodes_is_taken_and_says_so() {
     let reply = fake.call("PUT", "/api/policies/%2F/p", Some(body)).await;
     assert_eq!(reply.status, StatusCode::CREATED);
     let warning = reply.headers["leveret-warning"].to_str().unwrap();
-    assert!(
-        warning.ends_with("not in the cluster, where queues get no copies: rabbit@gone"),
-        "{warning}"
-    );
+    assert!(warning.ends_with("not in the cluster and get no replicas: rabbit@gone"), "{warning}");
     let body = json!({"pattern": "^q", "definition": definition(json!([own]))});
     let reply = fake.call("PUT", "/api/policies/%2F/p", Some(body)).await;
     assert!(!reply.headers.contains_key("leveret-warning"));
@@ -468,7 +465,7 @@ async fn members_of_a_quorum_queue_are_shown_and_a_broker_that_is_alone_has_its_
     let grow = "/api/queues/quorum/replicas/on/rabbit@test/grow";
     expect(&fake, "POST", grow, None, 204).await;
     let told = expect(&fake, "POST", "/api/leveret/replicas/on/rabbit@test", None, 200).await;
-    assert_eq!(told, json!([]), "there is nothing to do");
+    assert_eq!(told, json!([]), "the node already has every replica");
 }
 
 #[tokio::test]
@@ -493,7 +490,7 @@ async fn a_shovel_says_that_it_does_not_run() {
     let reply = fake.call("PUT", "/api/parameters/shovel/%2F/move", Some(value)).await;
     assert_eq!(reply.status, StatusCode::CREATED);
     let warning = reply.headers["leveret-warning"].to_str().unwrap();
-    assert!(warning.starts_with("leveret runs no shovels"), "{warning}");
+    assert!(warning.starts_with("leveret does not run shovels"), "{warning}");
     let value = Some(json!({"value": {}}));
     let refused = expect(&fake, "PUT", "/api/parameters/shovel/%2F/no", value, 400).await;
     let reason = refused["reason"].as_str().unwrap();
@@ -501,7 +498,7 @@ async fn a_shovel_says_that_it_does_not_run() {
     let shovels = fake.get("/api/shovels").await;
     assert_eq!((&shovels[0]["name"], &shovels[0]["state"]), (&json!("move"), &json!("terminated")));
     assert_eq!(fake.get("/api/shovels/%2F").await, shovels);
-    // Of a definitions file only the shovel is left out.
+    // An invalid shovel in a definitions file is skipped, and the rest is imported.
     let to_web = json!({"src-uri": "amqp://", "src-queue": "q", "dest-uri": "http://there"});
     let to_web = json!({"component": "shovel", "vhost": "/", "name": "web", "value": to_web});
     let file = json!({"parameters": [to_web], "queues": [{"name": "q", "vhost": "/"}]});
@@ -535,7 +532,7 @@ async fn a_federation_link_says_that_nothing_follows_it() {
         (&links[1]["uri"], &links[1]["upstream_queue"]),
         (&json!("amqp://there/v"), &json!("t"))
     );
-    assert!(links[0]["error"].as_str().unwrap().starts_with("leveret follows no upstreams"));
+    assert!(links[0]["error"].as_str().unwrap().starts_with("leveret does not run federation"));
     expect(&fake, "GET", "/api/federation-links/none", None, 404).await;
 }
 
@@ -638,7 +635,7 @@ async fn connections_channels_and_consumers_refer_to_one_another() {
     assert_eq!(channel["consumer_details"][0]["consumer_tag"], "ctag");
     assert_eq!(
         channel["consumer_details"][0]["activity_status"], "blocked",
-        "its prefetch is used up"
+        "the prefetch limit is reached"
     );
     assert_eq!(channel["consumer_details"][0]["consumer_timeout"], 1_800_000);
     let vhost = fake.get("/api/vhosts/%2F").await;
@@ -690,7 +687,7 @@ async fn overview_and_nodes_have_what_tools_read() {
     assert_eq!(overview["listeners"][0]["port"], 5672);
     assert_eq!(overview["message_stats"]["deliver_get"], 7);
     let node = fake.get("/api/nodes/rabbit@test").await;
-    assert_eq!(node["os_pid"], "7", "a text, as RabbitMQ");
+    assert_eq!(node["os_pid"], "7", "a string, as in RabbitMQ");
     assert_eq!(node["running"], true);
     assert_eq!(fake.get("/api/nodes?columns=name").await, json!([{"name": "rabbit@test"}]));
     expect(&fake, "GET", "/api/nodes/other", None, 404).await;
@@ -721,7 +718,7 @@ async fn health_checks_fail_with_503_and_a_reason() {
     for (check, status) in [("ready-to-serve-clients", 503), ("reached-target-cluster-size", 200)] {
         let request = Request::get(format!("/api/health/checks/{check}"));
         let reply = send(router(fake.state()), request.body(Body::empty()).unwrap()).await;
-        assert_eq!(reply.status.as_u16(), status, "and no password is asked for");
+        assert_eq!(reply.status.as_u16(), status, "the check needs no authentication");
     }
 }
 
@@ -730,7 +727,7 @@ async fn what_does_not_exist_is_said_in_json() {
     let fake = Fake::new();
     expect(&fake, "GET", "/api/nothing", None, 404).await;
     let refused = expect(&fake, "PATCH", "/api/queues", None, 405).await;
-    assert_eq!(refused, Value::Null, "RabbitMQ answers a wrong method without a body");
+    assert_eq!(refused, Value::Null, "RabbitMQ sends a 405 without a body");
 }
 
 #[tokio::test]
@@ -821,7 +818,7 @@ async fn a_definitions_file_of_old_is_understood() {
         "parameters": [], "policies": [], "exchanges": [{"name": "amq.direct", "vhost": "/", "type": "fanout"}],
     });
     expect(&fake, "POST", "/api/definitions", Some(file), 204).await;
-    // Who comes by certificate has no password, and a file that says none takes none away.
+    // A certificate user has no password, and an entry without one keeps the existing password.
     let users = json!([{"name": "old", "tags": "administrator"}, {"name": "cert", "tags": ""}]);
     expect(&fake, "POST", "/api/definitions", Some(json!({"users": users})), 204).await;
     assert_eq!(fake.get("/api/users/cert").await["password_hash"], "");
@@ -829,10 +826,14 @@ async fn a_definitions_file_of_old_is_understood() {
     assert_eq!(user["hashing_algorithm"], "rabbit_password_hashing_md5");
     let reply = fake.call_as("old:test12", "GET", "/api/whoami", None).await;
     assert_eq!(reply.status, StatusCode::OK);
-    assert_eq!(fake.get("/api/queues/%2F/q").await["durable"], true, "the default of a file");
+    assert_eq!(
+        fake.get("/api/queues/%2F/q").await["durable"],
+        true,
+        "imported queues default to durable"
+    );
     for (file, words) in [
         (json!({"users": [{"name": "x"}]}), "tags_not_present"),
-        (json!({"queues": [{"name": "x"}]}), "does not name its vhost"),
+        (json!({"queues": [{"name": "x"}]}), "has no vhost field"),
         (json!({"queues": 7}), "not a list"),
     ] {
         let refused = expect(&fake, "POST", "/api/definitions", Some(file), 400).await;
@@ -854,7 +855,7 @@ async fn a_mistake_anywhere_in_a_definitions_file_leaves_everything_as_it_was() 
     let refused = expect(&fake, "POST", "/api/definitions", Some(bad), 400).await;
     assert!(refused["reason"].as_str().unwrap().contains("x-message-ttl"), "{refused}");
     assert_eq!(fake.get("/api/definitions").await, before);
-    // Queues of clients are in no file, and the bindings that lead to them are.
+    // Exports omit exclusive queues but can contain the bindings to them.
     let good = json!([queue("one", json!(5)), queue("two", json!(5))]);
     let file = file(good, json!([bind("one"), bind("amq.gen-1"), bind("reply")]));
     expect(&fake, "POST", "/api/definitions", Some(file), 204).await;

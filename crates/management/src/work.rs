@@ -1,8 +1,8 @@
-//! Work that is carried out to its end, whether or not anybody still waits for it.
+//! Awaits spawned tasks, which run to completion even if the request is cancelled.
 
 use tokio::task::JoinHandle;
 
-/// Waits for a task or thread. If it panics, whoever waits does.
+/// Waits for a task and propagates its panic, if any.
 pub(crate) async fn finished<T>(work: JoinHandle<T>) -> T {
     work.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
 }

@@ -1,5 +1,7 @@
-//! `/bindings`, and the bindings of one queue or exchange. A binding is named by its
-//! `properties_key`: its routing key, and a hash of its arguments if it has any.
+//! `/bindings`, and the bindings of one queue or exchange.
+//!
+//! A binding is identified by its `properties_key`: the routing key, followed by a hash of the
+//! arguments if there are any.
 
 use super::{Answer, App, no_content};
 use crate::body::Fields;
@@ -19,14 +21,15 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// What stays as it is in a properties key.
+/// Characters that are percent-encoded in a properties key.
 const KEPT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-/// What stays as it is when a properties key becomes the last segment of a path: tools cut it off there.
+/// Characters that are percent-encoded when a properties key is the last segment of a path. `~`
+/// stays, because tools read the key back from that segment.
 // rabbitmq: seen with 3.10 and 4.3
 const KEPT_IN_PATHS: &AsciiSet = &KEPT.remove(b'~');
 
-/// The properties key of a binding: `~` when it has neither key nor arguments.
+/// Returns the properties key of a binding, which is `~` if it has no routing key and no arguments.
 // rabbitmq: rabbit_mgmt_format pack_binding_props
 fn properties_key(binding: &Binding) -> String {
     let key = String::from_utf8_lossy(&binding.key);
@@ -38,7 +41,7 @@ fn properties_key(binding: &Binding) -> String {
     }
 }
 
-/// 32 bits that stay the same as long as the arguments do (FNV-1a over their JSON).
+/// Returns a stable 32-bit hash of the arguments (FNV-1a over their JSON).
 fn arguments_hash(arguments: &Table) -> String {
     let text = json::table(arguments).to_string();
     let hash = text
@@ -47,7 +50,8 @@ fn arguments_hash(arguments: &Table) -> String {
     URL_SAFE_NO_PAD.encode(hash.to_be_bytes())
 }
 
-/// Whether a path's last segment names the binding. Tools also write the bare key.
+/// Returns whether a path segment identifies the binding. Some tools send the unencoded routing
+/// key.
 fn is_named(binding: &Binding, segment: &str) -> bool {
     properties_key(binding) == segment
         || (binding.arguments.is_empty() && *binding.key == *segment.as_bytes())
@@ -69,7 +73,7 @@ pub(super) fn show(vhost: &str, binding: &Binding) -> Value {
     })
 }
 
-/// The binding by which the default exchange reaches a queue.
+/// Returns the implicit binding from the default exchange to a queue.
 fn implicit(queue: &Arc<str>) -> Binding {
     Binding {
         source: "".into(),
@@ -80,12 +84,13 @@ fn implicit(queue: &Arc<str>) -> Binding {
     }
 }
 
-/// All bindings of a vhost, those of the default exchange first.
+/// Returns all bindings of a vhost, starting with those of the default exchange.
 fn of_vhost(vhost: &Vhost) -> Vec<Binding> {
     vhost.queues().map(|queue| implicit(&queue.name)).chain(vhost.bindings()).collect()
 }
 
-/// The bindings that lead somewhere; the default exchange leads to every queue, whether or not there is one.
+/// Returns the bindings to a destination. A queue name always has its implicit binding, even if the
+/// queue does not exist.
 // rabbitmq: rabbit_binding list_for_destination
 fn leading_to(vhost: &Vhost, destination: &Destination) -> Vec<Binding> {
     match destination {
@@ -96,7 +101,8 @@ fn leading_to(vhost: &Vhost, destination: &Destination) -> Vec<Binding> {
     }
 }
 
-/// Answers with the bindings that `pick` finds in a vhost that the caller sees; a vhost that is missing has none.
+/// Lists the bindings that `pick` selects from a vhost. A vhost that does not exist yields an empty
+/// list.
 // rabbitmq: seen with 3.10 and 4.3
 fn reply_with(
     app: &App,
@@ -166,7 +172,7 @@ pub(super) async fn to_queue(
     reply_with(&app, &caller, &vhost, &query, |vhost| leading_to(vhost, &destination))
 }
 
-/// The two ends of `/bindings/V/e/S/q|e/D`, whether or not they exist.
+/// Parses the source and destination of `/bindings/V/e/S/q|e/D` without checking that they exist.
 fn ends(source: &str, kind: &str, destination: &str) -> Result<(String, Destination), ApiError> {
     let destination = match kind {
         "q" => Destination::Queue(destination.into()),
@@ -211,13 +217,13 @@ pub(super) async fn post(
     allow(&app, &caller, &spec)?;
     app.propose(&caller, Command::Bind(spec)).await?;
     let segment = utf8_percent_encode(&key, KEPT_IN_PATHS);
-    // The path of a nested router is without the prefix.
+    // A nested router sees the path without the `/api` prefix.
     let location = HeaderValue::from_str(&format!("/api{}/{segment}", uri.path()))
-        .map_err(|_| ApiError::bad_request("the path cannot be repeated in a header"))?;
+        .map_err(|_| ApiError::bad_request("the request path is not a valid Location header"))?;
     Ok((StatusCode::CREATED, [(header::LOCATION, location)]).into_response())
 }
 
-/// The order in which the topology keeps arguments, so that their hash is the same.
+/// Sorts arguments by key, as the topology stores them, so that the hash matches.
 fn sorted(mut arguments: Table) -> Table {
     arguments.0.sort_by(|(a, _), (b, _)| a.cmp(b));
     arguments
@@ -233,7 +239,7 @@ fn spec(vhost: &str, binding: Binding) -> BindingSpec {
     }
 }
 
-/// Binding and unbinding ask for what AMQP asks for.
+/// Checks the permissions that AMQP requires to bind or unbind, and that both ends exist.
 fn allow(app: &App, caller: &Caller, spec: &BindingSpec) -> Result<(), ApiError> {
     app.read(|topology| {
         caller.make_in(topology, &spec.vhost)?;
@@ -242,7 +248,7 @@ fn allow(app: &App, caller: &Caller, spec: &BindingSpec) -> Result<(), ApiError>
     })
 }
 
-/// Refuses to bind what does not exist, in RabbitMQ's words.
+/// Fails with RabbitMQ's 404 text if the source or the destination does not exist.
 fn there(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiError> {
     let vhost = &spec.vhost;
     let exchange = |name: &str| match topology.vhost(vhost).and_then(|vhost| vhost.exchange(name)) {
@@ -259,7 +265,7 @@ fn there(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiError> {
     }
 }
 
-/// `/bindings/V/e/S/q|e/D/PROPERTIES`.
+/// The path parameters of `/bindings/V/e/S/q|e/D/PROPERTIES`.
 type OneBinding = (String, String, String, String, String);
 
 fn find(

@@ -1,5 +1,5 @@
-//! `/connections`, `/channels` and `/consumers`: what clients are doing now. Whoever does not
-//! monitor sees their own.
+//! `/connections`, `/channels` and `/consumers`. Users without the `monitoring` tag see only their
+//! own.
 
 use super::{Answer, App, no_content, stats};
 use crate::caller::Caller;
@@ -15,30 +15,31 @@ use leveret_engine::view::{ChannelView, ConnectionView, ConsumerView, TlsView};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
-/// What the client is told when nobody gave a reason.
+/// The close reason sent to the client if the request gives none.
 const CLOSE_REASON: &str = "Closed via management plugin";
 
-/// The header that gives one.
+/// The request header that carries a close reason.
 const REASON_HEADER: &str = "x-reason";
 
-/// What lists have in the fields of TLS for a connection without it; a single connection has empty texts there.
+/// The value of the TLS fields in lists, for a connection without TLS. A single connection has
+/// empty strings instead.
 const NO_TLS_IN_LISTS: Value = Value::Null;
-/// The number of a connection, by which nodes tell each other of it.
+/// The field that carries a connection's ID in responses between nodes.
 const NUMBER: &str = "leveret_number";
-/// What a client calls itself.
+/// The field that carries the client-provided connection name.
 const GIVEN_NAME: &str = "user_provided_name";
 
 fn name(connection: &ConnectionView) -> String {
     format!("{} -> {}", connection.peer, connection.local)
 }
 
-/// Host and port of an address as people read it.
+/// Splits a socket address into host (without IPv6 brackets) and port.
 fn host_and_port(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(0))
 }
 
-/// How other objects refer to a connection.
+/// Returns the short form of a connection that other objects embed.
 pub(super) fn details(connection: &ConnectionView) -> Value {
     let (host, port) = host_and_port(&connection.peer);
     let mut details = json!({"name": name(connection), "peer_host": host, "peer_port": port});
@@ -46,7 +47,8 @@ pub(super) fn details(connection: &ConnectionView) -> Value {
     details
 }
 
-/// The name that the client has given itself, by which a person knows it. RabbitMQ has it in lists of connections only.
+/// Inserts the client-provided connection name, if any. RabbitMQ includes it only in connection
+/// lists.
 fn put_given_name(details: &mut Value, connection: &ConnectionView) {
     if let Some(given) = &connection.user_provided_name {
         details[GIVEN_NAME] = json!(&**given);
@@ -91,7 +93,7 @@ fn show(app: &App, connection: &ConnectionView, query: &ListQuery, without_tls: 
     value
 }
 
-/// What TLS has settled, in fields that are there without TLS as well.
+/// Inserts the negotiated TLS parameters. Without TLS, each field is set to `without`.
 fn put_tls(value: &mut Value, tls: Option<&TlsView>, without: &Value) {
     let text = |of: fn(&TlsView) -> Option<&str>| match tls {
         Some(tls) => json!(of(tls).unwrap_or_default()),
@@ -107,8 +109,8 @@ fn put_tls(value: &mut Value, tls: Option<&TlsView>, without: &Value) {
     value["peer_cert_serial_number"] = text(|_| None);
 }
 
-/// The connections that the caller sees, in the order they came.
-// rabbitmq: those that have opened a vhost
+/// Returns the local connections that the caller may see, oldest first.
+// rabbitmq: only connections that have opened a vhost are listed
 fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
     let mut connections = app.registry.connections();
     let is_seen = |of: &ConnectionView| caller.is_monitor() || of.user == *caller.name();
@@ -128,7 +130,7 @@ pub(super) async fn list(
     query.reply_with(all.iter().map(|c| show_part(&app, c, &asked, &query)).collect(), others)
 }
 
-/// A connection as a node's own part has it: other nodes find it by its number.
+/// Returns a connection as a list item. A response to a peer also carries the connection ID.
 fn show_part(app: &App, connection: &ConnectionView, asked: &Asked, query: &ListQuery) -> Value {
     let mut value = show(app, connection, query, &NO_TLS_IN_LISTS);
     if asked.own {
@@ -151,7 +153,7 @@ pub(super) async fn list_in(
     query.reply_with(inside.map(|c| show(&app, c, &query, &NO_TLS_IN_LISTS)).collect(), others)
 }
 
-/// Whether a connection is one of this node.
+/// Returns whether the named connection is on this node.
 fn is_here(app: &App, wanted: &str) -> bool {
     app.registry.connections().iter().any(|connection| name(connection) == wanted)
 }
@@ -181,7 +183,7 @@ pub(super) async fn one(
     query.reply_one(&show(&app, &connection, &query, &json!("")))
 }
 
-/// Sessions are what connections of AMQP 1.0 have.
+/// Fails for every connection, because only AMQP 1.0 has sessions.
 pub(super) async fn sessions(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -201,7 +203,7 @@ fn reason(headers: &HeaderMap) -> &str {
     headers.get(REASON_HEADER).and_then(|value| value.to_str().ok()).unwrap_or(CLOSE_REASON)
 }
 
-/// Only the user itself and administrators may end a connection.
+/// Checks that the caller is `user` or an administrator, as closing a connection requires.
 fn may_close(caller: &Caller, user: &str) -> Result<(), ApiError> {
     if **caller.name() == *user { Ok(()) } else { caller.administrator() }
 }
@@ -250,18 +252,18 @@ pub(super) async fn close_of_user(
     caller: Caller,
 ) -> Answer {
     may_close(&caller, &user)?;
-    // What a node does not answer here is that it has closed them.
+    // Each peer closes its own connections of this user; the responses are not needed.
     app.elsewhere(&caller, &asked).await;
     for connection in app.registry.connections() {
         if *connection.user == *user {
-            // One that is gone by itself meanwhile is what was asked for.
+            // A connection that has closed in the meantime is not an error.
             app.propose.close_connection(connection.id, reason(&headers));
         }
     }
     no_content()
 }
 
-/// A channel's name: its connection's and its number.
+/// Returns a channel's name: the connection name followed by the channel number.
 fn channel_name(connection: &ConnectionView, number: u16) -> String {
     format!("{} ({number})", name(connection))
 }
@@ -303,7 +305,7 @@ fn show_channel(
     value
 }
 
-/// The channels of these connections, in order.
+/// Returns the channels of these connections, ordered by connection and channel number.
 fn channels_on(app: &App, connections: &[ConnectionView], query: &ListQuery) -> Vec<Value> {
     let by_id: HashMap<ConnectionId, &ConnectionView> =
         connections.iter().map(|connection| (connection.id, connection)).collect();
@@ -377,7 +379,7 @@ pub(super) async fn channel(
         .find(|channel| channel["name"] == *wanted)
         .ok_or_else(ApiError::not_found)?;
     let number = value["number"].clone();
-    // rabbitmq: by exchange and queue only in rates_mode `detailed`
+    // rabbitmq: per-exchange and per-queue statistics exist only in rates_mode `detailed`
     for key in ["publishes", "deliveries"] {
         value[key] = json!([]);
     }
@@ -388,7 +390,7 @@ pub(super) async fn channel(
     query.reply_one(&value)
 }
 
-/// The consumers that `keep` keeps.
+/// Returns the consumers of local queues that match `keep`.
 pub(super) fn show_consumers(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Vec<Value> {
     let mut consumers = app.registry.consumers();
     consumers.retain(|consumer| keep(consumer));
@@ -404,7 +406,7 @@ pub(super) fn show_consumers(app: &App, keep: impl Fn(&ConsumerView) -> bool) ->
 fn show_consumer(app: &App, consumer: &ConsumerView, connection: Option<&ConnectionView>) -> Value {
     let number = consumer.channel.number;
     let channel_details = connection.map_or_else(
-        // It is on another node.
+        // The connection is on another node.
         || json!({"number": number, "user": &*consumer.user, NUMBER: consumer.channel.connection.0}),
         |connection| {
             let (host, port) = host_and_port(&connection.peer);
@@ -445,7 +447,8 @@ fn activity(consumer: &ConsumerView) -> &'static str {
     }
 }
 
-/// Puts in which connections consumers have that are on other nodes than their queues.
+/// Fills in the connection details of consumers that are connected to a node other than their
+/// queue's leader.
 pub(super) async fn complete(app: &App, caller: &Caller, asked: &Asked, consumers: &mut [Value]) {
     let is_open = |consumer: &Value| consumer["channel_details"].get(NUMBER).is_some();
     if asked.own || !consumers.iter().any(is_open) {
@@ -484,14 +487,14 @@ pub(super) async fn complete(app: &App, caller: &Caller, asked: &Asked, consumer
     }
 }
 
-/// Consumers of all nodes' queues.
+/// Lists the consumers of the queues on all nodes.
 async fn reply_consumers(
     app: &App,
     caller: &Caller,
     (asked, query): (&Asked, &ListQuery),
     keep: impl Fn(&ConsumerView) -> bool,
 ) -> Answer {
-    // All of each node, since what is not known of them here is put in before they are sorted.
+    // Fetch each peer's full list, because connection details must be filled in before sorting.
     let mut others = app.others(caller, &asked.with_query(String::new())).await;
     let mut all = show_consumers(app, keep);
     for part in std::mem::take(&mut others.parts) {

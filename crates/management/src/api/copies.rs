@@ -1,5 +1,5 @@
-//! Where the copies of a queue are, in RabbitMQ's fields: those of mirrored queues as 3.x has them, those of quorum queues
-//! and streams.
+//! Replica placement in RabbitMQ's queue fields: `slave_nodes` and related fields for mirrored
+//! queues (as in 3.x), and `leader`, `members` and `online` for quorum queues and streams.
 
 use super::App;
 use leveret_engine::QueueKind;
@@ -8,7 +8,7 @@ use leveret_engine::view::{CopiesView, CopyView, LeaderView};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Puts in the node that leads, and the others that have copies.
+/// Inserts the queue's leader and followers, and overrides `state` if the queue is unavailable.
 pub(super) fn put(app: &App, value: &mut Value, queue: &QueueMeta) {
     match app.cluster.leader(queue.id) {
         LeaderView::Here => {}
@@ -43,13 +43,13 @@ pub(super) fn put(app: &App, value: &mut Value, queue: &QueueMeta) {
         }
         QueueKind::Classic => {}
     }
-    // What no copy in sync has any more is for a person to decide.
+    // No remaining replica has all messages, so an operator has to promote one.
     if view.lost {
         value["state"] = json!("crashed");
     }
 }
 
-/// Where a queue has its copies; a node that is alone has the only one.
+/// Returns the replicas of a queue. On a standalone broker, the only replica is local.
 pub(super) fn of(app: &App, queue: &QueueMeta) -> CopiesView {
     app.cluster.copies(queue.id).unwrap_or_else(|| {
         let node: Arc<str> = app.node.name().into();
@@ -58,7 +58,7 @@ pub(super) fn of(app: &App, queue: &QueueMeta) -> CopiesView {
     })
 }
 
-/// A node that is alone has the only copy.
+/// Inserts the replica fields of a queue that exists on one node only.
 fn put_only(value: &mut Value, queue: &QueueMeta) {
     if matches!(queue.kind, QueueKind::Quorum | QueueKind::Stream) {
         value["leader"] = value["node"].clone();

@@ -1,5 +1,5 @@
-//! `/definitions`: the whole topology as one document, and back. An export is a read; how a document comes in is in
-//! `definitions/import.rs`.
+//! `/definitions`: exports the topology as one JSON document. The `import` module applies such a
+//! document.
 
 mod import;
 
@@ -17,7 +17,7 @@ use leveret_engine::topology::{Binding, Topology, Vhost};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-/// The name under which a browser keeps the file.
+/// The `download` query parameter: the file name that a browser saves the export under.
 #[derive(Deserialize)]
 pub(super) struct Download {
     download: Option<String>,
@@ -95,7 +95,7 @@ fn whole(topology: &Topology, version: &str, cluster: &str) -> Value {
     let topics = topology.vhosts().flat_map(|vhost| vhost.topic_permissions());
     let topics = topics.map(|p| super::permissions::show_topic(&p.spec));
     put("topic_permissions", topics.collect());
-    // rabbitmq: global parameters of the broker itself stay at home
+    // rabbitmq: internal global parameters are not exported
     let mut globals = super::parameters::all_globals(topology);
     globals.retain(|global| !global["name"].as_str().is_some_and(|n| n.starts_with("internal")));
     put("global_parameters", globals);
@@ -113,13 +113,13 @@ fn show_vhost(vhost: &Vhost) -> Value {
     Value::Object(shown)
 }
 
-/// What a vhost is, besides its name.
+/// Returns the exported fields of a vhost, except its name.
 fn facts(vhost: &Vhost) -> Map<String, Value> {
     let info = vhost.info();
     let tags: Vec<&str> = info.tags.iter().map(|tag| &**tag).collect();
     let kind = info.default_queue_type.unwrap_or_default().name();
     let mut facts = Map::new();
-    // Older importers read them beside the name.
+    // Older importers read the description and tags outside `metadata`.
     let metadata =
         json!({"description": &*info.description, "tags": tags, "default_queue_type": kind});
     facts.insert("description".to_owned(), json!(&*info.description));
@@ -129,7 +129,7 @@ fn facts(vhost: &Vhost) -> Map<String, Value> {
     facts
 }
 
-/// What lives in vhosts: parameters, policies, exchanges, queues, bindings.
+/// Adds the parameters, policies, queues, exchanges and bindings of the vhosts to `document`.
 fn objects(topology: &Topology, vhosts: &[&Vhost], document: &mut Map<String, Value>) {
     let mut put = |key: &str, value: Vec<Value>| {
         document.insert(key.to_owned(), Value::Array(value));
@@ -157,7 +157,8 @@ fn objects(topology: &Topology, vhosts: &[&Vhost], document: &mut Map<String, Va
             .collect(),
     );
     let exchanges = vhosts.iter().flat_map(|vhost| vhost.exchanges());
-    // rabbitmq: as 3.10; 4.3 leaves internal ones out, and then refuses its own file for the bindings that lead to them
+    // rabbitmq: as 3.10. 4.3 omits internal exchanges, and then rejects its own export because of
+    // the bindings to them.
     let own = exchanges.filter(|exchange| !is_reserved(&exchange.name));
     put(
         "exchanges",
@@ -198,7 +199,7 @@ fn is_reserved(name: &str) -> bool {
     name.is_empty() || name.starts_with("amq.")
 }
 
-/// Entries of a document of one vhost do not name it.
+/// Removes the `vhost` field from every entry, as a single-vhost export requires.
 fn strip_vhost(document: &mut Map<String, Value>) {
     for entries in document.values_mut().filter_map(Value::as_array_mut) {
         for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
@@ -218,7 +219,7 @@ pub(super) async fn import(
     no_content()
 }
 
-/// RabbitMQ's definitions have words of their own for what is no JSON.
+/// Replaces the `not_json` error with the text that RabbitMQ uses for definitions.
 fn unparsed(error: ApiError) -> ApiError {
     if error == ApiError::not_json() {
         ApiError::bad_request("failed_to_parse_json")
@@ -227,20 +228,21 @@ fn unparsed(error: ApiError) -> ApiError {
     }
 }
 
-/// Takes in a document that the account of the broker's own files has given.
+/// Imports a definitions document as the broker's built-in operator account.
 ///
 /// # Errors
-/// What is wrong with it, for the person who wrote it.
+/// Returns a human-readable description of the problem.
 pub(crate) async fn import_bytes(app: &App, document: &[u8]) -> Result<(), String> {
     let document = Fields::parse(document).map_err(|error| error.reason())?;
     let taken_in = take_in(app, &User::operator().into(), None, document).await;
     taken_in.map_err(|error| error.reason())
 }
 
-/// Carries a document out on a topology that is nobody's.
+/// Applies a definitions document to `topology` without affecting any broker, and returns the
+/// result.
 ///
 /// # Errors
-/// What is wrong with it, for the person who wrote it.
+/// Returns a human-readable description of the first problem in the document.
 pub fn rehearse_definitions(topology: Topology, document: &[u8]) -> Result<Topology, String> {
     let mut rehearsal = Rehearsal::new(topology, User::operator().into(), None, None);
     let sections = Fields::parse(document).and_then(|document| rehearsal.run(&document));

@@ -1,5 +1,5 @@
-//! `/leveret/exchanges/VHOST/NAME/delayed`: the messages of a delayed message exchange that wait for their time. RabbitMQ's
-//! plugin cannot show them, nor take one back.
+//! `/leveret/exchanges/VHOST/NAME/delayed`: lists and cancels the pending messages of a delayed
+//! message exchange. RabbitMQ's plugin can do neither.
 
 use super::{Answer, App, messages, no_content};
 use crate::caller::Caller;
@@ -16,7 +16,7 @@ use leveret_engine::{BrokerError, QueueMeta};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Messages that are shown, at most, soonest first: there may be millions.
+/// Maximum number of messages listed, earliest due first. An exchange may hold millions.
 const SHOWN_MAX: usize = 1000;
 
 pub(super) async fn list(
@@ -48,11 +48,12 @@ pub(super) async fn cancel(
         return no_content();
     }
     Err(ApiError::missing(format!(
-        "no message {id} waits in exchange '{name}': its time has come, or it was taken back"
+        "no delayed message {id} in exchange '{name}': it was already routed or cancelled"
     )))
 }
 
-/// The queue in which the exchange keeps what waits. Whoever may publish to the exchange may take a message back.
+/// Checks `permission` on the exchange and returns the internal queue that holds its delayed
+/// messages. Cancelling needs the same permission as publishing.
 fn waiting_room(
     app: &App,
     caller: &Caller,
@@ -70,7 +71,7 @@ fn waiting_room(
     };
     match delays {
         None => missing("does not exist"),
-        Some(false) => missing("lets nothing wait: its type is not x-delayed-message"),
+        Some(false) => missing("is not of type x-delayed-message"),
         Some(true) => super::queues::find(app, caller, vhost, &delay::queue_name(exchange)),
     }
 }

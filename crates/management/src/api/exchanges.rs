@@ -1,4 +1,4 @@
-//! `/exchanges`. Declaring and deleting asks for the permissions that AMQP asks for.
+//! `/exchanges`. Declaring and deleting require the same permissions as over AMQP.
 
 use super::{Answer, App, exchange_name, stats};
 use crate::body::Fields;
@@ -35,7 +35,7 @@ pub(super) fn show(exchange: &Exchange) -> Value {
     value
 }
 
-/// The exchanges of the vhosts that are kept, with what passed through them.
+/// Returns the exchanges, with message statistics, of the vhosts that match `keep`.
 fn select(app: &App, query: &ListQuery, keep: impl Fn(&Topology, &str) -> bool) -> Vec<Value> {
     let totals = app.registry.exchange_totals();
     let of = |exchange: &Exchange| (exchange.vhost.clone(), exchange.name.clone());
@@ -69,7 +69,7 @@ pub(super) async fn list_in(
     query.reply(select(&app, &query, |_, name| *name == *vhost))
 }
 
-/// An exchange that the caller sees.
+/// Returns the exchange, or 404 if it does not exist or the caller may not see it.
 pub(super) fn find(
     app: &App,
     caller: &Caller,
@@ -101,7 +101,7 @@ pub(super) async fn one(
     query.reply_one(&value)
 }
 
-/// Reads what a body says of an exchange.
+/// Parses an exchange declaration from a request body. `durable` is the default for that field.
 pub(super) fn spec(
     vhost: &str,
     name: &str,
@@ -133,7 +133,7 @@ pub(super) async fn put(
 ) -> Answer {
     app.read(|topology| caller.make_in(topology, &vhost))?;
     fields.refuse_null_arguments()?;
-    // rabbitmq: by HTTP the defaults are those of the AMQP method
+    // rabbitmq: the HTTP API uses the defaults of the AMQP method
     let declare = spec(&vhost, exchange_name(&name), &fields, false, caller.name())?;
     app.read(|topology| {
         topology
@@ -145,7 +145,7 @@ pub(super) async fn put(
     app.put(&caller, Command::DeclareExchange(declare)).await
 }
 
-/// Refuses to make something on a node that is not in the cluster.
+/// Fails if the body's `node` field names a node outside the cluster.
 // rabbitmq: seen with 3.10 and 4.3
 pub(super) fn check_node(app: &App, fields: &Fields) -> Result<(), ApiError> {
     match fields.text("node")? {
@@ -166,7 +166,7 @@ fn check(app: &App, caller: &Caller, vhost: &str, name: &str) -> Result<(), ApiE
     })
 }
 
-/// Conditions of a delete in the query.
+/// The query parameters of a conditional delete.
 #[derive(Deserialize)]
 pub(super) struct Conditions {
     #[serde(default, rename = "if-unused", deserialize_with = "is_true")]
@@ -175,7 +175,7 @@ pub(super) struct Conditions {
     pub(super) if_empty: bool,
 }
 
-/// Any other word is as good as none.
+/// Treats every value other than `true` as false.
 // rabbitmq: seen with 3.10 and 4.3
 fn is_true<'de, D: Deserializer<'de>>(word: D) -> Result<bool, D::Error> {
     String::deserialize(word).map(|word| word == "true")

@@ -1,5 +1,6 @@
-//! `/federation-links`: the links that RabbitMQ's plugin would run, one for each upstream that a policy names for an exchange
-//! or queue. leveret follows none, and every link says so.
+//! `/federation-links`: lists the links that RabbitMQ's plugin would run, one per upstream that a
+//! policy assigns to an exchange or queue. leveret does not run federation, so every link has the
+//! status `error`.
 
 use super::links::NOT_FOLLOWED;
 use super::{Answer, App};
@@ -28,7 +29,7 @@ pub(super) async fn list_in(
     reply(&app, &caller, &query, Some(&vhost))
 }
 
-/// Answers with the links of `vhost`, or of all.
+/// Lists the links of `vhost`, or of all vhosts.
 // rabbitmq: rabbitmq_federation_management, seen with 4.3
 fn reply(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> Answer {
     query.reply(app.read(|topology| {
@@ -59,7 +60,7 @@ fn links(app: &App, vhost: &Vhost) -> Vec<Value> {
     links
 }
 
-/// Whether a policy names an upstream: by itself, by a pattern or in a set.
+/// Returns whether a policy selects an upstream by name, by pattern or through a set.
 fn is_named(policy: &Policy, vhost: &Vhost, upstream: &str) -> bool {
     let text = |key| policy.get(key).and_then(ParameterValue::as_str);
     if let Some(name) = text("federation-upstream") {
@@ -92,7 +93,7 @@ fn link(kind: &str, name: &str, (upstream, value): (&str, &ParameterValue)) -> V
     link
 }
 
-/// The first address of an upstream, without the name and password in it.
+/// Returns the first URI of an upstream, without credentials.
 fn address(upstream: &ParameterValue) -> String {
     let fields = upstream.as_object().unwrap_or_default();
     let uri = fields.iter().find(|(name, _)| &**name == "uri").map(|(_, uri)| uri);

@@ -1,4 +1,4 @@
-//! Health checks: 200 when all is well, 503 with a reason when it is not.
+//! Health checks. Each returns 200 on success, or 503 with a reason.
 
 mod copies;
 
@@ -52,17 +52,17 @@ pub(super) fn routes() -> Router<App> {
         .route("/health/checks/below-node-connection-limit", get(below_limit))
 }
 
-/// RabbitMQ's words for a unit that is none.
+/// RabbitMQ's error text for an unknown time unit.
 const UNKNOWN_UNIT: &str = "Time unit not recognised. Supported units: days, weeks, months, years.";
 
-/// Milliseconds of a day.
+/// Milliseconds per day.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 fn ok() -> Answer {
     reply(json!({"status": "ok"}))
 }
 
-/// A failed check: a reason, and what the check adds to it.
+/// Returns a 503 response with a reason and the extra fields in `more`.
 pub(super) fn failed(reason: &str, more: Value) -> Answer {
     let mut body = json!({"status": "failed", "reason": reason});
     if let (Some(body), Value::Object(more)) = (body.as_object_mut(), more) {
@@ -75,7 +75,7 @@ async fn well(_caller: Caller) -> Answer {
     ok()
 }
 
-/// What asks for no password.
+/// A check that always passes and needs no authentication.
 async fn ok_for_all() -> Answer {
     ok()
 }
@@ -84,8 +84,8 @@ async fn in_service(State(app): State<App>) -> Answer {
     app.cluster.trouble().map_or_else(ok, |reason| failed(&reason, json!({})))
 }
 
-/// A declare, a publish and a get would do no more than what the topology says at once: that the
-/// vhost is there and may be used.
+/// Checks that the vhost exists and the caller may use it. Declaring a queue, publishing and
+/// getting, as RabbitMQ does, would prove nothing more.
 async fn alive(State(app): State<App>, Path(vhost): Path<String>, caller: Caller) -> Answer {
     app.read(|topology| {
         caller.look_into(topology, &vhost)?;
@@ -111,7 +111,7 @@ fn alarm_names(app: &App) -> Vec<&'static str> {
     app.node.alarms().into_iter().map(Alarm::resource).collect()
 }
 
-/// The alarms of other nodes that block the publishers of this one.
+/// Returns the alarms on peers that block this node's publishers.
 pub(super) fn peer_alarms(app: &App) -> Vec<Value> {
     let alarms = app.node.peer_alarms().into_iter();
     alarms.map(|it| json!({"node": &*it.node, "resource": it.alarm.resource()})).collect()
@@ -126,11 +126,12 @@ async fn local_alarms(State(app): State<App>, _caller: Caller) -> Answer {
     tell(&alarms_here(&app))
 }
 
-/// The alarms of all nodes. A node that does not answer is listed while its alarm blocks publishers.
+/// Checks for alarms on all nodes. An unreachable node's alarm is listed as long as it blocks
+/// publishers.
 async fn alarms(State(app): State<App>, asked: Asked, caller: Caller) -> Answer {
     let mut alarms = alarms_here(&app);
     alarms.extend(peer_alarms(&app));
-    // A node with an alarm answers 503.
+    // A peer with an alarm responds with 503, so every status is examined.
     for told in app.answers(&caller, &asked).await {
         let told: Value = serde_json::from_slice(&told.body).unwrap_or_default();
         for alarm in told["alarms"].as_array().into_iter().flatten() {
@@ -149,7 +150,7 @@ fn tell(alarms: &[Value]) -> Answer {
     failed("There are alarms in effect in the cluster", json!({"alarms": alarms}))
 }
 
-/// Fails when a certificate of a listener ends within that time, or has ended.
+/// Fails if a listener's certificate has expired or expires within the given period.
 // rabbitmq: rabbit_mgmt_wm_health_check_certificate_expiration
 async fn certificates(
     State(app): State<App>,
@@ -205,7 +206,7 @@ async fn protocol(
     failed("No active listener", json!({"missing": wanted, "protocols": there}))
 }
 
-/// RabbitMQ's name of a protocol that has several.
+/// Maps a protocol alias to the name that RabbitMQ uses for the listener.
 fn canonical(name: &str) -> &str {
     match name {
         "amqp091" | "amqp10" => "amqp",
@@ -215,7 +216,7 @@ fn canonical(name: &str) -> &str {
     }
 }
 
-/// Whether there is still a place for a client.
+/// Returns whether the node is below its connection limit.
 fn has_place(app: &App) -> bool {
     let connections = app.registry.totals().connections;
     app.node.connection_max().is_none_or(|max| connections < max)

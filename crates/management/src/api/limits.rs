@@ -1,4 +1,4 @@
-//! `/vhost-limits` and `/user-limits`. A negative value is no limit, 0 allows nothing.
+//! `/vhost-limits` and `/user-limits`. A negative value means unlimited; 0 allows nothing.
 
 use super::{Answer, App, no_content};
 use crate::body::Fields;
@@ -11,7 +11,7 @@ use leveret_engine::command::{Command, UserLimit, VhostLimit};
 use leveret_engine::topology::Vhost;
 use serde_json::{Map, Value, json};
 
-/// The limits of a vhost by their names in the API.
+/// Returns the limits of a vhost, keyed by their API names.
 pub(super) fn of_vhost(vhost: &Vhost) -> Map<String, Value> {
     let limits = vhost.limits();
     [("max-connections", limits.connections), ("max-queues", limits.queues)]
@@ -20,7 +20,7 @@ pub(super) fn of_vhost(vhost: &Vhost) -> Map<String, Value> {
         .collect()
 }
 
-/// A vhost's limit by its name.
+/// Parses the name of a vhost limit.
 pub(super) fn vhost_limit(name: &str) -> Option<VhostLimit> {
     match name {
         "max-connections" => Some(VhostLimit::Connections),
@@ -29,7 +29,7 @@ pub(super) fn vhost_limit(name: &str) -> Option<VhostLimit> {
     }
 }
 
-/// A user's limit by its name.
+/// Parses the name of a user limit.
 pub(super) fn user_limit(name: &str) -> Option<UserLimit> {
     match name {
         "max-connections" => Some(UserLimit::Connections),
@@ -38,12 +38,12 @@ pub(super) fn user_limit(name: &str) -> Option<UserLimit> {
     }
 }
 
-/// RabbitMQ's words for a limit that does not exist.
+/// Returns RabbitMQ's error text for an unknown limit.
 fn unknown(name: &str, value: &Value, of: &str) -> String {
     format!("Unrecognised terms [{{{},{}}}] in {of}", json::term(&json!(name)), json::term(value))
 }
 
-/// The value of a body; a negative one clears the limit. `Err` has RabbitMQ's words.
+/// Parses a limit value. A negative number clears the limit. The error is RabbitMQ's text.
 fn value(name: &str, value: &Value) -> Result<Option<u64>, String> {
     let number = value
         .as_i64()
@@ -112,7 +112,7 @@ async fn set_vhost(
 ) -> Answer {
     caller.administrator()?;
     app.look(caller, &vhost, |_| ())?;
-    // rabbitmq: a limit that is none is cleared already
+    // rabbitmq: clearing an unknown limit succeeds
     let Some(limit) = vhost_limit(limit) else { return no_content() };
     app.propose(caller, Command::SetVhostLimit { vhost: vhost.into(), limit, value }).await?;
     no_content()

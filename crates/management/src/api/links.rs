@@ -1,5 +1,5 @@
-//! `/shovels`, and what RabbitMQ's plugins run by parameters. Here the parameters are kept and exported, and whoever sets them
-//! is told that nothing runs.
+//! `/shovels`, and the warnings for shovel and federation parameters. These parameters are stored
+//! and exported, but leveret does not run them.
 
 use super::parameters::select;
 use super::{Answer, App};
@@ -9,15 +9,15 @@ use axum::extract::{Path, State};
 use leveret_engine::command::Command;
 use serde_json::{Value, json};
 
-/// What a shovel tells about itself.
+/// The status reason of every shovel, and the warning for setting one.
 const REASON: &str =
-    "leveret runs no shovels; it moves messages within a broker by `leveret ctl redrive`";
+    "leveret does not run shovels; use `leveret ctl redrive` to move messages within a broker";
 
-/// What whoever sets an upstream is told.
+/// The error of every federation link, and the warning for setting an upstream.
 pub(super) const NOT_FOLLOWED: &str =
-    "leveret follows no upstreams of a federation; the parameter is kept and exported";
+    "leveret does not run federation links; the parameter is only stored and exported";
 
-/// Why nothing follows from a command that sets a parameter, if that is so.
+/// Returns a warning if the command sets a parameter that has no effect in leveret.
 pub(super) fn without_effect(command: &Command) -> Option<&'static str> {
     let Command::PutParameter { component, .. } = command else { return None };
     match &**component {
@@ -38,7 +38,7 @@ fn status(app: &App, parameter: &Value) -> Value {
     })
 }
 
-/// The shovels of `vhost`, or of all.
+/// Lists the shovels of `vhost`, or of all vhosts.
 // rabbitmq: rabbitmq_shovel_management
 fn status_of_all(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> Answer {
     let all = select(app, caller, |parameter| {

@@ -1,5 +1,5 @@
-//! `/queues/V/Q/get`, `/leveret/queues/V/Q/messages` and `/exchanges/V/X/publish`: taking messages out, looking at them and
-//! publishing them by hand.
+//! Gets (`/queues/V/Q/get`), peeks at (`/leveret/queues/V/Q/messages`) and publishes
+//! (`/exchanges/V/X/publish`) messages over HTTP.
 
 use super::{Answer, App, exchange_name, queues, reply};
 use crate::body::Fields;
@@ -18,19 +18,19 @@ use std::sync::Arc;
 
 pub(super) mod properties;
 
-/// The reply code when there was no answer in time.
+/// The AMQP reply code (INTERNAL_ERROR) that the backend reports on a timeout.
 const NO_ANSWER: u16 = 541;
 
-/// The reply code of streams, which are not got from.
+/// The AMQP reply code for `basic.get` on a stream.
 const NOT_IMPLEMENTED: u16 = 540;
 
-/// Messages that one request to look at some is shown, at most.
+/// Maximum number of messages that one peek returns.
 const PEEKED_MAX: u32 = 10_000;
 
-/// How payloads are to be shown.
+/// How payloads are encoded in responses.
 #[derive(Clone, Copy)]
 enum Encoding {
-    /// As text where they are text.
+    /// As a string if the payload is valid UTF-8, otherwise as base64.
     Auto,
     Base64,
 }
@@ -46,7 +46,7 @@ pub(super) async fn get(
         .map_err(|error| error.or_missing("queue_not_found"))?;
     fields.need(&["ackmode", "count", "encoding"])?;
     let settle = settle(fields.needed_text("ackmode")?)?;
-    // rabbitmq: a negative number never becomes zero on the way down, so the whole queue is got
+    // rabbitmq: a negative count never counts down to zero, so the whole queue is fetched
     let count = needed_integer(&fields, "count")?.try_into().unwrap_or(u64::MAX);
     let encoding = encoding(fields.needed_text("encoding")?)?;
     let keep_bytes = match fields.get("truncate") {
@@ -65,9 +65,9 @@ pub(super) async fn get(
     let got = app.propose.get(wanted).await.map_err(|refused| match refused.code {
         403 => ApiError::not_allowed(refused.text),
         NO_ANSWER => ApiError::unavailable(
-            "the queue's leader has not answered in time: ask again, or see `leveret ctl cluster_status`",
+            "timed out waiting for the queue leader; retry, or check `leveret ctl cluster_status`",
         ),
-        // rabbitmq: the number in place of the word
+        // rabbitmq: the reply code replaces the error name
         NOT_IMPLEMENTED => {
             let text = refused.text.split_once(" - ").map_or(&*refused.text, |(_, text)| text);
             ApiError::bad_request(format!("{NOT_IMPLEMENTED} {text}"))
@@ -78,7 +78,7 @@ pub(super) async fn get(
     reply(got.iter().map(|message| show(message, encoding)).collect())
 }
 
-/// What somebody wants to look at.
+/// The query parameters of a peek.
 #[derive(Deserialize)]
 pub(super) struct Looking {
     #[serde(default = "few")]
@@ -91,7 +91,7 @@ fn few() -> u32 {
     10
 }
 
-/// Messages in the order in which consumers would get them. They stay as they are: nobody sees that somebody has looked.
+/// Returns messages in delivery order without removing them or marking them redelivered.
 pub(super) async fn peek(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
@@ -113,12 +113,12 @@ pub(super) async fn peek(
         keep_bytes: looking.truncate.unwrap_or(usize::MAX),
     };
     let seen = app.propose.peek(wanted).await.map_err(|_| {
-        ApiError::unavailable("the messages could not be read from disk in time: ask for fewer")
+        ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;
     reply(seen.iter().map(|message| show(message, encoding)).collect())
 }
 
-/// Refuses a vhost that is missing or hidden, before what is in it is looked for.
+/// Checks the vhost first, so that a missing or hidden one is reported before the objects in it.
 fn enter(app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
     app.read(|topology| caller.make_in(topology, vhost))
 }
@@ -155,7 +155,7 @@ fn needed_integer(fields: &Fields, key: &str) -> Result<i64, ApiError> {
     text.parse().map_err(|_| ApiError::bad_value("not_integer", &text))
 }
 
-/// A message as the API shows it, and takes it to be published.
+/// Returns a message in the JSON format that the API returns and accepts for publishing.
 #[must_use]
 pub fn message_json(message: &HandGot) -> Value {
     show(message, Encoding::Auto)
@@ -208,7 +208,7 @@ pub(super) async fn publish(
     let published = app.propose.publish(message).await.map_err(|refused| {
         if refused.code == NO_ANSWER {
             return ApiError::unavailable(
-                "no confirm in time: the message may be in its queues, now or later; look before you publish it again",
+                "timed out waiting for the publisher confirm; the message may still be enqueued, so check before retrying",
             );
         }
         // rabbitmq: rabbit_mgmt_wm_exchange_publish bad

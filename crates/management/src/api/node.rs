@@ -1,4 +1,4 @@
-//! The broker as a whole: `/overview`, `/nodes`, the cluster's name, the version.
+//! Broker-wide resources: `/overview`, `/nodes`, the cluster name and the version.
 
 use super::{Answer, App, no_content, reply, stats};
 use crate::body::Fields;
@@ -16,13 +16,13 @@ use leveret_engine::view::{Alarm, MemberState, MemberView, NodeView, Totals};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// What stands where RabbitMQ names its Erlang; tools parse a number from its start.
+/// The Erlang version to report. Tools parse a number from the start of this field.
 const ERLANG_VERSION: &str = "26.2.5";
 
-/// The limit of Erlang's processes in RabbitMQ; here it is none, and tools divide by it.
+/// The Erlang process limit to report. leveret has no such limit, but tools divide by it.
 const PROCESSES_MAX: u32 = 1 << 20;
 
-/// What RabbitMQ counts of Erlang and of files that are not here; dashboards want the fields.
+/// RabbitMQ's Erlang and file I/O counters. They are always 0, but dashboards expect the fields.
 const ERLANG_COUNTERS: [&str; 21] = [
     "gc_num",
     "gc_bytes_reclaimed",
@@ -47,7 +47,7 @@ const ERLANG_COUNTERS: [&str; 21] = [
     "queue_index_journal_write_count",
 ];
 
-/// RabbitMQ's plugins whose work is in the box.
+/// The RabbitMQ plugins whose features are built in.
 pub const PLUGINS: [&str; 7] = [
     "rabbitmq_consistent_hash_exchange",
     "rabbitmq_delayed_message_exchange",
@@ -58,11 +58,11 @@ pub const PLUGINS: [&str; 7] = [
     "rabbitmq_recent_history_exchange",
 ];
 
-/// What all nodes have together.
+/// The overview fields that are merged across all nodes.
 const ADDED: [&str; 6] =
     ["message_stats", "churn_rates", "queue_totals", "object_totals", "listeners", "contexts"];
 
-/// The global parameter that renames the cluster.
+/// The global parameter that holds the cluster name.
 const CLUSTER_NAME: &str = "cluster_name";
 
 pub(super) async fn overview(
@@ -130,20 +130,21 @@ pub(super) async fn overview(
     let mut others = app.others(&caller, &asked.with_query(query.of_whole())).await;
     for mut part in std::mem::take(&mut others.parts) {
         for key in ADDED {
-            // What a node does not have is nothing.
+            // A field that the peer omits is `null`, which adds nothing.
             others::add(&mut overview[key], part[key].take());
         }
     }
-    // All nodes have the same.
+    // Every node has the same exchanges, so they must not be summed.
     overview["object_totals"]["exchanges"] = json!(exchanges);
     if !asked.own && !app.cluster.members().is_empty() {
-        // Also those that nobody leads.
+        // Count from the topology, which includes queues without a leader.
         overview["object_totals"]["queues"] = json!(queues);
     }
     Ok(others.mark(query.reply_one(&overview)?))
 }
 
-/// Who does not monitor is told of the vhosts that they may enter, and of their own connections.
+/// Restricts the overview to the caller's vhosts and connections, for a user without the
+/// `monitoring` tag.
 // rabbitmq: seen with 3.10 and 4.3
 fn keep_own(app: &App, caller: &Caller, query: &ListQuery, overview: &mut Value) {
     let mut lengths: Value = counters::LENGTHS.iter().map(|name| (*name, 0)).collect();
@@ -249,14 +250,14 @@ pub(super) async fn list(
     query.reply_with(nodes, others)
 }
 
-/// A node that has not answered: as much as RabbitMQ shows of one that does not run, and how it is.
+/// Returns an unreachable node: RabbitMQ's fields for a stopped node, plus its membership state.
 fn not_here(member: &MemberView) -> Value {
     let mut value = json!({"name": &*member.name, "type": "disc", "running": false});
     put_member(&mut value, member);
     value
 }
 
-/// How a node is as one of the cluster.
+/// Inserts a node's cluster membership fields.
 fn put_member(value: &mut Value, member: &MemberView) {
     value["being_drained"] = json!(member.state == MemberState::Draining);
     value["leveret_cluster"] = json!({
@@ -293,13 +294,13 @@ pub(super) async fn one(
     query.reply_one(&shown)
 }
 
-/// Whether a node is to be shown with what its memory is used for.
+/// The `memory` query parameter, which requests the memory breakdown.
 #[derive(Deserialize)]
 pub(super) struct WithMemory {
     memory: Option<String>,
 }
 
-/// The message store, which RabbitMQ has no fields for.
+/// Inserts the message store statistics, for which RabbitMQ has no fields.
 fn put_store(value: &mut Value, node: &dyn NodeView) {
     let Some(store) = node.store() else { return };
     let syncs = store.sync_seconds.count.max(1) as f64;
@@ -315,7 +316,7 @@ fn put_store(value: &mut Value, node: &dyn NodeView) {
     });
 }
 
-/// What waits to be forgotten, by RabbitMQ's tables of statistics: here nothing waits.
+/// Returns the garbage collection backlog of RabbitMQ's statistics tables, which is always 0.
 fn collections() -> Value {
     const TABLES: [&str; 8] = [
         "connection_closed",
@@ -377,7 +378,7 @@ fn node(app: &App, query: &ListQuery) -> Value {
         "erlang_version": ERLANG_VERSION,
         "erlang_full_version": format!("leveret {}", env!("CARGO_PKG_VERSION")),
         "crypto_lib_version": "",
-        // What RabbitMQ has a process for, and the broker itself.
+        // One for the broker, plus one for each object that is an Erlang process in RabbitMQ.
         "proc_used": 1 + totals.connections + totals.channels + totals.queues,
         "proc_total": PROCESSES_MAX,
     });
@@ -396,14 +397,14 @@ fn node(app: &App, query: &ListQuery) -> Value {
     value
 }
 
-/// What a node knows of the others.
+/// Inserts this node's membership fields, network partitions and links to peers.
 fn put_cluster(app: &App, value: &mut Value) {
     let members = app.cluster.members();
     if let Some(own) = members.iter().find(|member| member.here) {
         put_member(value, own);
     }
     let others = members.iter().filter(|member| !member.here);
-    // rabbitmq: those that are up and not reached
+    // rabbitmq: partitions are the nodes that are running but unreachable
     let cut = others.clone().filter(|member| member.is_running() && !member.connected);
     value["partitions"] = cut.map(|member| json!(&*member.name)).collect();
     let linked = others.filter(|member| member.connected);
@@ -435,7 +436,7 @@ pub(super) async fn put_cluster_name(
     no_content()
 }
 
-/// The configuration in force, as text. RabbitMQ's is one of Erlang.
+/// Returns the effective configuration as text. RabbitMQ returns Erlang terms here.
 pub(super) async fn configuration(
     State(app): State<App>,
     caller: Caller,

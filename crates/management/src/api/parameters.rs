@@ -12,7 +12,7 @@ use leveret_engine::command::Command;
 use leveret_engine::topology::Topology;
 use serde_json::{Value, json};
 
-/// The parameters that the caller sees and `keep` keeps.
+/// Returns the parameters that the caller may see and that match `keep`.
 pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) -> Vec<Value> {
     app.read(|topology| {
         topology
@@ -24,7 +24,8 @@ pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) 
     })
 }
 
-/// The parameters of a vhost, limits and operator policies included, as RabbitMQ keeps them.
+/// Returns the parameters of a vhost. As in RabbitMQ, they include its limits and operator
+/// policies.
 pub(super) fn of_vhost(topology: &Topology, name: &str) -> Vec<Value> {
     let Some(vhost) = topology.vhost(name) else { return Vec::new() };
     let show = |component: &str, key: &str, value: Value| json!({"vhost": name, "component": component, "name": key, "value": value});
@@ -74,7 +75,7 @@ pub(super) async fn list_in(
     }))
 }
 
-/// Refuses whoever may not change what a vhost keeps beside its queues, and a vhost that is not there.
+/// Checks that the vhost exists and that the caller may change its policies and parameters.
 pub(super) fn allow(app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
     app.read(|topology| {
         exists(topology, vhost)?;
@@ -139,7 +140,7 @@ pub(super) async fn delete(
     .await
 }
 
-/// What every cluster has a value for: as long as nobody gave one, none.
+/// A global parameter that always exists. It is an empty list until it is set.
 const CLUSTER_TAGS: &str = "cluster_tags";
 
 pub(super) fn all_globals(topology: &Topology) -> Vec<Value> {

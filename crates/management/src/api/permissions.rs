@@ -1,4 +1,4 @@
-//! `/permissions` and `/topic-permissions`: of everybody, of a vhost, of a user.
+//! `/permissions` and `/topic-permissions`: all of them, per vhost and per user.
 
 use super::{Answer, App, put_reply};
 use crate::body::Fields;
@@ -114,7 +114,8 @@ pub(super) async fn put(
     set(&app, &caller, Command::SetPermission(spec), letters).await
 }
 
-/// Applies a command that sets patterns; `show` is how a wrong one of them is shown.
+/// Proposes a command that sets permission patterns. `show` formats an invalid pattern for the
+/// error.
 async fn set(app: &App, caller: &Caller, command: Command, show: fn(&str) -> Value) -> Answer {
     match app.propose(caller, command).await {
         Ok(outcome) => super::outcome_reply(&outcome),
@@ -175,7 +176,7 @@ pub(super) async fn topics_of(
     query.reply(found)
 }
 
-/// All of the user's topic permissions in the vhost: the exchange in the path narrows nothing.
+/// Returns all of the user's topic permissions in the vhost. The exchange in the path is ignored.
 // rabbitmq: rabbit_mgmt_wm_topic_permission
 pub(super) async fn topic(
     State(app): State<App>,
@@ -195,7 +196,7 @@ pub(super) async fn put_topic(
     caller.administrator()?;
     both_exist(&app, &vhost, &user)?;
     fields.need(&["exchange", "write", "read"])?;
-    // rabbitmq: 204 as soon as the user has any topic permission in the vhost
+    // rabbitmq: returns 204 if the user already has any topic permission in the vhost
     let had = !select_topics(&app, |spec| *spec.user == *user && *spec.vhost == *vhost).is_empty();
     let spec = TopicPermissionSpec {
         user: user.into(),

@@ -1,4 +1,4 @@
-//! `/policies` and `/operator-policies`, which differ in who may change them.
+//! `/policies` and `/operator-policies`, which differ in the user tag that they require.
 
 use super::{Answer, App, parameters};
 use crate::body::Fields;
@@ -18,8 +18,8 @@ use leveret_engine::topology::Vhost;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The header that says what a policy or parameter that was taken does not do. RabbitMQ has no words for that, and no body
-/// in this answer.
+/// The response header that warns when an accepted policy or parameter will not take full effect.
+/// These responses have no body in RabbitMQ, so the warning needs a header.
 pub const WARNING: HeaderName = HeaderName::from_static("leveret-warning");
 
 fn all(owner: PolicyOwner, vhost: &Vhost) -> Vec<Arc<Policy>> {
@@ -29,7 +29,7 @@ fn all(owner: PolicyOwner, vhost: &Vhost) -> Vec<Arc<Policy>> {
     }
 }
 
-/// Refuses whoever lacks the tag for a single policy; lists are for everybody.
+/// Checks the tag required to access a single policy. Listing policies needs no extra tag.
 // rabbitmq: seen with 3.10 and 4.3
 fn has_tag(owner: PolicyOwner, caller: &Caller) -> Result<(), ApiError> {
     match owner {
@@ -43,7 +43,7 @@ fn allow(owner: PolicyOwner, app: &App, caller: &Caller, vhost: &str) -> Result<
     parameters::allow(app, caller, vhost)
 }
 
-/// The same for a policy that is put, where other words say that the vhost is missing.
+/// Checks access for a PUT, which reports a missing vhost as `vhost_not_found`.
 fn allow_put(owner: PolicyOwner, app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
     allow(owner, app, caller, vhost).map_err(|error| error.or_missing("vhost_not_found"))
 }
@@ -92,7 +92,7 @@ fn find(
     found.into_iter().find(|policy| policy["name"] == **name).ok_or_else(ApiError::not_found)
 }
 
-/// Reads what a body says of a policy, and names everything that is wrong with it.
+/// Parses a policy from a request body, and reports all validation errors together.
 // rabbitmq: rabbit_policy, in this order
 pub(super) fn spec(
     owner: PolicyOwner,
@@ -132,7 +132,7 @@ fn definition(fields: &Fields) -> Result<Vec<(Arc<str>, ParameterValue)>, ApiErr
     let no_object = || ApiError::bad_request("definition is not an object");
     match fields.get("definition") {
         Some(Value::Object(definition)) => Ok(json::to_definition(definition)),
-        // Some tools send the definition as text.
+        // Some tools send the definition as a JSON string.
         Some(Value::String(text)) => match serde_json::from_str(text) {
             Ok(Value::Object(definition)) => Ok(json::to_definition(&definition)),
             _ => Err(no_object()),
@@ -169,7 +169,7 @@ fn pattern(fields: &Fields) -> Result<&str, String> {
 fn priority(fields: &Fields) -> Result<i64, String> {
     match fields.get("priority") {
         None => Ok(0),
-        // rabbitmq: any number; what stands behind the point orders nothing here
+        // rabbitmq: accepts any number; leveret truncates the fraction
         Some(Value::Number(number)) => {
             let whole = || number.as_f64().unwrap_or_default().trunc() as i64;
             Ok(number.as_i64().unwrap_or_else(whole))
@@ -230,7 +230,7 @@ pub(super) async fn operator_one(
     query.reply_one(&find(&app, &caller, &path, PolicyOwner::Operator)?)
 }
 
-/// Puts a policy, and says which of its nodes nobody has heard of.
+/// Sets a policy, with a warning if it names nodes outside the cluster.
 async fn set(
     app: &App,
     caller: &Caller,
@@ -247,12 +247,12 @@ async fn set(
     Ok(with_warning(
         answer,
         &format!(
-            "policy '{name}' in vhost '{vhost}' names nodes that are not in the cluster, where queues get no copies: {unknown}"
+            "policy '{name}' in vhost '{vhost}' names nodes that are not in the cluster and get no replicas: {unknown}"
         ),
     ))
 }
 
-/// An answer that says what does not follow from what was done. It is in the log as well.
+/// Adds a warning header to the response and logs the warning.
 pub(super) fn with_warning(mut answer: Response, warning: &str) -> Response {
     tracing::warn!("{warning}");
     if let Ok(warning) = HeaderValue::from_bytes(warning.as_bytes()) {
@@ -261,7 +261,7 @@ pub(super) fn with_warning(mut answer: Response, warning: &str) -> Response {
     answer
 }
 
-/// The nodes on which a policy wants copies and that are not there.
+/// Returns the nodes in the policy's `ha-params` that are not cluster members.
 fn unknown_nodes(app: &App, spec: &PolicySpec) -> Vec<String> {
     let value = |key| {
         let mut own = spec.definition.iter().filter(|(name, _)| &**name == key);

@@ -1,5 +1,8 @@
-//! What is done with the copies of queues by hand: `/queues/V/Q/actions`, by which RabbitMQ 3.x starts and stops the
-//! synchronisation of mirrors; `/queues/quorum/...`, by which it shows copies, adds and takes them away; who leads.
+//! Manual replica management.
+//!
+//! - `/queues/V/Q/actions` starts and cancels mirror synchronisation, as in RabbitMQ 3.x.
+//! - `/queues/quorum/...` lists, adds and removes the replicas of quorum queues.
+//! - `/leveret/...` transfers leadership and promotes replicas.
 
 use super::health::failed;
 use super::{Answer, App, no_content, reply};
@@ -29,14 +32,14 @@ pub(super) async fn act(
         "cancel_sync" => CopiesChange::CancelSync(queue.id),
         other => return Err(ApiError::bad_value("unknown", other)),
     };
-    // Without a mirror there is nothing to do, which 3.x does not call an error either.
+    // Without replicas there is nothing to do, which is not an error in RabbitMQ 3.x either.
     if app.cluster.copies(queue.id).is_some() {
         app.cluster.change(change).await?;
     }
     no_content()
 }
 
-/// Changes the copies of the queue in the path as concerns the node that the body names.
+/// Applies a replica change to the queue in the path, for the node named in the body.
 async fn change(
     app: &App,
     (vhost, name): (&str, &str),
@@ -50,11 +53,11 @@ async fn change(
     no_content()
 }
 
-/// What RabbitMQ says where only a queue with members of its own will do.
+/// RabbitMQ's error text for a membership operation on a classic queue.
 const CLASSIC: &str = "classic_queue_not_supported";
 
-/// The queue in the path. Where the copies of a classic queue are its policy says, which would undo whatever is done by
-/// hand.
+/// Returns the quorum queue or stream in the path. Classic queues are rejected: their policy places
+/// the replicas and would undo a manual change.
 fn with_members(
     app: &App,
     caller: &Caller,
@@ -69,7 +72,7 @@ fn with_members(
     }
 }
 
-/// The node of the cluster that a body names.
+/// Returns the cluster member named by the body's `node` field.
 fn member<'a>(app: &App, fields: &'a Fields) -> Result<&'a str, ApiError> {
     let node = fields.needed_text("node")?;
     if app.has_node(node) {
@@ -78,13 +81,13 @@ fn member<'a>(app: &App, fields: &'a Fields) -> Result<&'a str, ApiError> {
     Err(ApiError::bad_request("Node is not a cluster member"))
 }
 
-/// Whether a node has a copy of a queue.
+/// Returns whether `node` has a replica of the queue.
 fn has_copy(app: &App, queue: &QueueMeta, node: &str) -> bool {
     super::copies::of(app, queue).copies.iter().any(|copy| *copy.node == *node)
 }
 
-/// How each copy of a quorum queue is. The log by which RabbitMQ's copies agree is not there: its positions are empty, as
-/// RabbitMQ's are of a node that it does not reach.
+/// Returns the state of each replica of a quorum queue. Queues have no Raft log in leveret, so the
+/// log positions are empty, as RabbitMQ reports them for an unreachable node.
 // rabbitmq: rabbit_mgmt_wm_quorum_queue_status
 pub(super) async fn status(
     State(app): State<App>,
@@ -146,7 +149,7 @@ pub(super) async fn delete_replica(
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
-/// RabbitMQ has no path for it.
+/// Transfers leadership to an in-sync replica. RabbitMQ has no such route.
 pub(super) async fn lead(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
@@ -157,7 +160,7 @@ pub(super) async fn lead(
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
-/// RabbitMQ has no path for it.
+/// Promotes a replica that is not in sync to leader. RabbitMQ has no such route.
 pub(super) async fn promote(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
@@ -168,11 +171,11 @@ pub(super) async fn promote(
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
-/// Quorum queues whose vhosts and names fit patterns.
+/// Returns the quorum queues whose vhost and name match the patterns.
 fn quorum_queues(app: &App, vhosts: &str, queues: &str) -> Result<Vec<Arc<QueueMeta>>, ApiError> {
     let pattern = |text: &str| {
         Pattern::new(text)
-            .map_err(|_| ApiError::bad_request(format!("{text} is no regular expression")))
+            .map_err(|_| ApiError::bad_request(format!("{text} is not a valid regular expression")))
     };
     let (vhosts, queues) = (pattern(vhosts)?, pattern(queues)?);
     Ok(app.read(|topology| {
@@ -184,7 +187,8 @@ fn quorum_queues(app: &App, vhosts: &str, queues: &str) -> Result<Vec<Arc<QueueM
     }))
 }
 
-/// A copy of each quorum queue on a node: of all, or of those with an even number of copies. Says what came of each.
+/// Adds a replica on `node` to all matching quorum queues, or to those with an even number of
+/// replicas. Returns the result for each queue.
 async fn grow_on(
     app: &App,
     caller: &Caller,
@@ -212,7 +216,7 @@ async fn grow_on(
     Ok(each(app, changes.collect()).await)
 }
 
-/// No copy of a quorum queue on a node. Says what came of each.
+/// Removes all quorum queue replicas from `node`. Returns the result for each queue.
 async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Value, ApiError> {
     known(app, caller, node)?;
     let all = quorum_queues(app, ".*", ".*")?;
@@ -222,13 +226,13 @@ async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Value, ApiE
     Ok(each(app, changes.collect()).await)
 }
 
-/// Lets administrators change copies on a node of the cluster.
+/// Checks that the caller is an administrator and that `node` is a cluster member.
 fn known(app: &App, caller: &Caller, node: &str) -> Result<(), ApiError> {
     caller.administrator()?;
     if app.has_node(node) { Ok(()) } else { Err(ApiError::not_found()) }
 }
 
-/// RabbitMQ says nothing of what came of it.
+/// Adds replicas on a node. As in RabbitMQ, the response has no per-queue results.
 pub(super) async fn grow(
     State(app): State<App>,
     Path(node): Path<String>,
@@ -239,7 +243,7 @@ pub(super) async fn grow(
     no_content()
 }
 
-/// The same as [`grow`].
+/// Removes replicas from a node. As in RabbitMQ, the response has no per-queue results.
 pub(super) async fn shrink(
     State(app): State<App>,
     Path(node): Path<String>,
@@ -249,7 +253,7 @@ pub(super) async fn shrink(
     no_content()
 }
 
-/// For `leveret ctl`, which shows what came of it.
+/// Like [`grow`], but returns the per-queue results, which `leveret ctl` prints.
 pub(super) async fn grow_and_tell(
     State(app): State<App>,
     Path(node): Path<String>,
@@ -259,7 +263,7 @@ pub(super) async fn grow_and_tell(
     reply(grow_on(&app, &caller, &node, &fields).await?)
 }
 
-/// The same as [`grow_and_tell`].
+/// Like [`shrink`], but returns the per-queue results, which `leveret ctl` prints.
 pub(super) async fn shrink_and_tell(
     State(app): State<App>,
     Path(node): Path<String>,
@@ -268,7 +272,7 @@ pub(super) async fn shrink_and_tell(
     reply(shrink_on(&app, &caller, &node).await?)
 }
 
-/// Makes changes one by one, and says what came of each.
+/// Applies the changes one at a time and returns the result of each.
 async fn each(app: &App, changes: Vec<(CopiesChange, Arc<QueueMeta>)>) -> Value {
     let mut done = Vec::new();
     for (change, queue) in changes {

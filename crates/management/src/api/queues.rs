@@ -1,4 +1,4 @@
-//! `/queues`: what they are, what they hold, declaring, deleting, purging.
+//! `/queues`: lists, declares, deletes and purges queues.
 
 use super::exchanges::{Conditions, check_node};
 use super::{Answer, App, no_content, stats};
@@ -22,7 +22,7 @@ use leveret_engine::view::{DeleteOnly, LeaderView, QueueFigures};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// A queue as lists show it; with `disable_stats` what it is, and not how it does.
+/// Returns a queue as a list item. With `disable_stats`, statistics are omitted.
 fn show(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
     let figures = app.registry.queue_figures(queue.id);
     let policies = [&queue.policy, &queue.operator_policy].map(Option::as_deref);
@@ -68,14 +68,14 @@ fn show(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
     value
 }
 
-/// How many messages there are, which RabbitMQ also tells without other statistics.
+/// Inserts the message counts, which `enable_queue_totals` requests even without other statistics.
 fn put_totals(value: &mut Value, counts: &QueueCounts) {
     value["messages"] = json!(counts.ready + counts.unacked + counts.dead + counts.delayed);
     value["messages_ready"] = json!(counts.ready);
     value["messages_unacknowledged"] = json!(counts.unacked);
 }
 
-/// What tools read and what says nothing here: there is no Erlang process.
+/// Inserts constant values for RabbitMQ-specific fields that tools read.
 fn put_constants(value: &mut Value) {
     value["reductions"] = json!(0);
     value["reductions_details"] = json!({"rate": 0.0});
@@ -105,10 +105,10 @@ fn put_figures(value: &mut Value, figures: &QueueFigures) {
     value["single_active_consumer_tag"] = json!(figures.single_active_consumer.as_deref());
 }
 
-/// Where its messages are, and how well consumers keep up.
+/// Inserts the in-memory and persistent message counts, and the consumer capacity.
 fn put_residence(app: &App, value: &mut Value, queue: &QueueMeta, figures: &QueueFigures) {
     let residence = app.registry.queue_residence(queue.id).unwrap_or_default();
-    // What a transient queue has is gone after a restart, whatever the publisher wished.
+    // A non-durable queue loses its messages on restart, whatever their delivery mode.
     let persistent = |n: u64| if queue.durable { n } else { 0 };
     for (key, n) in [
         ("messages_ram", residence.resident),
@@ -131,7 +131,7 @@ fn put_residence(app: &App, value: &mut Value, queue: &QueueMeta, figures: &Queu
     }
 }
 
-/// Who owns an exclusive queue.
+/// Inserts the connection that owns an exclusive queue.
 fn put_owner(app: &App, value: &mut Value, queue: &QueueMeta) {
     let Some(owner) = queue.exclusive_owner else { return };
     if let Some(connection) = app.registry.connections().into_iter().find(|c| c.id == owner) {
@@ -139,7 +139,7 @@ fn put_owner(app: &App, value: &mut Value, queue: &QueueMeta) {
     }
 }
 
-/// A queue in a list that may be long.
+/// A queue in a list. It is converted to JSON only if it is on the requested page.
 struct QueueRow<'a> {
     app: &'a App,
     queue: &'a QueueMeta,
@@ -178,7 +178,8 @@ impl Row for QueueRow<'_> {
     }
 }
 
-/// Lists queues of all nodes. Each node shows those that it leads; this one also those that nobody shows.
+/// Lists queues across the cluster. Each node reports the queues that it leads; this node adds
+/// those with no leader or an unreachable one.
 async fn reply_list(
     app: &App,
     mut queues: Vec<Arc<QueueMeta>>,
@@ -198,7 +199,7 @@ fn is_shown_here(app: &App, queue: &QueueMeta, asked: &Asked, others: &Others) -
     }
 }
 
-/// The node that leads a queue, if that is another one.
+/// Returns the queue's leader if that is another node.
 pub(super) fn led_elsewhere(app: &App, queue: &QueueMeta) -> Option<Arc<str>> {
     match app.cluster.leader(queue.id) {
         LeaderView::There(node) => Some(node),
@@ -206,7 +207,7 @@ pub(super) fn led_elsewhere(app: &App, queue: &QueueMeta) -> Option<Arc<str>> {
     }
 }
 
-/// Refuses to change a queue that nobody leads.
+/// Fails with 503 if the queue has no leader.
 pub(super) fn check_leader(app: &App, queue: &QueueMeta) -> Result<(), ApiError> {
     if app.cluster.leader(queue.id) != LeaderView::Nobody {
         return Ok(());
@@ -242,7 +243,7 @@ pub(super) async fn list_in(
     reply_list(&app, queues, &caller, (&asked, &query)).await
 }
 
-/// The queues that a user has made.
+/// Lists the queues that a user declared.
 pub(super) async fn of_user(
     State(app): State<App>,
     Path(user): Path<String>,
@@ -258,7 +259,7 @@ pub(super) async fn of_user(
     reply_list(&app, queues, &caller, (&asked, &query)).await
 }
 
-/// A queue that the caller sees.
+/// Returns the queue, or 404 if it does not exist or the caller may not see it.
 pub(super) fn find(
     app: &App,
     caller: &Caller,
@@ -300,7 +301,7 @@ pub(super) async fn one(
     query.reply_one(&value)
 }
 
-/// Reads what a body says of a queue.
+/// Parses a queue declaration from a request body. `durable` is the default for that field.
 pub(super) fn spec(
     vhost: &str,
     name: &str,
@@ -334,16 +335,16 @@ pub(super) async fn put(
 ) -> Answer {
     app.read(|topology| caller.make_in(topology, &vhost))?;
     fields.refuse_null_arguments()?;
-    // rabbitmq: by HTTP the defaults are those of the AMQP method
+    // rabbitmq: the HTTP API uses the defaults of the AMQP method
     let declare = spec(&vhost, &name, &fields, false, caller.name())?;
     if declare.name.is_empty() {
-        return Err(ApiError::bad_request("a name needs more than line breaks"));
+        return Err(ApiError::bad_request("the queue name must not consist only of line breaks"));
     }
     app.read(|topology| {
         topology.authorise_queue_declare(caller.user(), &declare).map(drop).map_err(ApiError::from)
     })?;
     check_node(&app, &fields)?;
-    // rabbitmq: it is declared on the node that is named
+    // rabbitmq: the queue is declared on the node named in the body
     if let Some(node) = fields.text("node")?.filter(|node| *node != app.node.name()) {
         return app.pass_on(node, &caller, &asked, fields.to_bytes()).await;
     }
@@ -365,7 +366,7 @@ pub(super) fn check(
     })
 }
 
-/// An exclusive queue belongs to its connection; no one else may touch it.
+/// Fails if the queue is exclusive, because only its owning connection may use it.
 pub(super) fn check_not_exclusive(queue: &QueueMeta) -> Result<(), ApiError> {
     if queue.exclusive_owner.is_none() {
         return Ok(());

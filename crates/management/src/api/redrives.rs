@@ -1,5 +1,7 @@
-//! `/leveret/redrives`: moving messages from one queue to others, dead letters back to where they died. RabbitMQ has
-//! nothing like it; its web page moves whole queues by shovel.
+//! `/leveret/redrives`: moves messages out of a queue, either to a given queue or, for dead
+//! letters, back to their original queue.
+//!
+//! RabbitMQ has no equivalent; its web UI moves whole queues with a shovel.
 
 use super::{Answer, App, no_content, reply};
 use crate::body::Fields;
@@ -19,7 +21,8 @@ use leveret_engine::view::{PutMessage, Redrive, RedriveFailure, RedriveState, Re
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
-/// Bytes that a message needs beside its body: the properties, which fill one frame of the usual size at most, and the address.
+/// Allowance per message beyond its body: the properties (at most one frame of the default size),
+/// the exchange and the routing key.
 const PUT_OVERHEAD_BYTES: usize = 136 * 1024;
 
 pub(super) async fn list(State(app): State<App>, asked: Asked, caller: Caller) -> Answer {
@@ -33,7 +36,7 @@ pub(super) async fn list(State(app): State<App>, asked: Asked, caller: Caller) -
     Ok(others.mark(reply(seen)?))
 }
 
-/// Answers what is asked of a redrive that another node has.
+/// Forwards the request to the node that runs the redrive, unless it runs here.
 async fn elsewhere(app: &App, id: u64, caller: &Caller, asked: &Asked) -> Option<Response> {
     if app.propose.redrives().iter().any(|view| view.id == id) {
         return None;
@@ -91,7 +94,7 @@ pub(super) async fn begin(
         return app.pass_on(&node, &caller, &asked, fields.to_bytes()).await;
     }
     let id = app.propose.redrive(wanted).ok_or_else(|| {
-        ApiError::bad_request("too many redrives are under way: wait for one to end, or cancel it")
+        ApiError::bad_request("too many redrives are running; wait for one to finish or cancel one")
     })?;
     let all = app.propose.redrives();
     let view = all.iter().find(|view| view.id == id).map_or(Value::Null, show);
@@ -103,7 +106,7 @@ const FIELDS: [&str; 9] =
 
 fn wanted(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive, ApiError> {
     if let Some(unknown) = fields.0.keys().find(|key| !FIELDS.contains(&key.as_str())) {
-        let reason = format!("there is no field {unknown}; there are {}", FIELDS.join(", "));
+        let reason = format!("unknown field {unknown}; valid fields are {}", FIELDS.join(", "));
         return Err(ApiError::bad_request(reason));
     }
     let (vhost, queue) = (fields.needed_text("vhost")?, fields.needed_text("queue")?);
@@ -116,18 +119,18 @@ fn wanted(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive, ApiErr
                 return Err(ApiError::not_found().or_missing("queue_not_found"));
             }
         }
-        // What goes to a queue by hand goes through the default exchange.
+        // Moving a message needs the same permission as publishing to the default exchange.
         let write = topology.check(caller.user(), vhost, Permission::Write, Resource::Exchange(""));
         let read = topology.check(caller.user(), vhost, Permission::Read, Resource::Queue(queue));
         write.and(read).map_err(ApiError::from)
     })?;
     if to == Some(queue) {
-        return Err(ApiError::bad_request("to is the queue itself"));
+        return Err(ApiError::bad_request("the target queue must differ from the source queue"));
     }
     let positive = |key: &str| match fields.integer(key)? {
         None => Ok(None),
         Some(n @ 1..) => Ok(Some(n as u64)),
-        Some(n) => Err(ApiError::bad_request(format!("{key} is at least 1, not {n}"))),
+        Some(n) => Err(ApiError::bad_request(format!("{key} must be at least 1, got {n}"))),
     };
     let older = positive("older_than")?;
     let now = app.propose.now();
@@ -191,9 +194,11 @@ fn show_failure(failure: &RedriveFailure) -> Value {
     })
 }
 
-/// Puts messages into a queue as they are: with the exchange and the key that they once came with. For moving in from
-/// another broker. A request may exceed `management.max_body_size` by as much as the largest message needs; the answer to an
-/// empty list reports that limit.
+/// Appends messages to a queue with their original exchange and routing key, for migration from
+/// another broker.
+///
+/// A request may exceed `management.max_body_size` up to the size that the largest allowed message
+/// needs. The response to an empty list reports that limit.
 pub(super) async fn put(
     State(app): State<App>,
     Path((vhost, queue)): Path<(String, String)>,
@@ -212,7 +217,7 @@ pub(super) async fn put(
     };
     let messages = entries.iter().map(message).collect::<Result<Vec<_>, _>>()?;
     let n = messages.len();
-    // The fields hold every body a second time.
+    // The parsed JSON holds a second copy of every body.
     drop(fields);
     let put = app.propose.put(&vhost, &queue, messages).await;
     put.map_err(|refused| ApiError::bad_request(refused.text))?;
@@ -225,14 +230,16 @@ pub(super) async fn put(
 fn message(entry: &Value) -> Result<PutMessage, ApiError> {
     let wrong = || {
         ApiError::bad_request(
-            "a message has exchange, routing_key, and in base64 properties and payload",
+            "each message needs exchange, routing_key, and base64-encoded properties and payload",
         )
     };
     let text = |key: &str| entry.get(key).and_then(Value::as_str).ok_or_else(wrong);
     let bytes = |key: &str| STANDARD.decode(text(key)?).map_err(|_| wrong());
     let (exchange, routing_key) = (text("exchange")?, text("routing_key")?);
     if exchange.len() > NAME_BYTES_MAX || routing_key.len() > NAME_BYTES_MAX {
-        return Err(ApiError::bad_request("exchange and routing_key have 255 bytes at most"));
+        return Err(ApiError::bad_request(
+            "exchange and routing_key must be at most 255 bytes long",
+        ));
     }
     Ok(PutMessage {
         exchange: exchange.into(),

@@ -1,4 +1,5 @@
-//! `message_stats` and the `*_details` beside counters and lengths, as RabbitMQ shows them.
+//! Builds `message_stats`, and the `*_details` objects that hold the rate and samples of a counter
+//! or queue length, in RabbitMQ's format.
 
 use super::App;
 use crate::counters::{
@@ -11,8 +12,8 @@ use crate::samples::{History, Range, Subject};
 use leveret_engine::view::{ExchangeTotals, MessageStats};
 use serde_json::{Map, Value, json};
 
-/// The counters of a node, a queue or a channel, with their rates.
-// rabbitmq: the whole object is absent until there was activity, then a group appears as a whole
+/// Returns the message counters of a node, vhost, queue or channel, with their rates.
+// rabbitmq: a group of counters is absent until one of them is non-zero
 pub(super) fn of_messages(
     app: &App,
     subject: &Subject,
@@ -23,7 +24,7 @@ pub(super) fn of_messages(
     let mut shown = Map::new();
     app.samples.with(subject, |history| {
         let (published, delivered) = values.split_at(PUBLISHED.len());
-        // A queue confirms and returns nothing; that is told of exchanges and channels.
+        // Queues report only `publish`; confirms and returns are counted per channel and exchange.
         let names = if matches!(subject, Subject::Queue(_)) { 1 } else { PUBLISHED.len() };
         let range = query.ranges.messages;
         put_group(
@@ -37,7 +38,7 @@ pub(super) fn of_messages(
     shown
 }
 
-/// The counters of an exchange, with their rates.
+/// Returns the counters of an exchange, with their rates.
 pub(super) fn of_exchange(
     app: &App,
     totals: &ExchangeTotals,
@@ -67,43 +68,44 @@ fn put_group(
     }
 }
 
-/// Puts `message_stats` into an object, unless nothing has happened.
+/// Inserts `message_stats` into `object`, unless it is empty.
 pub(super) fn put(object: &mut Value, stats: Map<String, Value>) {
     if let (Some(object), false) = (object.as_object_mut(), stats.is_empty()) {
         object.insert("message_stats".to_owned(), Value::Object(stats));
     }
 }
 
-/// Puts the details of `messages` and its like beside them.
+/// Inserts `messages_details` and the details of the other queue lengths.
 pub(super) fn put_lengths(app: &App, object: &mut Value, subject: &Subject, query: &ListQuery) {
     put_details(app, object, subject, (&LENGTHS, LENGTHS_AT), query.ranges.lengths);
 }
 
-/// Puts the details of what comes and goes beside it.
+/// Inserts the details of the churn counters.
 pub(super) fn put_churn(app: &App, object: &mut Value, query: &ListQuery) {
     put_details(app, object, &Subject::Node, (&CHURN, CHURN_AT), query.ranges.messages);
 }
 
-/// Puts since when nothing has happened in an object; what is not known longer is idle since now.
+/// Inserts the time of the object's last change, or the current time if it has not been sampled
+/// yet.
 // rabbitmq: idle_since
 pub(super) fn put_idle(app: &App, object: &mut Value, subject: &Subject) {
     let since = app.samples.idle_since(subject).unwrap_or_else(|| app.propose.now());
     object["idle_since"] = json!(rfc3339(since));
 }
 
-/// Puts the details of a vhost's bytes beside them.
+/// Inserts the details of a vhost's byte counters.
 pub(super) fn put_vhost_bytes(app: &App, object: &mut Value, subject: &Subject, query: &ListQuery) {
     put_details(app, object, subject, (&BYTES, VHOST_BYTES_AT), query.ranges.data);
 }
 
-/// Puts the details of a connection's bytes beside them.
+/// Inserts the details of a connection's byte counters.
 pub(super) fn put_bytes(app: &App, object: &mut Value, subject: &Subject, query: &ListQuery) {
     put_details(app, object, subject, (&BYTES, 0), query.ranges.data);
-    // Nothing here has reductions.
+    // Reductions exist only in Erlang; the out-of-range index yields 0.
     put_details(app, object, subject, (&["reductions"], usize::MAX), query.ranges.data);
 }
 
-/// Puts the details of what the disk has to do beside it.
+/// Inserts the details of the disk read and write counters.
 pub(super) fn put_disk(app: &App, object: &mut Value, query: &ListQuery) {
     put_details(app, object, &Subject::Node, (&DISK, DISK_AT), query.ranges.messages);
 }

@@ -1,5 +1,5 @@
-//! What tools ask of a broker's inside: feature flags, deprecated features, memory by use, the
-//! statistics' reset, logging in by form. RabbitMQ's shapes around what there is here.
+//! Node internals in RabbitMQ's formats: feature flags, deprecated features, the memory breakdown,
+//! statistics reset, authentication attempts and form login.
 
 use super::{Answer, App, no_content, reply};
 use crate::caller::Caller;
@@ -18,7 +18,7 @@ use leveret_engine::topology::Topology;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// RabbitMQ 3.13's feature flags for what there is here. They cannot be turned off.
+/// The RabbitMQ 3.13 feature flags that leveret reports. They cannot be disabled.
 const FEATURE_FLAGS: [&str; 22] = [
     "classic_mirrored_queue_version",
     "classic_queue_type_delivery_support",
@@ -69,13 +69,13 @@ pub(super) async fn enable_feature_flag(Path(name): Path<String>, caller: Caller
     Err(ApiError::bad_request("unsupported"))
 }
 
-/// A feature that RabbitMQ deprecates, and whether the topology makes use of it.
+/// A feature that RabbitMQ deprecates, with a test for whether the topology uses it.
 struct Deprecated {
     name: &'static str,
     is_used: fn(&Topology) -> bool,
 }
 
-/// All of them are permitted: what any RabbitMQ since 3.8 kept is kept.
+/// All deprecated features are permitted: leveret supports what any RabbitMQ since 3.8 supports.
 const DEPRECATED: [Deprecated; 5] = [
     Deprecated { name: "classic_queue_mirroring", is_used: mirrors },
     Deprecated { name: "global_qos", is_used: never },
@@ -135,7 +135,7 @@ pub(super) async fn deprecated_features_used(
     query.reply(app.read(used))
 }
 
-/// A node's memory as `/nodes?memory=true` and the like show it.
+/// Returns the memory breakdown for `/nodes/NAME?memory=true` and `/nodes/NAME/memory`.
 pub(super) fn memory_of(app: &App) -> Value {
     let memory = Memory::of(app);
     let mut fields = memory.fields(|bytes| bytes);
@@ -172,13 +172,13 @@ pub(super) async fn memory_relative(
     app.known_node(&name)?;
     let memory = Memory::of(&app);
     let total = memory.rss.max(1);
-    // rabbitmq: what is there at all is at least one part of a hundred
+    // rabbitmq: rounds up, so any non-zero use is at least 1%
     let mut fields = memory.fields(|bytes| (bytes * 100).div_ceil(total).min(100));
     fields.insert("total".to_owned(), json!(100));
     reply(json!({"memory": fields}))
 }
 
-/// The memory of Erlang's tables, of which there are none.
+/// Returns the memory of Erlang's ETS tables, which is always 0.
 pub(super) async fn tables(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -197,7 +197,7 @@ pub(super) async fn rebalance(State(app): State<App>, caller: Caller) -> Answer 
     no_content()
 }
 
-/// Forgets the samples; the counters themselves are the broker's and never go down.
+/// Discards the rate samples on all nodes. The counters themselves are never reset.
 pub(super) async fn reset(State(app): State<App>, asked: Asked, caller: Caller) -> Answer {
     caller.administrator()?;
     app.elsewhere(&caller, &asked).await;
@@ -230,11 +230,11 @@ pub(super) async fn start_vhost(
     if !app.has_node(&node) {
         return Err(ApiError::bad_request(format!("Unknown node: {node}")));
     }
-    // A vhost runs as long as it exists.
+    // A vhost is always running, so there is nothing to start.
     no_content()
 }
 
-/// How many logins there were by each protocol.
+/// Returns the number of authentication attempts per protocol.
 // rabbitmq: rabbit_mgmt_wm_auth_attempts
 pub(super) async fn login_attempts(
     State(app): State<App>,
@@ -255,7 +255,7 @@ pub(super) async fn login_attempts(
     query.reply(app.registry.login_counts().iter().map(show).collect())
 }
 
-/// By address and user nobody counts, as in RabbitMQ unless it is told to.
+/// Returns an empty list: attempts are not tracked by source, which is also RabbitMQ's default.
 pub(super) async fn login_sources(
     State(app): State<App>,
     Path(name): Path<String>,
@@ -277,7 +277,7 @@ pub(super) async fn forget_login_attempts(
     no_content()
 }
 
-/// A login as a form has it.
+/// The fields of the login form.
 #[derive(Deserialize)]
 pub(super) struct Login {
     #[serde(default)]
@@ -299,7 +299,7 @@ pub(super) async fn login(
     }))
 }
 
-/// The page forgets its token by itself; there is nothing to forget here.
+/// Does nothing: the server keeps no session, and the client discards its own token.
 pub(super) async fn logout() -> Answer {
     no_content()
 }

@@ -1,4 +1,4 @@
-//! `/users`, `/whoami` and the hashing of passwords.
+//! `/users`, `/whoami` and password hashing.
 
 use super::{Answer, App, no_content};
 use crate::body::Fields;
@@ -16,7 +16,7 @@ pub(super) async fn whoami(caller: Caller, query: ListQuery) -> Answer {
     query.reply_one(&show_caller(&caller))
 }
 
-/// Who somebody is, as far as it concerns that person.
+/// Returns the caller's name and tags.
 pub(super) fn show_caller(caller: &Caller) -> Value {
     let user = caller.user();
     json!({"name": &*user.name, "tags": tags(user), "is_internal_user": user.grant.is_none()})
@@ -65,7 +65,7 @@ pub(super) async fn put(
     app.put(&caller, Command::PutUser(spec)).await
 }
 
-/// The hash of the password that a body gives, if it gives one.
+/// Hashes the body's `password`, if it has one.
 pub(super) async fn new_hash(app: &App, fields: &Fields) -> Result<Option<PasswordHash>, ApiError> {
     Ok(match fields.text("password")? {
         Some(password) => Some(app.hashing.hash(password).await),
@@ -73,8 +73,10 @@ pub(super) async fn new_hash(app: &App, fields: &Fields) -> Result<Option<Passwo
     })
 }
 
-/// What a body makes a user, and `made` of its password. Neither password nor hash is a user who cannot log in with one.
-/// A hash without an algorithm was made with `hashed_with`.
+/// Parses a user from a request body.
+///
+/// `made` is the hash of the body's plaintext password. `hashed_with` is the algorithm of a
+/// `password_hash` that names none. A user with neither field cannot log in with a password.
 // rabbitmq: rabbit_auth_backend_internal put_user
 pub(super) fn spec(
     name: &str,
@@ -108,7 +110,7 @@ fn algorithm(fields: &Fields, default: HashAlgorithm) -> Result<HashAlgorithm, A
         .ok_or_else(|| ApiError::bad_request(format!("unknown hashing algorithm: {name}")))
 }
 
-/// Whether a user has this password. Says nothing of what the user may do, nor from where.
+/// Checks a user's password. Ignores the user's tags, permissions and loopback restriction.
 pub(super) async fn authenticate(State(app): State<App>, caller: Caller, fields: Fields) -> Answer {
     caller.administrator()?;
     let (name, password) = (fields.needed_text("name")?, fields.needed_text("password")?);
@@ -142,7 +144,7 @@ pub(super) async fn bulk_delete(State(app): State<App>, caller: Caller, fields: 
     }
     for name in fields.words("users")?.unwrap_or_default() {
         match app.propose(&caller, Command::DeleteUser { name }).await {
-            // rabbitmq: whoever is not there is as good as deleted
+            // rabbitmq: users that do not exist are ignored
             Ok(_) | Err(BrokerError::NoSuchRecord { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -165,7 +167,7 @@ fn tags(user: &User) -> Vec<&str> {
     user.tags.iter().map(|tag| &**tag).collect()
 }
 
-/// The limits of a user by their names in the API.
+/// Returns the limits of a user, keyed by their API names.
 pub(super) fn limits(user: &User) -> Value {
     let mut limits = serde_json::Map::new();
     let all = [("max-connections", user.max_connections), ("max-channels", user.max_channels)];

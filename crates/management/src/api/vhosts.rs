@@ -1,4 +1,4 @@
-//! `/vhosts`.
+//! `/vhosts`: lists, creates, deletes and protects virtual hosts.
 
 use super::{Answer, App, no_content, stats};
 use crate::body::Fields;
@@ -30,7 +30,7 @@ pub(super) async fn list(
     query.reply_with(rows, others)
 }
 
-/// The vhosts that the caller knows of, with what goes on in them on this node.
+/// Returns the vhosts that the caller may list, with this node's statistics.
 pub(super) fn known(app: &App, caller: &Caller, query: &ListQuery) -> Vec<Value> {
     let rows: Vec<_> = app.read(|topology| {
         let visible = topology.vhosts().filter(|vhost| caller.knows_of(topology, vhost.name()));
@@ -40,7 +40,7 @@ pub(super) fn known(app: &App, caller: &Caller, query: &ListQuery) -> Vec<Value>
     rows.into_iter().map(|row| with_messages(app, row, &totals, query)).collect()
 }
 
-/// Adds what other nodes have in the vhosts.
+/// Adds the peers' statistics to the vhosts in `rows`.
 fn add(rows: &mut [Value], mut others: Others) -> Others {
     let parts = std::mem::take(&mut others.parts).into_iter().map(|part| match part {
         Value::Array(vhosts) => vhosts,
@@ -74,7 +74,7 @@ pub(super) async fn one(
     Ok(others.mark(query.reply_one(&row[0])?))
 }
 
-/// What all nodes have together.
+/// The vhost fields that are merged across all nodes.
 const ADDED: [&str; 12] = [
     "messages",
     "messages_details",
@@ -90,7 +90,8 @@ const ADDED: [&str; 12] = [
     "cluster_state",
 ];
 
-/// A vhost and the queues whose messages are to be counted when the topology is no longer held.
+/// A vhost's name, JSON and queues. The queues' messages are counted after the topology lock is
+/// released.
 type Row = (Arc<str>, Value, Vec<QueueId>);
 
 fn row(vhost: &Vhost, node: &str) -> Row {
@@ -161,8 +162,8 @@ pub(super) async fn put(
     Ok(answer)
 }
 
-/// Whoever creates a vhost may use it: the command that says so. Users of tokens bring their permissions along, and the
-/// broker needs none.
+/// Returns the command that grants a vhost's creator full access. Returns `None` for token users,
+/// whose permissions come from the token, and for the operator account.
 // rabbitmq: rabbit_vhost put_vhost, seen with 3.10 and 4.3
 pub(super) fn creators_access(user: &User, vhost: &str) -> Option<Command> {
     if user.operator || user.grant.is_some() {
@@ -178,7 +179,7 @@ pub(super) fn creators_access(user: &User, vhost: &str) -> Option<Command> {
     }))
 }
 
-/// A vhost as the command that would make it.
+/// Returns the spec that would recreate the vhost.
 fn spec(vhost: &Vhost) -> VhostSpec {
     let info = vhost.info();
     VhostSpec {
@@ -190,13 +191,13 @@ fn spec(vhost: &Vhost) -> VhostSpec {
     }
 }
 
-/// Whether a vhost is protected from deletion; `None` if there is none.
+/// Returns whether a vhost is protected from deletion, or `None` if it does not exist.
 pub(super) fn is_protected(topology: &Topology, name: &str) -> Option<bool> {
     topology.vhost(name).map(|vhost| vhost.info().protected)
 }
 
-/// The vhost that a body describes. What it does not name is empty, in a vhost that had it, too; its queues are then of
-/// the `default` type.
+/// Parses a vhost from a request body. Omitted fields are cleared, even on an existing vhost; an
+/// omitted queue type becomes `default`.
 // rabbitmq: seen with 3.10 and 4.3
 pub(super) fn described(
     name: &str,

@@ -1,4 +1,4 @@
-//! What the query does to a list.
+//! Tests of list filtering, sorting, pagination and merging.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn names(value: &Value) -> Vec<&str> {
     items.iter().map(|item| item["name"].as_str().unwrap()).collect()
 }
 
-/// A row that counts how often one is shown.
+/// A row that counts its conversions to JSON.
 struct Counted<'a>(Value, &'a std::cell::Cell<usize>);
 
 impl Row for Counted<'_> {
@@ -163,7 +163,7 @@ fn a_page_of_several_nodes_is_the_page_of_one_with_all_their_items() {
             let items = value.as_array().or_else(|| value["items"].as_array()).unwrap();
             items.iter().map(|item| item.get("messages").unwrap_or(item).clone()).collect()
         };
-        // Equals come in any order.
+        // Compare the sort keys, because ties can be in any order.
         assert_eq!(order(&joined), order(&one), "{query:?}");
         assert_eq!(joined.get("filtered_count"), one.get("filtered_count"));
         assert_eq!(joined.get("total_count"), one.get("total_count"));

@@ -1,5 +1,5 @@
-//! The cluster as a node knows it: `leveret_cluster_*`, which a node that is alone has none of, and what RabbitMQ tells of
-//! the whole cluster, `rabbitmq_cluster_*`.
+//! Cluster metrics: `leveret_cluster_*`, which a standalone broker omits, and RabbitMQ's
+//! cluster-wide `rabbitmq_cluster_*`.
 
 use super::Wanted;
 use super::page::{Kind, Page, labels};
@@ -9,10 +9,10 @@ use leveret_engine::Exchange;
 use leveret_engine::topology::Vhost;
 use leveret_engine::view::LeaderView;
 
-/// What is counted of an exchange.
+/// Computes a metric value for an exchange.
 type Count = fn(&Vhost, &Exchange) -> usize;
 
-/// Vhosts and exchanges, as far as they are wanted.
+/// Adds the selected cluster-wide vhost and exchange metrics.
 pub(super) fn topology(state: &State, wanted: &Wanted, page: &mut Page) {
     if wanted.has_of_cluster("vhost_status") {
         let vhosts: Vec<_> = read(&*state.registry, |topology| {
@@ -71,33 +71,37 @@ pub(super) fn put(state: &State, page: &mut Page) {
         return;
     }
     for (name, help, n) in [
-        ("leveret_cluster_nodes", "Nodes of the cluster", members.len() as u64),
-        ("leveret_cluster_nodes_up", "Nodes that are heard of", count(|one| one.is_running())),
-        ("leveret_cluster_voters", "Nodes that vote", count(|one| one.votes)),
+        ("leveret_cluster_nodes", "Number of cluster members", members.len() as u64),
+        (
+            "leveret_cluster_nodes_up",
+            "Members that are up or draining",
+            count(|one| one.is_running()),
+        ),
+        ("leveret_cluster_voters", "Members that are Raft voters", count(|one| one.votes)),
         (
             "leveret_cluster_leads_agreement",
-            "Whether this node leads what is agreed on",
+            "1 if this node is the Raft leader, otherwise 0",
             count(|one| one.here && one.leads_agreement),
         ),
         (
             "leveret_cluster_feature_level",
-            "The cluster feature level that this node has applied",
+            "Cluster feature level that this node has applied",
             u64::from(state.cluster.feature_level()),
         ),
         (
             "leveret_cluster_in_service",
-            "Whether this node serves clients",
+            "1 if this node is ready to serve clients, otherwise 0",
             u64::from(state.cluster.trouble().is_none()),
         ),
     ] {
         page.gauge(name, help, n);
     }
     queues(state, page);
-    let help = "What operators were told, as this node has learned it";
+    let help = "Cluster events that this node has observed";
     page.counters("leveret_cluster_notices_total", help, "event", &state.cluster.notices());
 }
 
-/// The queues that this node leads, and their mirrors.
+/// Adds the metrics of queue leadership, and of the followers of queues that this node leads.
 fn queues(state: &State, page: &mut Page) {
     let mut ids = Vec::new();
     state.registry.with_topology(&mut |topology| {
@@ -124,12 +128,20 @@ fn queues(state: &State, page: &mut Page) {
     }
     for (name, help, n) in [
         ("leveret_cluster_queues_led", "Queues that this node leads", led),
-        ("leveret_cluster_queues_leaderless", "Queues that nobody leads", leaderless),
-        ("leveret_cluster_mirrors", "Mirrors of the queues that this node leads", mirrors),
-        ("leveret_cluster_mirrors_in_sync", "Mirrors that have everything", in_sync),
+        (
+            "leveret_cluster_queues_leaderless",
+            "Queues in the cluster that have no leader",
+            leaderless,
+        ),
+        ("leveret_cluster_mirrors", "Followers of the queues that this node leads", mirrors),
+        (
+            "leveret_cluster_mirrors_in_sync",
+            "Online, in-sync followers of the queues that this node leads",
+            in_sync,
+        ),
         (
             "leveret_cluster_queues_without_mirror_in_sync",
-            "Queues that this node leads, of which no mirror has everything",
+            "Replicated queues led by this node that have no online, in-sync follower",
             alone,
         ),
     ] {

@@ -1,4 +1,4 @@
-//! Figures of what went through exchanges, and into and out of queues: of each pair for the pages that tell of single objects.
+//! Message flow metrics per exchange and queue pair, and per channel and exchange or queue.
 
 use super::Wanted;
 use super::page::{Figure, Page, labels};
@@ -79,12 +79,12 @@ const CHANNEL_QUEUE: [Figure<MessageStats>; 7] = [
     ),
 ];
 
-/// RabbitMQ has the name of a process here.
+/// Returns the value of the `channel` label. RabbitMQ uses an Erlang process ID.
 pub(super) fn channel_name(channel: ChannelKey) -> String {
     format!("{}.{}", channel.connection, channel.number)
 }
 
-/// All that is wanted of them.
+/// Adds the selected flow metrics.
 pub(super) fn put(state: &State, wanted: &Wanted, totals: &Totals, page: &mut Page) {
     if !wanted.tells_each() {
         page.of(&QUEUE_EXCHANGE, &totals.routed);
@@ -102,7 +102,7 @@ pub(super) fn put(state: &State, wanted: &Wanted, totals: &Totals, page: &mut Pa
     channels(state, wanted, page);
 }
 
-/// What each channel has counted.
+/// Adds the selected per-channel flow metrics.
 fn channels(state: &State, wanted: &Wanted, page: &mut Page) {
     const FAMILIES: [&str; 3] =
         ["channel_exchange_metrics", "channel_queue_metrics", "channel_queue_exchange_metrics"];
@@ -150,7 +150,7 @@ fn sees(wanted: &Wanted, routed: &RoutedTotals) -> bool {
     wanted.sees_vhost(&routed.vhost) && wanted.sees_queue(&routed.queue)
 }
 
-/// Figures of what was counted, each with its labels.
+/// Adds `figures` with one series per labelled item.
 fn put_each<T>(figures: &[Figure<T>], counted: impl Iterator<Item = (String, T)>, page: &mut Page) {
     let (labels, counted): (Vec<String>, Vec<T>) = counted.unzip();
     page.put(figures, &counted, Some(&labels));

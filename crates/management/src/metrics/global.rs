@@ -1,4 +1,4 @@
-//! What went through the node since its start, by protocol and by type of queue: `rabbitmq_global_*`.
+//! `rabbitmq_global_*`: message counters since the node started, by protocol and queue type.
 
 use super::page::{Figure, Kind, Page, labels};
 use crate::State;
@@ -6,7 +6,7 @@ use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
 use leveret_engine::view::{MessageStats, Totals};
 use leveret_engine::{DeathReason, Deaths};
 
-/// What everything came over: AMQP 0-9-1.
+/// The `protocol` label. All traffic is AMQP 0-9-1.
 const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
 
 const PUBLISHED: [Figure<MessageStats>; 6] = [
@@ -15,7 +15,7 @@ const PUBLISHED: [Figure<MessageStats>; 6] = [
         "Total number of messages received from publishers",
         |m| m.publish,
     ),
-    // Counted when they are answered, which is a moment later.
+    // Counted when the confirm is sent, slightly after the message is received.
     Figure::counter(
         "global_messages_received_confirm_total",
         "Total number of messages received from publishers expecting confirmations",
@@ -105,7 +105,7 @@ pub(super) fn put(state: &State, totals: &Totals, page: &mut Page) {
 }
 
 fn delivered(totals: &Totals, page: &mut Page) {
-    // rabbitmq: a client that waits for a direct reply has a queue of this type
+    // rabbitmq: direct reply-to consumers count under this queue type
     let replies = MessageStats { deliver_no_ack: totals.replies, ..MessageStats::default() };
     let kinds = QueueKind::ALL.map(QueueKind::module).into_iter().chain(["rabbit_volatile_queue"]);
     let all: Vec<_> = totals.delivered.into_iter().chain([replies]).collect();
@@ -150,7 +150,7 @@ fn of_deaths(deaths: &Deaths) -> [(&'static str, &'static str); 2] {
     [("queue_type", deaths.kind.module()), ("dead_letter_strategy", strategy)]
 }
 
-/// Errors of RabbitMQ's stream protocol.
+/// The error names of RabbitMQ's stream protocol.
 const STREAM_ERRORS: [&str; 17] = [
     "access_refused",
     "authentication_failure",
@@ -171,7 +171,8 @@ const STREAM_ERRORS: [&str; 17] = [
     "vhost_access_failure",
 ];
 
-/// The stream protocol is not spoken, so its figures are 0; RabbitMQ's dashboard of streams asks for them.
+/// Adds the stream protocol error counters, which RabbitMQ's stream dashboard queries. They are
+/// always 0, because the protocol is not supported.
 fn streams(page: &mut Page) {
     for error in STREAM_ERRORS {
         let help = "Total number of errors of the stream protocol";

@@ -1,4 +1,4 @@
-//! Figures of the node itself: what comes and goes, what it uses, its disk, its logins and what it agrees on.
+//! Node metrics: churn, resource use, disk I/O, authentication attempts and Raft.
 
 use super::Wanted;
 use super::page::{Figure, Kind, Page, labels};
@@ -47,7 +47,7 @@ const LIMITS: [Figure<Resources>; 3] = [
     ),
 ];
 
-/// A group commit is one write, and what is read back are chunks.
+/// A write operation is a group commit, and a read operation is a chunk read.
 const DISK: [Figure<StoreView>; 8] = [
     Figure::counter("io_read_ops_total", "Total number of I/O read operations", |s| s.chunk_reads),
     Figure::counter("io_read_bytes_total", "Total number of I/O bytes read", |s| {
@@ -92,7 +92,7 @@ const LOGINS: [Figure<LoginCounts>; 3] = [
     ),
 ];
 
-/// Agreement on topology is the one group of Raft that there is: RabbitMQ's is called so.
+/// The labels of RabbitMQ's metadata store, used for the metadata Raft group, leveret's only one.
 const GROUP: [(&str, &str); 2] = [("module", "rabbit_khepri"), ("ra_system", "coordination")];
 
 const AGREEMENT: [Figure<AgreementView>; 7] = [
@@ -118,7 +118,7 @@ const AGREEMENT: [Figure<AgreementView>; 7] = [
     ),
 ];
 
-/// The names that these had before RabbitMQ 4.2.
+/// The Raft metrics under the names they had before RabbitMQ 4.2.
 const AGREEMENT_BEFORE: [Figure<AgreementView>; 6] = [
     Figure::counter("raft_term_total", "Current Raft term number", |a| a.term),
     Figure::gauge("raft_log_snapshot_index", "Raft log snapshot index", |a| a.snapshot),
@@ -133,7 +133,7 @@ const AGREEMENT_BEFORE: [Figure<AgreementView>; 6] = [
     ),
 ];
 
-/// The families of the node that are wanted.
+/// Adds the selected node metric groups.
 pub(super) fn put(state: &State, wanted: &Wanted, totals: &Totals, page: &mut Page) {
     if wanted.has("connection_churn_metrics") {
         page.of(&CHURN, totals);
@@ -164,7 +164,7 @@ pub(super) fn put(state: &State, wanted: &Wanted, totals: &Totals, page: &mut Pa
     }
 }
 
-/// What belongs to no family: how much there is now, sockets and alarms.
+/// Adds the metrics that belong to no group: object counts, sockets and alarms.
 pub(super) fn process(state: &State, totals: &Totals, page: &mut Page) {
     let sockets = state.node.resources().sockets_total;
     for (name, help, n) in [
@@ -206,7 +206,7 @@ pub(super) fn identity(state: &State, endpoint: &str, page: &mut Page) {
     ]);
     let help = "RabbitMQ & Erlang/OTP version info";
     page.lines(Kind::Untyped, "rabbitmq_build_info", help, [(build, 1)]);
-    // Every panel of RabbitMQ's dashboards multiplies by this one series.
+    // Every panel of RabbitMQ's dashboards joins on this series.
     let cluster = node.cluster_name();
     let identity = labels(&[
         ("rabbitmq_node", node.name()),

@@ -1,5 +1,7 @@
-//! Figures of queues, channels, connections and exchanges: of single ones for the pages that ask for them, of all together
-//! for the page that does not. What only goes up is there not summed but counted, so that it does not go down with an object.
+//! Metrics of queues, channels, exchanges and connections, per object or aggregated.
+//!
+//! Aggregated gauges are sums over the objects. Aggregated counters come from node-wide totals, so
+//! they do not decrease when an object is deleted.
 
 use super::flows::channel_name;
 use super::page::{Figure, Kind, Page, labels};
@@ -12,7 +14,7 @@ use leveret_engine::view::{ChannelView, ConnectionView, MessageStats, QueueFigur
 use leveret_engine::{QueueCounts, QueueResidence};
 use std::sync::Arc;
 
-/// A queue, what it holds, and where.
+/// A snapshot of one queue's statistics.
 struct Queue {
     meta: Arc<QueueMeta>,
     figures: QueueFigures,
@@ -21,7 +23,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// What a transient queue has is gone after a restart, whatever the publisher wished.
+    /// Returns `n`, or 0 for a non-durable queue, which loses its messages on restart whatever
+    /// their delivery mode.
     fn persistent(&self, n: u64) -> u64 {
         if self.meta.durable { n } else { 0 }
     }
@@ -206,7 +209,7 @@ const EXCHANGE: [Figure<MessageStats>; 4] = [
     ),
 ];
 
-/// What went through connections.
+/// The traffic counters of one connection, or of all.
 #[derive(Clone, Copy)]
 struct Traffic {
     received_bytes: u64,
@@ -244,7 +247,7 @@ const CONNECTION: [Figure<Traffic>; 2] = [
 const CONNECTION_CHANNELS: [Figure<ConnectionView>; 1] =
     [Figure::gauge("connection_channels", "Channels on a connection", |c| u64::from(c.channels))];
 
-/// All that is wanted of them.
+/// Adds the selected object metrics.
 pub(super) fn put(state: &State, wanted: &Wanted, totals: &Totals, page: &mut Page) {
     queues(state, wanted, totals, page);
     channels(state, wanted, page);
@@ -306,7 +309,7 @@ fn find_queues(state: &State, wanted: &Wanted, all: bool) -> Vec<Queue> {
     queues
 }
 
-/// What is on disk, and since when messages wait.
+/// Adds the queues' disk metrics and, per object, the age of their oldest message.
 fn where_they_are(state: &State, queues: &[Queue], labels: Option<&[String]>, page: &mut Page) {
     let segments = queues.iter().map(|queue| queue.residence.segments);
     let help = "Total number of stream segment files";
@@ -325,7 +328,7 @@ fn where_they_are(state: &State, queues: &[Queue], labels: Option<&[String]>, pa
     page.put(&QUEUE_DISK, &residences, Some(labels));
     let now = state.propose.now();
     let ages = queues.iter().map(|queue| age_seconds(queue.figures.oldest_ready, now));
-    let help = "Age of the oldest ready message";
+    let help = "Age of the oldest ready message in the queue";
     page.lines(Kind::Gauge, OLDEST, help, labels.iter().cloned().zip(ages));
 }
 

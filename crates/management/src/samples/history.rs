@@ -1,20 +1,21 @@
-//! Rates and samples out of one object's history, in RabbitMQ's shape.
+//! Computes rates and sample lists from one object's history, in RabbitMQ's format.
 
 use super::Point;
 use serde_json::{Map, Value, json};
 use std::collections::VecDeque;
 
-/// Samples of one answer, at most: as many as there are rounds, with room for finer steps.
+/// Maximum number of samples per value in a response. This exceeds the number of rounds, to allow
+/// finer steps.
 const SAMPLES_SHOWN_MAX: u64 = 1000;
 
-/// Which samples are asked for: how far back, and in which steps, in milliseconds.
+/// The requested samples: how far back and at what interval, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) age_ms: u64,
     pub(crate) step_ms: u64,
 }
 
-/// What is known of an object's past.
+/// The retained samples of one object.
 pub(crate) struct History<'a> {
     rounds: &'a VecDeque<u64>,
     points: Option<&'a VecDeque<Point>>,
@@ -25,7 +26,8 @@ impl<'a> History<'a> {
         Self { rounds, points }
     }
 
-    /// The `*_details` of the value with this index: the rate and, where asked for, samples.
+    /// Returns the `*_details` object of the value at `index`: its rate, and its samples if `range`
+    /// is given.
     pub(crate) fn details(&self, index: usize, range: Option<Range>) -> Value {
         let mut fields = Map::new();
         fields.insert("rate".to_owned(), json!(self.rate(index)));
@@ -35,7 +37,7 @@ impl<'a> History<'a> {
         Value::Object(fields)
     }
 
-    /// Per second, between the last two rounds.
+    /// Returns the change per second between the last two rounds.
     fn rate(&self, index: usize) -> f64 {
         let mut rounds = self.rounds.iter().rev();
         let (Some(&last), Some(&before)) = (rounds.next(), rounds.next()) else { return 0.0 };
@@ -45,7 +47,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// The value as it was; `None` before the object's first sample.
+    /// Returns the value at `time`, or `None` before the object's first sample.
     fn at(&self, time: u64, index: usize) -> Option<u64> {
         let points = self.points?;
         let after = points.partition_point(|point| point.at <= time);
@@ -71,7 +73,7 @@ impl<'a> History<'a> {
     }
 }
 
-/// Lengths also fall.
+/// Returns a rate, which is negative if a queue length has fallen.
 fn per_second(now: u64, then: u64, ms: u64) -> f64 {
     if ms == 0 { 0.0 } else { (now as f64 - then as f64) * 1000.0 / ms as f64 }
 }

@@ -1,4 +1,4 @@
-//! The alarms of peers that block this node's publishers.
+//! Tests of peer alarms that block this node's publishers.
 
 use super::*;
 use leveret_engine::view::PeerAlarm;

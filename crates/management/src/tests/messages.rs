@@ -1,4 +1,4 @@
-//! Publishing and getting by hand, and what tools ask of a broker's inside.
+//! Tests of publishing and getting messages over HTTP, and of the node status routes.
 
 use crate::fake::Fake;
 use axum::http::StatusCode;
@@ -165,7 +165,7 @@ async fn rates_and_samples_come_from_rounds() {
     assert_eq!(stats["publish"], 60);
     assert_eq!(stats["publish_details"]["rate"], 10.0);
     assert_eq!(stats["publish_details"]["samples"][1], json!({"sample": 10, "timestamp": 5000}));
-    assert_eq!(queue["messages_details"], json!({"rate": 10.0}), "no samples were asked for");
+    assert_eq!(queue["messages_details"], json!({"rate": 10.0}), "no samples were requested");
     let overview = fake.get("/api/overview").await;
     assert_eq!(overview["queue_totals"]["messages_details"]["rate"], 10.0);
     fake.call("DELETE", "/api/reset", None).await;

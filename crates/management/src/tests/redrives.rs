@@ -1,4 +1,4 @@
-//! Moving messages by hand: what is asked for reaches the broker, and what is wrong is named.
+//! Tests of redrive and message import requests, and of their validation.
 
 use crate::fake::Fake;
 use axum::http::StatusCode;
@@ -47,8 +47,12 @@ async fn what_cannot_be_redriven_is_refused() {
         (json!({"queue": "dead"}), 400, "[{key_missing,vhost}]"),
         (json!({"vhost": "/", "queue": "none"}), 404, "queue_not_found"),
         (json!({"vhost": "/", "queue": "dead", "to": "none"}), 404, "queue_not_found"),
-        (json!({"vhost": "/", "queue": "dead", "to": "dead"}), 400, "to is the queue itself"),
-        (json!({"vhost": "/", "queue": "dead", "rate": 0}), 400, "rate is at least 1, not 0"),
+        (
+            json!({"vhost": "/", "queue": "dead", "to": "dead"}),
+            400,
+            "the target queue must differ from the source queue",
+        ),
+        (json!({"vhost": "/", "queue": "dead", "rate": 0}), 400, "rate must be at least 1, got 0"),
     ] {
         let reply = fake.call("POST", PATH, Some(body.clone())).await;
         assert_eq!(
@@ -58,7 +62,7 @@ async fn what_cannot_be_redriven_is_refused() {
         );
     }
     let reply = fake.call("POST", PATH, Some(json!({"vhost": "/", "que": "dead"}))).await;
-    assert!(reply.body["reason"].as_str().unwrap().starts_with("there is no field que"));
+    assert!(reply.body["reason"].as_str().unwrap().starts_with("unknown field que"));
     assert!(fake.redrives.lock().unwrap().is_empty());
 }
 

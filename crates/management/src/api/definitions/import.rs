@@ -1,5 +1,7 @@
-//! A definitions document on its way in. It is carried out on a copy of the topology first, so that a mistake anywhere in
-//! it leaves everything as it was. An entry that finds its object in place is left alone.
+//! Imports a definitions document.
+//!
+//! The document is first applied to a copy of the topology (a dry run), so an invalid entry
+//! anywhere leaves the broker unchanged. Queues and exchanges that already exist are not modified.
 
 use super::is_reserved;
 use crate::api::{App, links, policies, users, vhosts};
@@ -22,10 +24,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use tokio::task::spawn_blocking;
 
-/// Changes that an import has under way at once.
+/// Maximum number of commands that an import has in flight.
 const TOGETHER: usize = 256;
 
-/// The sections of a document in the order in which they come in.
+/// The sections of a document, in import order.
 // rabbitmq: rabbit_definitions apply_defs
 const SECTIONS: [(&str, Reader); 10] = [
     ("users", Rehearsal::user),
@@ -40,17 +42,18 @@ const SECTIONS: [(&str, Reader); 10] = [
     ("global_parameters", |_, entry| global_parameter(entry)),
 ];
 
-/// Turns an entry of a section into commands.
+/// Converts one entry of a section into commands.
 type Reader = fn(&Rehearsal, &Fields) -> Result<Vec<Command>, ApiError>;
 
-/// What a section asks for.
+/// The commands that one section produces.
 pub(super) struct Section {
     name: &'static str,
-    /// The first commands of all entries, then the second ones, and so on: an entry's own build on one another.
+    /// `rounds[n]` holds the nth command of every entry. An entry's commands depend on each other,
+    /// so the rounds run in sequence.
     rounds: Vec<Vec<Command>>,
 }
 
-/// Takes in a document that a user has given. Entries that name no vhost are in `vhost`.
+/// Imports a document on behalf of `user`. Entries without a vhost go to `vhost`.
 pub(super) async fn take_in(
     app: &App,
     user: &Arc<User>,
@@ -60,7 +63,7 @@ pub(super) async fn take_in(
     hash_passwords(app, &mut document).await;
     let copier = app.read(Topology::copier);
     let (acting, vhost) = (Arc::clone(user), vhost.map(Arc::from));
-    // A large document takes a while, in which clients are served.
+    // A large document takes a while, so the dry run is kept off the async workers.
     let default = app.node.default_queue_type();
     let rehearse = move || Rehearsal::new(copier(), acting, vhost, default).run(&document);
     let rehearsed = spawn_blocking(rehearse);
@@ -75,7 +78,10 @@ pub(super) async fn take_in(
                 if done.is_empty() {
                     return error;
                 }
-                error.after(&format!("in {name}; taken in before: {}", done.join(", ")))
+                error.after(&format!(
+                    "in section {name}; sections already imported: {}",
+                    done.join(", ")
+                ))
             })?;
         }
         done.push(name);
@@ -83,7 +89,7 @@ pub(super) async fn take_in(
     Ok(())
 }
 
-/// Puts hashes where a document has passwords in the clear.
+/// Replaces plaintext passwords in the document with hashes.
 async fn hash_passwords(app: &App, document: &mut Fields) {
     let users = document.0.get_mut("users").and_then(Value::as_array_mut);
     for user in users.into_iter().flatten().filter_map(Value::as_object_mut) {
@@ -98,7 +104,7 @@ async fn hash_passwords(app: &App, document: &mut Fields) {
     }
 }
 
-/// Proposes what does not build on one another, and so may share writes to disk.
+/// Proposes independent commands concurrently, so that they can share disk writes.
 async fn propose_all(app: &App, user: &Arc<str>, commands: Vec<Command>) -> Result<(), ApiError> {
     let propose = |command: Command| app.propose.propose(command.by(user));
     let mut commands = commands.into_iter().peekable();
@@ -110,17 +116,17 @@ async fn propose_all(app: &App, user: &Arc<str>, commands: Vec<Command>) -> Resu
     Ok(())
 }
 
-/// A document on its way through a copy of the topology.
+/// Applies a document to a copy of the topology.
 pub(super) struct Rehearsal {
-    /// What the entries so far have made of the copy.
+    /// The copy, with all earlier entries applied.
     topology: Topology,
-    /// Who gives the document.
+    /// The user who imports the document.
     user: Arc<User>,
-    /// The vhost of entries that name none.
+    /// The vhost for entries that do not specify one.
     vhost: Option<Arc<str>>,
-    /// The type of queues in vhosts that say none.
+    /// The default queue type for vhosts that do not specify one.
     default_queue_type: Option<QueueKind>,
-    /// How the document's passwords are hashed where it does not say so.
+    /// The hashing algorithm for users that do not specify one.
     hashed_with: HashAlgorithm,
 }
 
@@ -135,12 +141,12 @@ impl Rehearsal {
         Self { topology, user, vhost, default_queue_type, hashed_with }
     }
 
-    /// What the documents have made of the topology.
+    /// Returns the topology with the documents applied.
     pub(super) fn into_topology(self) -> Topology {
         self.topology
     }
 
-    /// What the document asks for, all of which fits what is there.
+    /// Validates the document against the copy, and returns the commands that import it.
     pub(super) fn run(&mut self, document: &Fields) -> Result<Vec<Section>, ApiError> {
         let version = document.get("rabbit_version").and_then(Value::as_str);
         self.hashed_with = default_algorithm(version);
@@ -153,20 +159,21 @@ impl Rehearsal {
                         rounds.push(Vec::new());
                     }
                     match self.topology.apply(&command, Timestamp(0)) {
-                        // rabbitmq: as 3.10. 4.3 refuses them, also in its own files: these have the bindings of exclusive
-                        // queues, not the queues.
+                        // rabbitmq: as 3.10. 4.3 rejects such bindings, even in its own exports,
+                        // which contain the bindings of exclusive queues but not the queues.
                         Err(BrokerError::NotFound(missing))
                             if matches!(command, Command::Bind(_)) =>
                         {
-                            tracing::warn!("a binding is left out: there is no {missing}");
+                            tracing::warn!("skipping imported binding: {missing} does not exist");
                         }
-                        // LavinMQ's shovels may lead to a web server, and nothing is run by them here.
+                        // LavinMQ's shovels can target an HTTP server. Shovels do not run here, so
+                        // an invalid one is skipped.
                         Err(BrokerError::Validation(reason))
                             if links::without_effect(&command).is_some() =>
                         {
                             let component = entry.needed_text("component")?;
                             let name = entry.needed_text("name")?;
-                            tracing::warn!("the {component} '{name}' is left out: {reason}");
+                            tracing::warn!("skipping imported {component} '{name}': {reason}");
                         }
                         applied => {
                             applied.map_err(refused)?;
@@ -188,7 +195,7 @@ impl Rehearsal {
             users::spec(name, entry, None, self.hashed_with).map_err(|error| error.with_term())?;
         let says_none = entry.get("password").is_none() && entry.get("password_hash").is_none();
         let mut commands = vec![if says_none && self.topology.user(name).is_some() {
-            // rabbitmq: takes the password away, so that nobody logs in as this user any more
+            // rabbitmq: clears the password, which locks the user out
             Command::SetUserTags { name: spec.name, tags: spec.tags }
         } else {
             Command::PutUser(spec)
@@ -209,13 +216,13 @@ impl Rehearsal {
         match (entry.text("vhost")?, &self.vhost) {
             (Some(name), _) => Ok(name.into()),
             (None, Some(name)) => Ok(Arc::clone(name)),
-            (None, None) => Err(ApiError::bad_request("an entry does not name its vhost")),
+            (None, None) => Err(ApiError::bad_request("an entry has no vhost field")),
         }
     }
 
     fn vhost(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
         let name = entry.needed_text("name")?;
-        // Newer files have the description inside `metadata`, older ones beside the name.
+        // Newer files have the description inside `metadata`, older ones at the top level.
         let mut all = match entry.get("metadata") {
             Some(Value::Object(metadata)) => metadata.clone(),
             _ => Map::new(),
@@ -304,7 +311,7 @@ impl Rehearsal {
             "exchange" => Destination::Exchange(name),
             _ => Destination::Queue(name),
         };
-        // The default exchange is bound to every queue by itself.
+        // Bindings of the default exchange are implicit.
         if source.is_empty() {
             return Ok(Vec::new());
         }
@@ -318,7 +325,7 @@ impl Rehearsal {
     }
 }
 
-/// Waits for all of them; the first failure counts.
+/// Waits for all futures and returns the first error, if any.
 async fn all(
     mut waiting: Vec<BoxFuture<'_, Result<Outcome, BrokerError>>>,
 ) -> Result<(), BrokerError> {
@@ -337,8 +344,8 @@ async fn all(
     result
 }
 
-/// What a document asks for and the broker refuses is the document's mistake.
-// rabbitmq: rabbit_definitions, errors of AMQP with their names
+/// Maps a broker error during an import to 400, since the document is at fault.
+// rabbitmq: rabbit_definitions prefixes AMQP errors with their names
 fn refused(error: BrokerError) -> ApiError {
     match error {
         BrokerError::NotFound(_) | BrokerError::NoSuchRecord { .. } => {
@@ -351,7 +358,7 @@ fn refused(error: BrokerError) -> ApiError {
     }
 }
 
-/// The entries of a section; an absent one has none.
+/// Returns the entries of a section, or an empty list if the section is absent.
 fn entries(document: &Fields, section: &str) -> Result<Vec<Fields>, ApiError> {
     let wrong = || ApiError::bad_request(format!("{section} is not a list of objects"));
     match document.get(section) {
@@ -366,7 +373,7 @@ fn entries(document: &Fields, section: &str) -> Result<Vec<Fields>, ApiError> {
 
 fn global_parameter(entry: &Fields) -> Result<Vec<Command>, ApiError> {
     let name = entry.needed_text("name")?;
-    // rabbitmq: the identity of another cluster is not taken over
+    // rabbitmq: another cluster's ID is not imported
     if name == "internal_cluster_id" {
         return Ok(Vec::new());
     }
@@ -374,7 +381,8 @@ fn global_parameter(entry: &Fields) -> Result<Vec<Command>, ApiError> {
     Ok(vec![Command::PutGlobalParameter { name: name.into(), value }])
 }
 
-/// Whether the hashes of a file are of the time before RabbitMQ said how it hashes.
+/// Returns the hashing algorithm that a file implies. RabbitMQ before 3.6 used MD5 and did not name
+/// the algorithm.
 fn default_algorithm(rabbit_version: Option<&str>) -> HashAlgorithm {
     let Some(version) = rabbit_version else { return HashAlgorithm::default() };
     let mut parts = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));

@@ -1,4 +1,5 @@
-//! Health checks that look at the copies of queues: whether this node can be stopped, and whether all queues are led.
+//! Health checks on queue replicas: whether this node can be stopped safely, and whether every
+//! queue has a leader.
 
 use super::{App, failed, ok};
 use crate::api::{Answer, reply};
@@ -12,10 +13,10 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Queues that are named in one answer, at most.
+/// Maximum number of queues listed in one response.
 const NAMED_MAX: usize = 1000;
 
-/// The durable queues that `keep` keeps, with their copies.
+/// Returns the durable queues whose replicas match `keep`.
 fn queues(app: &App, keep: impl Fn(&QueueMeta, &CopiesView) -> bool) -> Vec<Arc<QueueMeta>> {
     let mut queues: Vec<_> = app.read(|topology| {
         let all = topology.vhosts().flat_map(|vhost| vhost.queues());
@@ -42,7 +43,7 @@ fn answer(reason: &str, queues: &[Arc<QueueMeta>]) -> Answer {
     failed(reason, json!({"queues": shown}))
 }
 
-/// This node, and all of them; `None` if it is alone.
+/// Returns this node and all cluster members, or `None` unless there are at least two.
 fn here(app: &App) -> Option<(MemberView, Vec<MemberView>)> {
     let members = app.cluster.members();
     let own = members.iter().find(|member| member.here).cloned()?;
@@ -57,14 +58,13 @@ fn has_majority(kind: QueueKind) -> bool {
     matches!(kind, QueueKind::Quorum | QueueKind::Stream)
 }
 
-/// Whether what is agreed on, or a queue, loses its majority when this node stops.
+/// Fails if stopping this node would cost the Raft group, a quorum queue or a stream its majority.
 pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> Answer {
     let Some((own, members)) = here(&app) else { return alone() };
     let voters = members.iter().filter(|member| member.votes);
     let left = voters.clone().filter(|voter| voter.is_running() && !voter.here).count();
     if own.votes && left <= voters.count() / 2 {
-        let reason =
-            "the cluster's nodes would lose their majority if the target node is shut down";
+        let reason = "the cluster would lose its Raft majority if the target node is shut down";
         return failed(reason, json!({"queues": []}));
     }
     let critical = queues(&app, |queue, view| {
@@ -78,7 +78,7 @@ pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> 
     answer(reason, &critical)
 }
 
-/// Whether a mirrored queue that this node leads has no other copy in sync.
+/// Fails if this node leads a mirrored queue that has no online, in-sync mirror.
 pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller) -> Answer {
     let Some((own, _)) = here(&app) else { return alone() };
     let critical = queues(&app, |queue, view| {
@@ -93,13 +93,13 @@ pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller
     answer("There are classic mirrored queues without online synchronised mirrors", &critical)
 }
 
-/// Queues that nobody leads, of a vhost and with names that fit a pattern.
+/// Fails if a quorum queue or stream has no leader. The path may filter by vhost and name pattern.
 pub(super) async fn leaderless(
     State(app): State<App>,
     Path(path): Path<HashMap<String, String>>,
     _caller: Caller,
 ) -> Answer {
-    // rabbitmq: a vhost that is not there has no queues, and what is no expression fits none
+    // rabbitmq: an unknown vhost has no queues, and an invalid pattern matches none
     let pattern = path.get("pattern").map(|text| Pattern::new(text).ok());
     let found = queues(&app, |queue, view| {
         has_majority(queue.kind)

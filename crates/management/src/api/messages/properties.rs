@@ -1,4 +1,4 @@
-//! Message properties between JSON and the bytes in which messages carry them.
+//! Converts message properties between JSON and their AMQP encoding.
 
 use crate::body::Fields;
 use crate::error::ApiError;
@@ -6,8 +6,8 @@ use crate::json;
 use leveret_engine::view::{Properties, PropertiesWriter, Table};
 use serde_json::{Map, Value, json};
 
-/// The properties as JSON; those that are not set are absent.
-// rabbitmq: no properties at all are an empty list
+/// Converts encoded properties to JSON, omitting those that are not set.
+// rabbitmq: a message without properties has an empty list
 pub(in crate::api) fn show(bytes: &[u8]) -> Value {
     let properties = Properties::new(bytes);
     let mut fields = Map::new();
@@ -43,11 +43,11 @@ pub(in crate::api) fn show(bytes: &[u8]) -> Value {
     if fields.is_empty() { json!([]) } else { Value::Object(fields) }
 }
 
-/// The property bytes of what a body asks for; names that are no property are passed over.
+/// Encodes the `properties` field of a request body. Unknown keys are ignored.
 pub(super) fn read(fields: &Fields) -> Result<Vec<u8>, ApiError> {
     let given = match fields.get("properties") {
         Some(Value::Object(given)) => given,
-        // Erlang cannot tell an empty object from an empty list, and shows the latter.
+        // RabbitMQ renders an empty object as an empty list, and clients send that back.
         Some(Value::Array(values)) if values.is_empty() => &Map::new(),
         _ => return Err(ApiError::bad_request("properties is not an object")),
     };
