@@ -2,14 +2,12 @@
 
 mod bindings;
 mod connections;
-mod copies;
 mod definitions;
 mod delayed;
 mod exchanges;
 mod federation;
 mod health;
 mod limits;
-mod links;
 mod messages;
 mod node;
 mod parameters;
@@ -18,6 +16,8 @@ mod policies;
 mod queue_actions;
 mod queues;
 mod redrives;
+mod replicas;
+mod shovels;
 mod stats;
 mod status;
 mod users;
@@ -25,7 +25,7 @@ mod vhosts;
 
 use crate::State;
 use crate::audit;
-use crate::caller::{Caller, exists, read};
+use crate::caller::{Caller, check_exists, read};
 use crate::error::ApiError;
 use axum::Router;
 use axum::extract::Request;
@@ -47,10 +47,10 @@ use tower::util::MapRequest;
 type App = Arc<State>;
 
 /// The return type of handlers.
-type Answer = Result<Response, ApiError>;
+type ApiResult = Result<Response, ApiError>;
 
+pub use definitions::dry_run_definitions;
 pub(crate) use definitions::import_bytes as import_definitions;
-pub use definitions::rehearse_definitions;
 pub use messages::message_json;
 pub use node::PLUGINS;
 pub use policies::WARNING;
@@ -59,26 +59,26 @@ pub(crate) fn router(state: App) -> Router {
     let api: Router = Router::new()
         .merge(broker_routes())
         .merge(object_routes())
-        .merge(people_routes())
+        .merge(user_routes())
         .merge(policy_routes())
-        .merge(own_routes())
+        .merge(leveret_routes())
         .merge(health::routes())
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .fallback(async || ApiError::not_found())
         .layer(from_fn(options))
-        .layer(from_fn(well_formed))
+        .layer(from_fn(check_path_encoding))
         .with_state(state);
     // The trailing slash must be removed before routing.
-    let api = MapRequest::new(api, without_last_slash);
+    let api = MapRequest::new(api, strip_trailing_slash);
     // These layers wrap the nested router, so they see the full path including `/api`.
     Router::new()
         .nest_service("/api", api)
         .layer(from_fn(audit::log))
-        .layer(map_response(for_this_caller_only))
+        .layer(map_response(add_security_headers))
 }
 
 /// Adds headers that forbid MIME sniffing and caching of API responses.
-async fn for_this_caller_only(mut response: Response) -> Response {
+async fn add_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, no-store"));
@@ -87,7 +87,7 @@ async fn for_this_caller_only(mut response: Response) -> Response {
 
 /// Strips a trailing slash from the path. Flower, for example, requests `/api/queues/`.
 // rabbitmq: cowboy treats both as the same path
-fn without_last_slash(mut request: Request) -> Request {
+fn strip_trailing_slash(mut request: Request) -> Request {
     let uri = request.uri();
     let Some(path) = uri.path().strip_suffix('/').filter(|path| !path.is_empty()) else {
         return request;
@@ -101,23 +101,23 @@ fn without_last_slash(mut request: Request) -> Request {
 
 /// Turns the 405 response to an OPTIONS request into a 200, keeping its `Allow` header.
 async fn options(request: Request, next: Next) -> Response {
-    let asked = request.method() == Method::OPTIONS;
+    let is_options = request.method() == Method::OPTIONS;
     let mut response = next.run(request).await;
-    if asked && response.status() == StatusCode::METHOD_NOT_ALLOWED {
+    if is_options && response.status() == StatusCode::METHOD_NOT_ALLOWED {
         *response.status_mut() = StatusCode::OK;
     }
     response
 }
 
 /// Redirects `/api` to the API reference page.
-async fn to_description() -> Response {
+async fn redirect_to_reference() -> Response {
     // The location is relative, so it also works behind a path prefix.
     (StatusCode::MOVED_PERMANENTLY, [(LOCATION, "api/index.html")]).into_response()
 }
 
 /// Rejects a path with a malformed percent escape (400) or invalid UTF-8 (404).
 // rabbitmq: cowboy returns 400 for a malformed escape
-async fn well_formed(request: Request, next: Next) -> Response {
+async fn check_path_encoding(request: Request, next: Next) -> Response {
     let path = request.uri().path().as_bytes();
     let is_hex = |at: usize| path.get(at).is_some_and(u8::is_ascii_hexdigit);
     let mut escapes = path.iter().enumerate().filter(|(_, byte)| **byte == b'%');
@@ -132,7 +132,7 @@ async fn well_formed(request: Request, next: Next) -> Response {
 
 fn broker_routes() -> Router<App> {
     Router::new()
-        .route("/", get(to_description))
+        .route("/", get(redirect_to_reference))
         .route("/overview", get(node::overview))
         .route("/nodes", get(node::list))
         .route("/nodes/{name}", get(node::one))
@@ -156,11 +156,11 @@ fn broker_routes() -> Router<App> {
         .route("/auth/hash_password/{password}", get(users::hash_password))
         .route(
             "/auth/attempts/{node}",
-            get(status::login_attempts).delete(status::forget_login_attempts),
+            get(status::login_attempts).delete(status::reset_login_attempts),
         )
         .route(
             "/auth/attempts/{node}/source",
-            get(status::login_sources).delete(status::forget_login_attempts),
+            get(status::login_sources).delete(status::reset_login_attempts),
         )
         .route("/definitions", get(definitions::export).post(definitions::import))
         .route("/all-configuration", get(definitions::export).post(definitions::import))
@@ -232,7 +232,7 @@ fn object_routes() -> Router<App> {
         )
 }
 
-fn people_routes() -> Router<App> {
+fn user_routes() -> Router<App> {
     Router::new()
         .route("/users", get(users::list))
         .route("/users/without-permissions", get(users::without_permissions))
@@ -288,8 +288,8 @@ fn policy_routes() -> Router<App> {
             "/parameters/{component}/{vhost}/{name}",
             get(parameters::one).put(parameters::put).delete(parameters::delete),
         )
-        .route("/shovels", get(links::shovels))
-        .route("/shovels/{vhost}", get(links::shovels_in))
+        .route("/shovels", get(shovels::shovels))
+        .route("/shovels/{vhost}", get(shovels::shovels_in))
         .route("/federation-links", get(federation::list))
         .route("/federation-links/{vhost}", get(federation::list_in))
         .route("/global-parameters", get(parameters::globals))
@@ -300,35 +300,35 @@ fn policy_routes() -> Router<App> {
 }
 
 /// Routes that RabbitMQ does not have.
-fn own_routes() -> Router<App> {
+fn leveret_routes() -> Router<App> {
     Router::new()
         .route("/leveret/authenticate", post(users::authenticate))
-        .route("/leveret/redrives", get(redrives::list).post(redrives::begin))
+        .route("/leveret/redrives", get(redrives::list).post(redrives::start))
         .route("/leveret/redrives/{id}", get(redrives::one).delete(redrives::cancel))
         .route("/leveret/queues/{vhost}/{name}/messages", get(messages::peek).post(redrives::put))
         .route("/leveret/exchanges/{vhost}/{name}/delayed", get(delayed::list))
         .route("/leveret/exchanges/{vhost}/{name}/delayed/{id}", delete(delayed::cancel))
-        .route("/leveret/queues/{vhost}/{name}/leader", post(queue_actions::lead))
+        .route("/leveret/queues/{vhost}/{name}/leader", post(queue_actions::transfer_leadership))
         .route("/leveret/queues/{vhost}/{name}/promote", post(queue_actions::promote))
         .route(
             "/leveret/replicas/on/{node}",
-            post(queue_actions::grow_and_tell).delete(queue_actions::shrink_and_tell),
+            post(queue_actions::grow_with_results).delete(queue_actions::shrink_with_results),
         )
 }
 
 /// Returns a 200 response with a JSON body.
-fn reply(value: serde_json::Value) -> Answer {
+fn reply(value: serde_json::Value) -> ApiResult {
     Ok(axum::Json(value).into_response())
 }
 
 /// Returns 201 if the object was created, or 204 if it already existed.
-fn put_reply(created: bool) -> Answer {
+fn put_reply(created: bool) -> ApiResult {
     let status = if created { StatusCode::CREATED } else { StatusCode::NO_CONTENT };
     Ok(status.into_response())
 }
 
 /// Returns 201 or 204 according to the outcome of a command.
-fn outcome_reply(outcome: &Outcome) -> Answer {
+fn outcome_reply(outcome: &Outcome) -> ApiResult {
     put_reply(match outcome {
         Outcome::Put { created }
         | Outcome::ExchangeDeclared { created }
@@ -338,7 +338,7 @@ fn outcome_reply(outcome: &Outcome) -> Answer {
     })
 }
 
-fn no_content() -> Answer {
+fn no_content() -> ApiResult {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -349,33 +349,33 @@ impl State {
     }
 
     /// Fails with 404 unless `name` is this node.
-    fn known_node(&self, name: &str) -> Result<(), ApiError> {
+    fn check_local_node(&self, name: &str) -> Result<(), ApiError> {
         if name == self.node.name() { Ok(()) } else { Err(ApiError::not_found()) }
     }
 
     /// Returns whether `name` is this node or another member of its cluster.
     fn has_node(&self, name: &str) -> bool {
-        name == self.node.name() || self.other_node(name).is_some()
+        name == self.node.name() || self.find_peer(name).is_some()
     }
 
     /// Returns the cluster member called `name`, unless it is this node.
-    fn other_node(&self, name: &str) -> Option<MemberView> {
+    fn find_peer(&self, name: &str) -> Option<MemberView> {
         self.cluster.members().into_iter().find(|member| !member.here && *member.name == *name)
     }
 
     /// Checks that the caller may see the vhost's objects, then runs `f` with the topology.
-    fn look<R>(
+    fn read_vhost<R>(
         &self,
         caller: &Caller,
         vhost: &str,
         f: impl FnOnce(&Topology) -> R,
     ) -> Result<R, ApiError> {
-        self.read(|topology| caller.look_into(topology, vhost).map(|()| f(topology)))
+        self.read(|topology| caller.check_objects_visible(topology, vhost).map(|()| f(topology)))
     }
 
     /// Fails with 404 if the vhost does not exist. Does not check permissions.
-    fn check_there(&self, vhost: &str) -> Result<(), ApiError> {
-        self.read(|topology| exists(topology, vhost))
+    fn check_vhost_exists(&self, vhost: &str) -> Result<(), ApiError> {
+        self.read(|topology| check_exists(topology, vhost))
     }
 
     /// Proposes a command and attributes it to the caller in events.
@@ -384,12 +384,12 @@ impl State {
     }
 
     /// Proposes a command that creates or updates an object, and returns 201 or 204.
-    async fn put(&self, caller: &Caller, command: Command) -> Answer {
+    async fn put(&self, caller: &Caller, command: Command) -> ApiResult {
         outcome_reply(&self.propose(caller, command).await?)
     }
 
     /// Proposes a command that deletes an object, and returns 204, or 404 if it did not exist.
-    async fn remove(&self, caller: &Caller, command: Command) -> Answer {
+    async fn remove(&self, caller: &Caller, command: Command) -> ApiResult {
         match self.propose(caller, command).await? {
             Outcome::Deleted { existed: false } | Outcome::Unbound { existed: false } => {
                 Err(ApiError::not_found())

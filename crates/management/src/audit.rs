@@ -5,7 +5,7 @@
 //! if their login fails.
 
 use crate::Client;
-use crate::caller::{Proven, credentials};
+use crate::caller::{AuthenticatedUser, credentials};
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
@@ -19,17 +19,18 @@ pub(crate) async fn log(mut request: Request, next: Next) -> Response {
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
     let client = request.extensions().get::<Client>().map(Client::to_string).unwrap_or_default();
-    let said = credentials(request.headers()).map(|(name, _)| name).ok();
-    let proven = Proven::default();
-    request.extensions_mut().insert(proven.clone());
+    let claimed_name = credentials(request.headers()).map(|(name, _)| name).ok();
+    let authenticated = AuthenticatedUser::default();
+    request.extensions_mut().insert(authenticated.clone());
     let response = next.run(request).await;
     let status = response.status().as_u16();
-    let user = proven.user().map(name);
+    let user = authenticated.user().map(name);
     // An unauthenticated request may still have claimed a user name.
-    let claimed = said.as_deref().filter(|said| user.is_none() && !said.is_empty());
+    let claimed =
+        claimed_name.as_deref().filter(|claimed_name| user.is_none() && !claimed_name.is_empty());
     let login_refused = response.status() == StatusCode::UNAUTHORIZED && claimed.is_some();
-    let only_looks = matches!(method, Method::GET | Method::HEAD | Method::OPTIONS);
-    if only_looks && !login_refused {
+    let is_read_only = matches!(method, Method::GET | Method::HEAD | Method::OPTIONS);
+    if is_read_only && !login_refused {
         return response;
     }
     if response.status().is_success() {

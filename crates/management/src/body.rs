@@ -20,7 +20,7 @@ const BODY_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// An oversized body is read and discarded up to this size. A client that is still sending does not
 /// read the response, and would otherwise see only a closed connection.
-const DROPPED_BYTES_MAX: usize = 1024 * 1024 * 1024;
+const DISCARD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Reads a body of at most `bytes_max` bytes. Returns `None` if it is larger or truncated.
 async fn read(mut body: Body, bytes_max: usize) -> Option<Vec<u8>> {
@@ -30,7 +30,7 @@ async fn read(mut body: Body, bytes_max: usize) -> Option<Vec<u8>> {
         received += data.len();
         if received <= bytes_max {
             bytes.extend_from_slice(&data);
-        } else if received <= DROPPED_BYTES_MAX {
+        } else if received <= DISCARD_BYTES_MAX {
             bytes = Vec::new();
         } else {
             return None;
@@ -116,7 +116,7 @@ impl Fields {
     }
 
     /// Fails if any of the keys is missing. The error lists all missing keys.
-    pub(crate) fn need(&self, keys: &[&str]) -> Result<(), ApiError> {
+    pub(crate) fn require(&self, keys: &[&str]) -> Result<(), ApiError> {
         let missing: Vec<String> = keys
             .iter()
             .filter(|key| !self.0.contains_key(**key))
@@ -138,8 +138,8 @@ impl Fields {
     }
 
     /// Returns a required string field.
-    pub(crate) fn needed_text(&self, key: &str) -> Result<&str, ApiError> {
-        self.need(&[key])?;
+    pub(crate) fn required_text(&self, key: &str) -> Result<&str, ApiError> {
+        self.require(&[key])?;
         self.text(key)?.ok_or_else(|| ApiError::bad_request(format!("{key} is not a string: null")))
     }
 
@@ -183,20 +183,20 @@ impl Fields {
     }
 
     /// Fails if `arguments` contains a `null`.
-    pub(crate) fn refuse_null_arguments(&self) -> Result<(), ApiError> {
-        self.get("arguments").map_or(Ok(()), json::refuse_null)
+    pub(crate) fn reject_null_arguments(&self) -> Result<(), ApiError> {
+        self.get("arguments").map_or(Ok(()), json::reject_null)
     }
 
     /// Returns a list of strings, given as a JSON array or as a comma-separated string.
-    pub(crate) fn words(&self, key: &str) -> Result<Option<Vec<Arc<str>>>, ApiError> {
+    pub(crate) fn string_list(&self, key: &str) -> Result<Option<Vec<Arc<str>>>, ApiError> {
         let wrong = |value: &Value| {
             ApiError::bad_request(format!("{key} is not a list of strings: {value}"))
         };
         match self.get(key) {
             None => Ok(None),
             Some(Value::String(text)) => {
-                let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
-                Ok(Some(words.map(Arc::from).collect()))
+                let string_list = text.split(',').map(str::trim).filter(|word| !word.is_empty());
+                Ok(Some(string_list.map(Arc::from).collect()))
             }
             Some(Value::Array(values)) => values
                 .iter()
@@ -217,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_body_has_no_fields_and_a_list_is_no_body() {
+    fn empty_body_is_accepted_and_non_object_is_rejected() {
         assert!(fields("  \n").0.is_empty());
         assert!(Fields::parse(b"[]").is_err());
         assert!(Fields::parse(b"{").is_err());
     }
 
     #[tokio::test]
-    async fn a_file_is_found_in_a_form() {
+    async fn extracts_file_from_multipart_form() {
         let mut headers = HeaderMap::new();
         headers.insert(header::CONTENT_TYPE, "multipart/form-data; boundary=b".parse().unwrap());
         let form = b"--b\r\nContent-Disposition: form-data; name=\"x\"\r\n\r\n1\r\n--b\r\n\
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_old_tools_send_is_understood() {
+    fn accepts_booleans_numbers_and_lists_as_strings() {
         let body = fields(r#"{"a":"true","b":false,"n":"7","m":8,"t":"x, y","l":["z"],"u":null}"#);
         assert!(body.flag("a").unwrap());
         assert!(!body.flag("b").unwrap());
@@ -243,18 +243,18 @@ mod tests {
         assert_eq!(body.integer("n").unwrap(), Some(7));
         assert_eq!(body.integer("m").unwrap(), Some(8));
         assert_eq!(body.integer("u").unwrap(), None);
-        assert_eq!(body.words("t").unwrap().unwrap(), [Arc::from("x"), Arc::from("y")]);
-        assert_eq!(body.words("l").unwrap().unwrap(), [Arc::from("z")]);
+        assert_eq!(body.string_list("t").unwrap().unwrap(), [Arc::from("x"), Arc::from("y")]);
+        assert_eq!(body.string_list("l").unwrap().unwrap(), [Arc::from("z")]);
         for bad in ["t", "m"] {
             assert!(body.flag(bad).is_err());
         }
         assert!(body.integer("t").is_err());
-        assert!(body.words("m").is_err());
+        assert!(body.string_list("m").is_err());
     }
 
     #[test]
-    fn all_that_is_missing_is_named() {
-        let error = fields(r#"{"a":1}"#).need(&["a", "b", "c"]).unwrap_err();
+    fn error_lists_all_missing_keys() {
+        let error = fields(r#"{"a":1}"#).require(&["a", "b", "c"]).unwrap_err();
         assert_eq!(error, ApiError::bad_request("[{key_missing,b},{key_missing,c}]"));
     }
 }

@@ -1,7 +1,7 @@
 //! Authenticates HTTP requests and authorises them by user tag and vhost permissions.
 
+use crate::aggregate;
 use crate::error::ApiError;
-use crate::others;
 use crate::{Client, State};
 use axum::extract::FromRequestParts;
 use axum::http::header::AUTHORIZATION;
@@ -23,9 +23,9 @@ const MANAGEMENT: &str = "management";
 /// A slot for the authenticated user, which may differ from the name that the request claims. The
 /// audit middleware puts it into the request extensions, and [`Caller`] fills it.
 #[derive(Clone, Default)]
-pub(crate) struct Proven(Arc<OnceLock<Arc<User>>>);
+pub(crate) struct AuthenticatedUser(Arc<OnceLock<Arc<User>>>);
 
-impl Proven {
+impl AuthenticatedUser {
     pub(crate) fn user(&self) -> Option<&User> {
         self.0.get().map(|user| &**user)
     }
@@ -42,13 +42,13 @@ impl FromRequestParts<Arc<State>> for Caller {
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Self, ApiError> {
         let user = match parts.extensions.get() {
             Some(Client::Trusted) => Arc::new(User::operator()),
-            Some(Client::Node(_)) => named(state, &parts.headers)?,
+            Some(Client::Node(_)) => forwarded_user(state, &parts.headers)?,
             _ => {
                 let (name, password) = credentials(&parts.headers)?;
                 return Self::log_in(state, &parts.extensions, &name, &password);
             }
         };
-        Self::proved(user, &parts.extensions)
+        Self::admit(user, &parts.extensions)
     }
 }
 
@@ -76,13 +76,13 @@ impl Caller {
                 ApiError::login_failed("Not_Authorized")
             }
         })?;
-        Self::proved(user, extensions)
+        Self::admit(user, extensions)
     }
 
     /// Records the authenticated user for the audit log, and checks for a management tag.
-    fn proved(user: Arc<User>, extensions: &Extensions) -> Result<Self, ApiError> {
-        if let Some(Proven(proven)) = extensions.get() {
-            proven.get_or_init(|| Arc::clone(&user));
+    fn admit(user: Arc<User>, extensions: &Extensions) -> Result<Self, ApiError> {
+        if let Some(AuthenticatedUser(slot)) = extensions.get() {
+            slot.get_or_init(|| Arc::clone(&user));
         }
         let caller = Self { user };
         if caller.has_any(&[ADMINISTRATOR, MONITORING, POLICYMAKER, MANAGEMENT]) {
@@ -93,9 +93,9 @@ impl Caller {
 }
 
 /// Returns the user that a peer has already authenticated and names in the request headers.
-fn named(state: &State, headers: &HeaderMap) -> Result<Arc<User>, ApiError> {
-    let Some(name) = others::user_of(headers) else { return Ok(Arc::new(User::operator())) };
-    if let Some(scopes) = others::scopes_of(headers) {
+fn forwarded_user(state: &State, headers: &HeaderMap) -> Result<Arc<User>, ApiError> {
+    let Some(name) = aggregate::user_of(headers) else { return Ok(Arc::new(User::operator())) };
+    if let Some(scopes) = aggregate::scopes_of(headers) {
         // A token user is unrelated to an internal user of the same name.
         let (grant, tags) = Grant::of(scopes.split_whitespace(), None);
         return Ok(Arc::new(User::of_token(name.into(), tags, grant)));
@@ -138,7 +138,7 @@ impl Caller {
         tags.iter().any(|tag| self.user.has_tag(tag))
     }
 
-    fn need(&self, tags: &[&str], reason: &str) -> Result<(), ApiError> {
+    fn require_any_tag(&self, tags: &[&str], reason: &str) -> Result<(), ApiError> {
         if self.has_any(tags) { Ok(()) } else { Err(ApiError::not_allowed(reason)) }
     }
 
@@ -152,99 +152,119 @@ impl Caller {
     }
 
     /// Requires the `administrator` tag.
-    pub(crate) fn administrator(&self) -> Result<(), ApiError> {
-        self.need(&[ADMINISTRATOR], "Not administrator user")
+    pub(crate) fn require_administrator(&self) -> Result<(), ApiError> {
+        self.require_any_tag(&[ADMINISTRATOR], "Not administrator user")
     }
 
     /// Requires the `monitoring` or `administrator` tag.
-    pub(crate) fn monitor(&self) -> Result<(), ApiError> {
-        self.need(&[ADMINISTRATOR, MONITORING], "Not monitor user")
+    pub(crate) fn require_monitoring(&self) -> Result<(), ApiError> {
+        self.require_any_tag(&[ADMINISTRATOR, MONITORING], "Not monitor user")
     }
 
     /// Requires the `monitoring` or `administrator` tag, unless the caller is `user`.
     // rabbitmq: seen with 4.3
-    pub(crate) fn monitor_or(&self, user: &str) -> Result<(), ApiError> {
+    pub(crate) fn require_monitoring_or_self(&self, user: &str) -> Result<(), ApiError> {
         if *self.user.name == *user {
             return Ok(());
         }
-        self.need(&[ADMINISTRATOR, MONITORING], NO_OBJECT)
+        self.require_any_tag(&[ADMINISTRATOR, MONITORING], NOT_AUTHORISED)
     }
 
     /// Requires the `policymaker` or `administrator` tag.
-    pub(crate) fn policymaker(&self) -> Result<(), ApiError> {
-        self.need(&[ADMINISTRATOR, POLICYMAKER], NO_OBJECT)
+    pub(crate) fn require_policymaker(&self) -> Result<(), ApiError> {
+        self.require_any_tag(&[ADMINISTRATOR, POLICYMAKER], NOT_AUTHORISED)
     }
 
     /// Requires the `policymaker` or `administrator` tag, and access to the vhost.
-    pub(crate) fn policymaker_of(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
-        self.policymaker()?;
-        self.let_in(topology, vhost)
+    pub(crate) fn require_policymaker_in(
+        &self,
+        topology: &Topology,
+        vhost: &str,
+    ) -> Result<(), ApiError> {
+        self.require_policymaker()?;
+        self.require_vhost_access(topology, vhost)
     }
 
     /// Requires permissions in the vhost. Administrators need none to read.
     // rabbitmq: seen with 3.10 and 4.3
-    fn let_in(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
-        if self.sees(topology, vhost) { Ok(()) } else { Err(no_entry()) }
+    fn require_vhost_access(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
+        if self.can_list_objects(topology, vhost) { Ok(()) } else { Err(hidden_vhost()) }
     }
 
     /// Returns whether the caller has permissions in the vhost.
-    pub(crate) fn may_enter(&self, topology: &Topology, vhost: &str) -> bool {
+    pub(crate) fn has_permissions_in(&self, topology: &Topology, vhost: &str) -> bool {
         topology.check_vhost(&self.user, vhost).is_ok()
     }
 
     /// Returns whether the caller may list the objects in the vhost.
     // rabbitmq: seen with 3.10 and 4.3
-    pub(crate) fn sees(&self, topology: &Topology, vhost: &str) -> bool {
-        self.is_administrator() || self.may_enter(topology, vhost)
+    pub(crate) fn can_list_objects(&self, topology: &Topology, vhost: &str) -> bool {
+        self.is_administrator() || self.has_permissions_in(topology, vhost)
     }
 
     /// Returns whether the caller may list the vhost itself. The `monitoring` tag reveals every
     /// vhost, but not its contents.
     // rabbitmq: seen with 3.10 and 4.3
-    pub(crate) fn knows_of(&self, topology: &Topology, vhost: &str) -> bool {
-        self.is_monitor() || self.may_enter(topology, vhost)
+    pub(crate) fn can_list_vhost(&self, topology: &Topology, vhost: &str) -> bool {
+        self.is_monitor() || self.has_permissions_in(topology, vhost)
     }
 
     /// Fails if the vhost does not exist or the caller may not list its objects.
-    pub(crate) fn look_into(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
-        exists(topology, vhost)?;
-        self.let_in(topology, vhost)
+    pub(crate) fn check_objects_visible(
+        &self,
+        topology: &Topology,
+        vhost: &str,
+    ) -> Result<(), ApiError> {
+        check_exists(topology, vhost)?;
+        self.require_vhost_access(topology, vhost)
     }
 
     /// Fails if the vhost does not exist or the caller may not list it.
     // rabbitmq: seen with 4.3, for consumers and limits
-    pub(crate) fn look_at(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
-        exists(topology, vhost)?;
-        if self.knows_of(topology, vhost) { Ok(()) } else { Err(no_entry()) }
+    pub(crate) fn check_vhost_visible(
+        &self,
+        topology: &Topology,
+        vhost: &str,
+    ) -> Result<(), ApiError> {
+        check_exists(topology, vhost)?;
+        if self.can_list_vhost(topology, vhost) { Ok(()) } else { Err(hidden_vhost()) }
     }
 
     /// Fails unless the caller could open an AMQP connection to the vhost. No tag overrides this.
     // rabbitmq: seen with 3.10 and 4.3
-    pub(crate) fn connect_to(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
-        if self.may_enter(topology, vhost) {
+    pub(crate) fn check_can_connect(
+        &self,
+        topology: &Topology,
+        vhost: &str,
+    ) -> Result<(), ApiError> {
+        if self.has_permissions_in(topology, vhost) {
             Ok(())
         } else {
             Err(ApiError::not_allowed("Access refused."))
         }
     }
 
-    /// Like [`Self::look_into`], but reports a missing vhost as `vhost_not_found`, as requests that
+    /// Like [`Self::check_objects_visible`], but reports a missing vhost as `vhost_not_found`, as requests that
     /// create objects do.
-    pub(crate) fn make_in(&self, topology: &Topology, vhost: &str) -> Result<(), ApiError> {
-        exists(topology, vhost).map_err(|error| error.or_missing("vhost_not_found"))?;
-        self.look_into(topology, vhost)
+    pub(crate) fn check_target_vhost(
+        &self,
+        topology: &Topology,
+        vhost: &str,
+    ) -> Result<(), ApiError> {
+        check_exists(topology, vhost).map_err(|error| error.or_missing("vhost_not_found"))?;
+        self.check_objects_visible(topology, vhost)
     }
 }
 
 /// RabbitMQ's error text for a user who lacks the tag for an object.
-const NO_OBJECT: &str = "User not authorised to access object";
+const NOT_AUTHORISED: &str = "User not authorised to access object";
 
 /// Fails with 404 if the vhost does not exist.
-pub(crate) fn exists(topology: &Topology, vhost: &str) -> Result<(), ApiError> {
+pub(crate) fn check_exists(topology: &Topology, vhost: &str) -> Result<(), ApiError> {
     topology.vhost(vhost).map(|_| ()).ok_or_else(ApiError::not_found)
 }
 
-fn no_entry() -> ApiError {
+fn hidden_vhost() -> ApiError {
     // rabbitmq: an inaccessible vhost is reported as not found
     ApiError::hidden()
 }

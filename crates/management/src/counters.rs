@@ -15,7 +15,7 @@ pub(crate) const PUBLISHED: [&str; 4] =
     ["publish", "confirm", "return_unroutable", "drop_unroutable"];
 
 /// Exchange counters.
-pub(crate) const PASSED: [&str; 2] = ["publish_in", "publish_out"];
+pub(crate) const EXCHANGE: [&str; 2] = ["publish_in", "publish_out"];
 
 /// Delivery counters.
 pub(crate) const DELIVERED: [&str; 8] = [
@@ -153,7 +153,7 @@ pub(crate) fn of_channel(channel: &ChannelView) -> Box<[u64]> {
     messages(&channel.stats).into()
 }
 
-/// Returns the values for [`PASSED`].
+/// Returns the values for [`EXCHANGE`].
 pub(crate) fn passed(totals: &ExchangeTotals) -> [u64; 2] {
     [totals.published, totals.routed]
 }

@@ -62,7 +62,7 @@ impl ApiError {
     /// tuple.
     // rabbitmq: an Erlang string is a list of code points
     pub(crate) fn invalid_regexp(pattern: impl Into<Value>, reason: &str, at: usize) -> Self {
-        Self::bad_request(json!(["invalid_regexp", pattern.into(), [letters(reason), at]]))
+        Self::bad_request(json!(["invalid_regexp", pattern.into(), [code_points(reason), at]]))
     }
 
     /// 404: the caller may not see the object.
@@ -81,8 +81,8 @@ impl ApiError {
     }
 
     /// Appends context in parentheses to the reason.
-    pub(crate) fn after(mut self, done: &str) -> Self {
-        self.reason = Value::String(format!("{} ({done})", self.reason()));
+    pub(crate) fn with_context(mut self, context: &str) -> Self {
+        self.reason = Value::String(format!("{} ({context})", self.reason()));
         self
     }
 
@@ -139,7 +139,7 @@ pub(crate) fn bad_pattern(reason: &str, at: usize) -> String {
 }
 
 /// Converts a string to a list of code points, which is how RabbitMQ renders an Erlang string.
-pub(crate) fn letters(text: &str) -> Value {
+pub(crate) fn code_points(text: &str) -> Value {
     text.chars().map(u32::from).collect()
 }
 

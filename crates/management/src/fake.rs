@@ -1,7 +1,7 @@
 //! A fake broker for this crate's tests. The topology is real; queue statistics, connections and
 //! process state are plain values.
 
-use crate::{Client, Hashing, Samples, State, metrics_router, router};
+use crate::{Client, PasswordHasher, Samples, State, metrics_router, router};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
@@ -42,7 +42,7 @@ pub(crate) struct Fake {
     /// The connections that were closed, with the reason.
     pub(crate) closed: Mutex<Vec<(ConnectionId, String)>>,
     /// The messages published over HTTP.
-    pub(crate) by_hand: Mutex<Vec<HandPublish>>,
+    pub(crate) published: Mutex<Vec<HandPublish>>,
     /// The messages appended directly to queues.
     pub(crate) put: Mutex<Vec<PutMessage>>,
     pub(crate) redrives: Mutex<Vec<RedriveView>>,
@@ -69,7 +69,7 @@ impl Fake {
             peer_alarms: Mutex::default(),
             connection_max: Mutex::default(),
             closed: Mutex::default(),
-            by_hand: Mutex::default(),
+            published: Mutex::default(),
             put: Mutex::default(),
             redrives: Mutex::default(),
             samples: Arc::default(),
@@ -97,7 +97,7 @@ impl Fake {
             cluster: self.cluster.lock().unwrap().clone(),
             samples: Arc::clone(&self.samples),
             body_bytes_max: 10_000,
-            hashing: Hashing::new(HashAlgorithm::default(), || [7; SALT_BYTES]),
+            hashing: PasswordHasher::new(HashAlgorithm::default(), || [7; SALT_BYTES]),
         }
     }
 
@@ -412,24 +412,24 @@ impl Propose for Fake {
             "nowhere" => Ok(HandPublished::Unroutable),
             _ => Ok(HandPublished::Routed),
         };
-        self.by_hand.lock().unwrap().push(message);
+        self.published.lock().unwrap().push(message);
         Box::pin(async move { outcome })
     }
 
     /// Returns the published messages whose routing key is the queue's name.
     fn get(&self, wanted: HandGet) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
-        let messages = self.by_hand.lock().unwrap();
+        let messages = self.published.lock().unwrap();
         let got = messages.iter().filter(|message| message.routing_key == wanted.queue);
         let got = got.take(wanted.count as usize);
-        let got = got.map(|message| copy(message, wanted.keep_bytes)).collect();
+        let got = got.map(|message| to_received(message, wanted.keep_bytes)).collect();
         Box::pin(async move { Ok(got) })
     }
 
     /// Returns the published messages, regardless of the queue.
     fn peek(&self, wanted: HandPeek) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
-        let messages = self.by_hand.lock().unwrap();
+        let messages = self.published.lock().unwrap();
         let seen = messages.iter().take(wanted.count as usize);
-        let seen = seen.map(|message| copy(message, wanted.keep_bytes)).collect();
+        let seen = seen.map(|message| to_received(message, wanted.keep_bytes)).collect();
         Box::pin(async move { Ok(seen) })
     }
 
@@ -439,7 +439,7 @@ impl Propose for Fake {
     }
 }
 
-fn copy(message: &HandPublish, keep_bytes: usize) -> HandGot {
+fn to_received(message: &HandPublish, keep_bytes: usize) -> HandGot {
     HandGot {
         routing_key: message.routing_key.to_string(),
         properties: message.properties.clone(),

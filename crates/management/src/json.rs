@@ -59,11 +59,11 @@ fn to_field(value: &Value) -> Field {
 /// Fails if the value contains a `null`. Definitions files are not checked, because AMQP clients
 /// can set void values and exports contain them.
 // rabbitmq: rabbit_misc type_val
-pub(crate) fn refuse_null(value: &Value) -> Result<(), ApiError> {
+pub(crate) fn reject_null(value: &Value) -> Result<(), ApiError> {
     match value {
         Value::Null => Err(ApiError::bad_request("null_not_allowed")),
-        Value::Array(values) => values.iter().try_for_each(refuse_null),
-        Value::Object(fields) => fields.values().try_for_each(refuse_null),
+        Value::Array(values) => values.iter().try_for_each(reject_null),
+        Value::Object(fields) => fields.values().try_for_each(reject_null),
         _ => Ok(()),
     }
 }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_keep_what_json_can_say() {
+    fn json_round_trips_through_tables() {
         let value = json!({"i": -5, "big": 9_000_000_000_i64, "f": 1.5, "s": "ü", "b": true,
                            "n": null, "l": [1, "x", {"y": 2}], "t": {"k": "v"}});
         let Value::Object(fields) = &value else { unreachable!() };
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn types_without_json_become_the_nearest() {
+    fn amqp_only_types_map_to_nearest_json_type() {
         let of = |field_value| field(&field_value);
         assert_eq!(of(Field::Decimal { scale: 2, value: 275 }), json!(2.75));
         assert_eq!(of(Field::Timestamp(7)), json!(7));

@@ -15,6 +15,7 @@
 
 #![forbid(unsafe_code)]
 
+mod aggregate;
 mod api;
 mod audit;
 mod body;
@@ -26,20 +27,22 @@ mod json;
 mod list;
 mod memory;
 mod metrics;
-mod moment;
-mod others;
-mod page;
+mod renamed;
 mod samples;
-mod work;
+mod task;
+mod timestamp;
+mod web_ui;
 
 #[cfg(test)]
 mod fake;
 #[cfg(test)]
 mod tests;
 
-pub use api::{PLUGINS, WARNING, message_json, rehearse_definitions};
-pub use hashing::Hashing;
-pub use samples::{ROUND_EVERY, Samples};
+pub use api::{PLUGINS, WARNING, dry_run_definitions, message_json};
+pub use hashing::PasswordHasher;
+#[expect(deprecated, reason = "re-exports the deprecated aliases")]
+pub use renamed::{Hashing, ROUND_EVERY, rehearse_definitions};
+pub use samples::{SAMPLE_INTERVAL, Samples};
 
 use axum::Router;
 use leveret_engine::view::{Cluster, NodeView, Propose, Registry};
@@ -57,12 +60,12 @@ pub struct State {
     pub propose: Arc<dyn Propose>,
     /// Access to cluster membership and peers.
     pub cluster: Arc<dyn Cluster>,
-    /// Recent counter samples. The server adds one every [`ROUND_EVERY`].
+    /// Recent counter samples. The server adds one every [`SAMPLE_INTERVAL`].
     pub samples: Arc<Samples>,
     /// Maximum size of a request body in bytes. Definitions files are the largest bodies.
     pub body_bytes_max: usize,
     /// The hasher for new passwords.
-    pub hashing: Hashing,
+    pub hashing: PasswordHasher,
 }
 
 /// The origin of a request, which the server puts into the request extensions. A request without
@@ -111,7 +114,7 @@ impl std::fmt::Display for Client {
 
 /// Builds the router for the HTTP API under `/api` and for the web UI.
 pub fn router(state: State) -> Router {
-    api::router(Arc::new(state)).merge(page::router())
+    api::router(Arc::new(state)).merge(web_ui::router())
 }
 
 /// Builds the router for the Prometheus endpoint at `path`, usually `/metrics`. As in RabbitMQ, it

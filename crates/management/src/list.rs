@@ -1,7 +1,7 @@
 //! Filters, sorts, paginates and projects lists according to RabbitMQ's query parameters.
 
+use crate::aggregate::{self, PeerResults};
 use crate::error::ApiError;
-use crate::others::{self, Others};
 use crate::samples::Range;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
@@ -71,19 +71,19 @@ pub(crate) struct Ranges {
 #[derive(Clone, Debug)]
 enum NameFilter {
     /// A lower-case substring of the name.
-    Part(String),
+    Substring(String),
     Pattern(Pattern),
     /// An invalid regular expression, which matches no name.
     // rabbitmq: rabbit_mgmt_util filter_value
-    Nothing,
+    Invalid,
 }
 
 impl NameFilter {
     fn matches(&self, name: &str) -> bool {
         match self {
-            Self::Part(part) => name.to_lowercase().contains(part),
+            Self::Substring(part) => name.to_lowercase().contains(part),
             Self::Pattern(pattern) => pattern.matches(name),
-            Self::Nothing => false,
+            Self::Invalid => false,
         }
     }
 }
@@ -96,12 +96,12 @@ pub(crate) trait Row {
     /// Returns the item's vhost, if it has one. The default sort order is by vhost, then name.
     fn vhost(&self) -> Option<&str>;
 
-    /// Returns the value of a sort column, or `None` if that requires [`Self::show`]. For a given
+    /// Returns the value of a sort column, or `None` if that requires [`Self::to_json`]. For a given
     /// column, either all rows of a list return `None` or none do.
     fn column(&self, column: &str) -> Option<Value>;
 
     /// Converts the item to JSON.
-    fn show(&self) -> Value;
+    fn to_json(&self) -> Value;
 }
 
 /// An item that is already JSON.
@@ -119,7 +119,7 @@ impl Row for Value {
         Some(find(self, &path).cloned().unwrap_or_default())
     }
 
-    fn show(&self) -> Value {
+    fn to_json(&self) -> Value {
         self.clone()
     }
 }
@@ -130,7 +130,8 @@ impl<S: Send + Sync> FromRequestParts<S> for ListQuery {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| ApiError::bad_request(error.body_text()))?;
-        let page_size_max = if others::is_for_part(parts) { usize::MAX } else { PAGE_SIZE_MAX };
+        let page_size_max =
+            if aggregate::is_local_only(parts) { usize::MAX } else { PAGE_SIZE_MAX };
         Self::new(pairs, page_size_max)
     }
 }
@@ -167,25 +168,25 @@ impl ListQuery {
         self.shape(rows).map(|shaped| axum::Json(shaped).into_response())
     }
 
-    /// Like [`Self::reply`], but merges in the peers' results for the query from [`Self::of_part`].
+    /// Like [`Self::reply`], but merges in the peers' results for the query from [`Self::peer_query`].
     pub(crate) fn reply_with<R: Row>(
         &self,
         rows: Vec<R>,
-        mut others: Others,
+        mut peers: PeerResults,
     ) -> Result<Response, ApiError> {
-        let parts = std::mem::take(&mut others.parts);
+        let parts = std::mem::take(&mut peers.parts);
         let shaped = if parts.is_empty() { self.shape(rows) } else { self.join(rows, parts) };
-        shaped.map(|shaped| others.mark(axum::Json(shaped).into_response()))
+        shaped.map(|shaped| peers.mark_missing(axum::Json(shaped).into_response()))
     }
 
     /// Returns a single object as a response, reduced to the requested columns.
     pub(crate) fn reply_one(&self, item: &Value) -> Result<Response, ApiError> {
-        Ok(axum::Json(self.reduce_one(item)).into_response())
+        Ok(axum::Json(self.project_one(item)).into_response())
     }
 
     /// Returns the query string to send to peers. For page n, it requests pages 1 to n, since any
     /// of those items can end up on the merged page.
-    pub(crate) fn of_part(&self) -> String {
+    pub(crate) fn peer_query(&self) -> String {
         let mut pairs: Vec<(&str, String)> = Vec::new();
         for (key, value) in &self.pairs {
             match &**key {
@@ -210,11 +211,11 @@ impl ListQuery {
 
     /// Returns the query string without filtering, sorting, paging and columns, for results that
     /// are merged before these are applied.
-    pub(crate) fn of_whole(&self) -> String {
+    pub(crate) fn unshaped_query(&self) -> String {
         let mut whole = Self { pairs: self.pairs.clone(), ..Self::default() };
         let shapes = ["columns", "name", "page", "page_size", "sort", "sort_reverse", "use_regex"];
         whole.pairs.retain(|(key, _)| !shapes.contains(&&**key));
-        whole.of_part()
+        whole.peer_query()
     }
 
     /// Merges the local rows with the peers' results.
@@ -229,13 +230,13 @@ impl ListQuery {
             ..*self
         };
         let Some(page) = page else {
-            let mut all: Vec<Value> = rows.iter().map(Row::show).collect();
+            let mut all: Vec<Value> = rows.iter().map(Row::to_json).collect();
             for part in parts {
                 if let Value::Array(items) = part {
                     all.extend(items);
                 }
             }
-            return Ok(Value::Array(self.reduce(whole.sorted(all, usize::MAX))));
+            return Ok(Value::Array(self.project(whole.sorted(all, usize::MAX))));
         };
         let mut all = Vec::new();
         let (mut total, mut filtered) = (0, 0);
@@ -251,20 +252,20 @@ impl ListQuery {
     }
 
     fn shape<R: Row>(&self, rows: Vec<R>) -> Result<Value, ApiError> {
-        let tells = |column: &str| rows.first().is_none_or(|row| row.column(column).is_some());
+        let has_column = |column: &str| rows.first().is_none_or(|row| row.column(column).is_some());
         match self.page.clone().transpose()? {
             // Convert only the rows on the page to JSON.
-            Some(page) if self.sort.as_deref().is_none_or(tells) => self.cut(page, rows),
-            Some(page) => self.cut(page, rows.iter().map(Row::show).collect()),
+            Some(page) if self.sort.as_deref().is_none_or(has_column) => self.paginate(page, rows),
+            Some(page) => self.paginate(page, rows.iter().map(Row::to_json).collect()),
             // The name filter applies only to paginated requests.
             None => {
-                let shown = self.sorted(rows.iter().map(Row::show).collect(), usize::MAX);
-                Ok(Value::Array(self.reduce(shown)))
+                let shown = self.sorted(rows.iter().map(Row::to_json).collect(), usize::MAX);
+                Ok(Value::Array(self.project(shown)))
             }
         }
     }
 
-    fn cut<R: Row>(&self, page: Page, mut rows: Vec<R>) -> Result<Value, ApiError> {
+    fn paginate<R: Row>(&self, page: Page, mut rows: Vec<R>) -> Result<Value, ApiError> {
         let total = rows.len();
         if let Some(filter) = &self.name {
             rows.retain(|row| row.name().is_some_and(|name| filter.matches(name)));
@@ -285,7 +286,7 @@ impl ListQuery {
                 format!("Page out of range, page: {number} page size: {size}, len: {filtered}");
             return Err(ApiError::bad("page_out_of_range", reason));
         }
-        let items: Vec<Value> = rows.iter().skip(first).take(size).map(Row::show).collect();
+        let items: Vec<Value> = rows.iter().skip(first).take(size).map(Row::to_json).collect();
         Ok(json!({
             "total_count": total,
             "item_count": items.len(),
@@ -293,7 +294,7 @@ impl ListQuery {
             "page": number,
             "page_size": size,
             "page_count": filtered.div_ceil(size),
-            "items": self.reduce(items),
+            "items": self.project(items),
         }))
     }
 
@@ -306,7 +307,7 @@ impl ListQuery {
             keyed.sort_by(|(a, _), (b, _)| compare(a.as_ref(), b.as_ref()));
             rows = keyed.into_iter().map(|(_, row)| row).collect();
         } else if rows.first().is_some_and(|row| row.name().is_some()) {
-            return self.by_place(rows, upto);
+            return self.sort_by_vhost_and_name(rows, upto);
         }
         if self.sort_reverse {
             rows.reverse();
@@ -314,7 +315,7 @@ impl ListQuery {
         rows
     }
 
-    fn by_place<R: Row>(&self, mut rows: Vec<R>, upto: usize) -> Vec<R> {
+    fn sort_by_vhost_and_name<R: Row>(&self, mut rows: Vec<R>, upto: usize) -> Vec<R> {
         let order = |a: &R, b: &R| {
             let order = (a.vhost(), a.name()).cmp(&(b.vhost(), b.name()));
             if self.sort_reverse { order.reverse() } else { order }
@@ -328,14 +329,14 @@ impl ListQuery {
         rows
     }
 
-    fn reduce(&self, items: Vec<Value>) -> Vec<Value> {
+    fn project(&self, items: Vec<Value>) -> Vec<Value> {
         if self.columns.is_empty() {
             return items;
         }
-        items.iter().map(|item| self.reduce_one(item)).collect()
+        items.iter().map(|item| self.project_one(item)).collect()
     }
 
-    fn reduce_one(&self, item: &Value) -> Value {
+    fn project_one(&self, item: &Value) -> Value {
         if self.columns.is_empty() {
             return item.clone();
         }
@@ -377,9 +378,9 @@ fn range(age: Option<&str>, step: Option<&str>) -> Result<Option<Range>, ApiErro
 
 fn name_filter(text: &str, use_regex: bool) -> NameFilter {
     if !use_regex {
-        return NameFilter::Part(text.to_lowercase());
+        return NameFilter::Substring(text.to_lowercase());
     }
-    Pattern::new(&format!("(?i){text}")).map_or(NameFilter::Nothing, NameFilter::Pattern)
+    Pattern::new(&format!("(?i){text}")).map_or(NameFilter::Invalid, NameFilter::Pattern)
 }
 
 fn find<'a>(item: &'a Value, path: &[&str]) -> Option<&'a Value> {

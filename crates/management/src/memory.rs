@@ -13,7 +13,7 @@ pub(crate) struct Memory {
     queues: [u64; QueueKind::ALL.len()],
     store: u64,
     /// Memory that no other category accounts for.
-    rest: u64,
+    other: u64,
 }
 
 impl Memory {
@@ -25,16 +25,16 @@ impl Memory {
         let mut queues = [0; QueueKind::ALL.len()];
         for (id, kind) in all {
             queues[kind as usize] +=
-                state.registry.queue_figures(id).map_or(0, |figures| figures.memory);
+                state.registry.queue_figures(id).map_or(0, |stats| stats.memory);
         }
         let store = state.node.store().map_or(0, |store| store.memory_bytes);
         let rss = state.node.resources().memory_used;
-        let rest = rss.saturating_sub(queues.iter().sum::<u64>() + store);
-        Self { rss, queues, store, rest }
+        let other = rss.saturating_sub(queues.iter().sum::<u64>() + store);
+        Self { rss, queues, store, other }
     }
 
     /// Returns the name, help text and value of each `/metrics/memory-breakdown` gauge.
-    pub(crate) fn figures(&self) -> [(&'static str, &'static str, u64); 5] {
+    pub(crate) fn gauges(&self) -> [(&'static str, &'static str, u64); 5] {
         let [classic, quorum, stream] = self.queues;
         [
             (
@@ -49,7 +49,7 @@ impl Memory {
             ),
             ("memory_stream_erlang_process_bytes", "Stream processes footprint in bytes", stream),
             ("memory_message_index_bytes", "Message index footprint in bytes", self.store),
-            ("memory_other_system_bytes", "Other runtime footprint in bytes", self.rest),
+            ("memory_other_system_bytes", "Other runtime footprint in bytes", self.other),
         ]
     }
 
@@ -81,7 +81,7 @@ impl Memory {
             ("msg_index", self.store),
             ("code", 0),
             ("atom", 0),
-            ("other_system", self.rest),
+            ("other_system", self.other),
             ("allocated_unused", 0),
             ("reserved_unallocated", 0),
         ];

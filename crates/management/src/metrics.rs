@@ -5,10 +5,10 @@
 mod cluster;
 mod flows;
 mod global;
+mod leveret;
 mod node;
 mod objects;
-mod own;
-mod page;
+mod scrape;
 
 use crate::State;
 use crate::memory::Memory;
@@ -20,8 +20,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use leveret_engine::auth::Pattern;
 use leveret_engine::{BrokerError, Timestamp};
-use page::Page;
 use prometheus::TEXT_FORMAT;
+use scrape::Scrape;
 use std::sync::Arc;
 
 pub(crate) fn router(state: Arc<State>, path: &str) -> Router {
@@ -39,15 +39,15 @@ pub(crate) fn router(state: Arc<State>, path: &str) -> Router {
 type App = extract::State<Arc<State>>;
 
 async fn aggregated(extract::State(state): App) -> impl IntoResponse {
-    answer(&state, &Wanted::all("aggregated"))
+    render(&state, &Selection::all("aggregated"))
 }
 
 /// Reports all metrics, with one series per queue, channel, exchange and connection.
 async fn per_object(extract::State(state): App) -> impl IntoResponse {
-    answer(&state, &Wanted::all("per-object"))
+    render(&state, &Selection::all("per-object"))
 }
 
-/// Reports per-object metrics of the groups named by `family` parameters, and no others.
+/// Reports per-object metrics of the groups named by `group` parameters, and no others.
 async fn detailed(
     extract::State(state): App,
     Query(pairs): Query<Vec<(String, String)>>,
@@ -59,16 +59,16 @@ async fn detailed(
     let queues: Result<Vec<_>, _> = all("queue").iter().map(|name| Pattern::new(name)).collect();
     match queues {
         Ok(queues) => {
-            let (families, vhosts) = (Some(all("family")), all("vhost"));
-            answer(&state, &Wanted { endpoint: "detailed", families, vhosts, queues })
+            let (groups, vhosts) = (Some(all("family")), all("vhost"));
+            render(&state, &Selection { endpoint: "detailed", groups, vhosts, queues })
                 .into_response()
         }
-        Err(error) => (StatusCode::BAD_REQUEST, refusal(&error)).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, pattern_error(&error)).into_response(),
     }
 }
 
 // rabbitmq: the error text for an invalid `queue` pattern
-fn refusal(error: &BrokerError) -> String {
+fn pattern_error(error: &BrokerError) -> String {
     match error {
         BrokerError::InvalidPattern { reason, at, .. } => {
             format!("Invalid 'queue' regex at position {at}: {reason}")
@@ -79,12 +79,12 @@ fn refusal(error: &BrokerError) -> String {
 
 /// Reports memory use by category.
 async fn memory_breakdown(extract::State(state): App) -> impl IntoResponse {
-    let mut page = Page::new("rabbitmq_");
-    node::identity(&state, "memory-breakdown", &mut page);
-    for (name, help, bytes) in Memory::of(&state).figures() {
-        page.gauge(name, help, bytes);
+    let mut scrape = Scrape::new("rabbitmq_");
+    node::identity(&state, "memory-breakdown", &mut scrape);
+    for (name, help, bytes) in Memory::of(&state).gauges() {
+        scrape.gauge(name, help, bytes);
     }
-    ([(CONTENT_TYPE, TEXT_FORMAT)], page.text())
+    ([(CONTENT_TYPE, TEXT_FORMAT)], scrape.text())
 }
 
 // rabbitmq: the response for an unknown registry
@@ -92,39 +92,39 @@ async fn unknown() -> impl IntoResponse {
     (StatusCode::NOT_FOUND, "Unknown Registry")
 }
 
-fn answer(state: &State, wanted: &Wanted) -> impl IntoResponse + use<> {
+fn render(state: &State, selection: &Selection) -> impl IntoResponse + use<> {
     let totals = state.registry.totals();
-    let mut page = Page::new(wanted.prefix());
-    node::identity(state, wanted.endpoint, &mut page);
-    node::put(state, wanted, &totals, &mut page);
-    objects::put(state, wanted, &totals, &mut page);
-    flows::put(state, wanted, &totals, &mut page);
-    cluster::topology(state, wanted, &mut page);
-    if wanted.families.is_none() {
-        page.process();
-        node::process(state, &totals, &mut page);
-        global::put(state, &totals, &mut page);
-        own::put(state, &totals, &mut page);
-        cluster::put(state, &mut page);
+    let mut scrape = Scrape::new(selection.prefix());
+    node::identity(state, selection.endpoint, &mut scrape);
+    node::collect(state, selection, &totals, &mut scrape);
+    objects::collect(state, selection, &totals, &mut scrape);
+    flows::collect(state, selection, &totals, &mut scrape);
+    cluster::topology(state, selection, &mut scrape);
+    if selection.groups.is_none() {
+        scrape.process();
+        node::process(state, &totals, &mut scrape);
+        global::collect(state, &totals, &mut scrape);
+        leveret::collect(state, &totals, &mut scrape);
+        cluster::collect(state, &mut scrape);
     }
-    ([(CONTENT_TYPE, TEXT_FORMAT)], page.text())
+    ([(CONTENT_TYPE, TEXT_FORMAT)], scrape.text())
 }
 
 /// The endpoint being scraped, and the filters in its query.
-struct Wanted {
+struct Selection {
     endpoint: &'static str,
     /// The requested metric groups, by RabbitMQ's names. `None` selects all but the cluster-wide
     /// ones.
-    families: Option<Vec<String>>,
+    groups: Option<Vec<String>>,
     /// The vhosts to include; empty means all.
     vhosts: Vec<String>,
     /// Patterns for the queue names to include; empty means all.
     queues: Vec<Pattern>,
 }
 
-impl Wanted {
+impl Selection {
     fn all(endpoint: &'static str) -> Self {
-        Self { endpoint, families: None, vhosts: Vec::new(), queues: Vec::new() }
+        Self { endpoint, groups: None, vhosts: Vec::new(), queues: Vec::new() }
     }
 
     /// Returns the prefix of RabbitMQ's metric names on this endpoint.
@@ -132,42 +132,42 @@ impl Wanted {
         if self.endpoint == "detailed" { "rabbitmq_detailed_" } else { "rabbitmq_" }
     }
 
-    fn has(&self, family: &str) -> bool {
-        self.families.as_ref().is_none_or(|all| all.iter().any(|one| one == family))
+    fn has(&self, group: &str) -> bool {
+        self.groups.as_ref().is_none_or(|all| all.iter().any(|one| one == group))
     }
 
     /// Returns whether a cluster-wide group is selected. These must be requested by name.
-    fn has_of_cluster(&self, family: &str) -> bool {
-        self.families.is_some() && self.has(family)
+    fn has_cluster_group(&self, group: &str) -> bool {
+        self.groups.is_some() && self.has(group)
     }
 
-    fn sees_vhost(&self, vhost: &str) -> bool {
+    fn includes_vhost(&self, vhost: &str) -> bool {
         self.vhosts.is_empty() || self.vhosts.iter().any(|one| one == vhost)
     }
 
-    fn sees_queue(&self, name: &str) -> bool {
+    fn includes_queue(&self, name: &str) -> bool {
         self.queues.is_empty() || self.queues.iter().any(|pattern| pattern.matches(name))
     }
 
     /// Returns whether objects are reported individually rather than summed.
-    fn tells_each(&self) -> bool {
+    fn is_per_object(&self) -> bool {
         self.endpoint != "aggregated"
     }
 
     /// Returns the labels of each object, or `None` on the aggregated endpoint.
     fn labels<T>(&self, objects: &[T], label: impl Fn(&T) -> String) -> Option<Vec<String>> {
-        self.tells_each().then(|| objects.iter().map(label).collect())
+        self.is_per_object().then(|| objects.iter().map(label).collect())
     }
 
     /// Returns the counters of each object. The aggregated endpoint gets the node-wide `all`
     /// instead of their sum, which would decrease when an object is deleted.
     fn counted<T, C>(&self, all: C, objects: &[T], count: impl Fn(&T) -> C) -> Vec<C> {
-        if self.tells_each() { objects.iter().map(count).collect() } else { vec![all] }
+        if self.is_per_object() { objects.iter().map(count).collect() } else { vec![all] }
     }
 }
 
 /// The age of the oldest ready message. RabbitMQ has no such metric.
-const OLDEST: &str = "leveret_queue_oldest_message_age_seconds";
+const OLDEST_MESSAGE_AGE: &str = "leveret_queue_oldest_message_age_seconds";
 
 /// Returns the whole seconds elapsed since `since`, or 0 for `None`.
 fn age_seconds(since: Option<Timestamp>, now: Timestamp) -> u64 {

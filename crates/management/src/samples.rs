@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The interval between sampling rounds, equal to RabbitMQ's default statistics interval.
-pub const ROUND_EVERY: Duration = Duration::from_secs(5);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Number of rounds retained. This covers ten minutes (RabbitMQ's `basic` retention policy) back
 /// from the last multiple of five seconds, which is up to one round ago.
-const ROUNDS_KEPT: usize = 122;
+const ROUNDS_MAX: usize = 122;
 
 /// Maximum number of samples across all objects, at about 150 bytes each. With many objects, each
 /// retains less than ten minutes. An idle object needs only one sample.
@@ -48,10 +48,10 @@ pub(crate) enum Subject {
 
 /// The recent samples of all objects on this node.
 #[derive(Default)]
-pub struct Samples(Mutex<Kept>);
+pub struct Samples(Mutex<Retained>);
 
 #[derive(Default)]
-struct Kept {
+struct Retained {
     /// The time of each round in milliseconds, oldest first.
     rounds: VecDeque<u64>,
     series: HashMap<Subject, Series>,
@@ -76,17 +76,17 @@ struct Point {
 impl Samples {
     /// Samples every object once. Locks each queue briefly, so call it on a thread that may block.
     pub fn take(&self, registry: &dyn Registry, node: &dyn NodeView, now: Timestamp) {
-        let rows = look(registry, node);
-        let mut kept = self.lock();
-        let Kept { rounds, series } = &mut *kept;
+        let rows = read_all(registry, node);
+        let mut retained = self.lock();
+        let Retained { rounds, series } = &mut *retained;
         rounds.push_back(now.0);
-        let per_object = (SAMPLES_MAX / rows.len().max(1)).clamp(2, ROUNDS_KEPT);
-        while rounds.len() > ROUNDS_KEPT {
+        let per_object = (SAMPLES_MAX / rows.len().max(1)).clamp(2, ROUNDS_MAX);
+        while rounds.len() > ROUNDS_MAX {
             rounds.pop_front();
         }
         for row in rows {
             let series = series.entry(row.subject).or_default();
-            series.note_capacity(row.delivers_at_once);
+            series.update_capacity(row.delivers_at_once);
             series.add(now.0, row.values, per_object);
         }
         series.retain(|_, series| series.seen == now.0);
@@ -94,7 +94,7 @@ impl Samples {
 
     /// Discards all samples.
     pub(crate) fn reset(&self) {
-        *self.lock() = Kept::default();
+        *self.lock() = Retained::default();
     }
 
     /// Returns when the object's values last changed, or `None` if it has not been sampled yet.
@@ -105,22 +105,22 @@ impl Samples {
     /// Returns the queue's consumer capacity: a moving average of the rounds in which it could have
     /// delivered a message immediately. Uses the current state if the queue has not been sampled
     /// yet. Returns 0 without consumers.
-    pub(crate) fn capacity(&self, queue: QueueId, figures: &QueueFigures) -> f64 {
-        if figures.counts.consumers == 0 {
+    pub(crate) fn capacity(&self, queue: QueueId, stats: &QueueFigures) -> f64 {
+        if stats.counts.consumers == 0 {
             return 0.0;
         }
-        let now = if figures.delivers_at_once { 1.0 } else { 0.0 };
+        let now = if stats.delivers_at_once { 1.0 } else { 0.0 };
         self.lock().series.get(&Subject::Queue(queue)).map_or(now, |series| series.capacity)
     }
 
     /// Runs `f` with an object's history. `f` must be quick, because it blocks the next round.
     pub(crate) fn with<R>(&self, subject: &Subject, f: impl FnOnce(&History<'_>) -> R) -> R {
-        let kept = self.lock();
-        let points = kept.series.get(subject).map(|series| &series.points);
-        f(&History::new(&kept.rounds, points))
+        let retained = self.lock();
+        let points = retained.series.get(subject).map(|series| &series.points);
+        f(&History::new(&retained.rounds, points))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, Retained> {
         // A panic under the lock cannot leave a partial sample, so poisoning is ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -145,7 +145,7 @@ impl Row {
 const CAPACITY_WEIGHT: f64 = 0.3;
 
 impl Series {
-    fn note_capacity(&mut self, delivers_at_once: bool) {
+    fn update_capacity(&mut self, delivers_at_once: bool) {
         let now = if delivers_at_once { 1.0 } else { 0.0 };
         let weight = if self.points.is_empty() { 1.0 } else { CAPACITY_WEIGHT };
         self.capacity += (now - self.capacity) * weight;
@@ -171,10 +171,10 @@ impl Series {
 }
 
 /// Reads the current values of up to [`OBJECTS_MAX`] objects.
-fn look(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
+fn read_all(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
     let values = counters::of_node(&registry.totals(), node);
     let mut rows = vec![Row::new(Subject::Node, values)];
-    look_at_queues(registry, &mut rows);
+    read_queues(registry, &mut rows);
     for connection in registry.connections() {
         let values = counters::of_connection(&connection);
         rows.push(Row::new(Subject::Connection(connection.id), values));
@@ -191,7 +191,7 @@ fn look(registry: &dyn Registry, node: &dyn NodeView) -> Vec<Row> {
 }
 
 /// Appends a row for each queue, and one for each vhost with the total length of its queues.
-fn look_at_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
+fn read_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
     let mut vhosts: Vec<(Arc<str>, Vec<QueueId>)> = Vec::new();
     let mut room = OBJECTS_MAX;
     registry.with_topology(&mut |topology| {
@@ -207,11 +207,11 @@ fn look_at_queues(registry: &dyn Registry, rows: &mut Vec<Row>) {
     for (vhost, queues) in vhosts {
         let mut lengths = Lengths::default();
         for id in queues {
-            let Some(figures) = registry.queue_figures(id) else { continue };
-            lengths.add(&figures.counts);
+            let Some(stats) = registry.queue_figures(id) else { continue };
+            lengths.add(&stats.counts);
             rows.push(Row {
-                delivers_at_once: figures.delivers_at_once,
-                ..Row::new(Subject::Queue(id), counters::of_queue(&figures))
+                delivers_at_once: stats.delivers_at_once,
+                ..Row::new(Subject::Queue(id), counters::of_queue(&stats))
             });
         }
         let totals = totals.get(&vhost).copied().unwrap_or_default();
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_at_rest_has_one_sample_and_a_busy_one_no_more_than_allowed() {
+    fn idle_object_has_one_sample_and_busy_object_is_bounded() {
         let mut series = Series::default();
         for at in 0..100 {
             add(&mut series, at, 7);
@@ -237,12 +237,12 @@ mod tests {
         for at in 100..200 {
             add(&mut series, at, at);
         }
-        let kept: Vec<u64> = series.points.iter().map(|point| point.values[0]).collect();
-        assert_eq!(kept, [197, 198, 199]);
+        let retained: Vec<u64> = series.points.iter().map(|point| point.values[0]).collect();
+        assert_eq!(retained, [197, 198, 199]);
     }
 
     #[test]
-    fn what_is_not_known_any_more_is_no_leap_from_zero() {
+    fn evicted_samples_do_not_read_as_zero() {
         let mut series = Series::default();
         let rounds: VecDeque<u64> = (1..=9).map(|n| n * 5000).collect();
         rounds.iter().for_each(|at| add(&mut series, *at, 100 + at / 5000));

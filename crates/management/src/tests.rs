@@ -38,7 +38,7 @@ async fn permit(fake: &Arc<Fake>, user: &str, configure: &str) {
 }
 
 #[tokio::test]
-async fn a_slash_at_the_end_of_a_path_is_left_out() {
+async fn trailing_slash_is_ignored() {
     let fake = Fake::new();
     let shown = expect(&fake, "GET", "/api/exchanges?columns=name", None, 200).await;
     for path in ["/api/exchanges/?columns=name", "/api/exchanges/%2F/?columns=name"] {
@@ -48,7 +48,7 @@ async fn a_slash_at_the_end_of_a_path_is_left_out() {
 }
 
 #[tokio::test]
-async fn nobody_on_the_way_keeps_an_answer() {
+async fn responses_forbid_caching_and_sniffing() {
     let reply = Fake::new().call("GET", "/api/definitions", None).await;
     assert_eq!(reply.headers[header::X_CONTENT_TYPE_OPTIONS], "nosniff");
     assert_eq!(reply.headers[header::CACHE_CONTROL], "no-cache, no-store");
@@ -57,7 +57,7 @@ async fn nobody_on_the_way_keeps_an_answer() {
 // ---- authentication and authorisation -----------------------------------------------------------
 
 #[tokio::test]
-async fn without_a_good_password_nobody_comes_in() {
+async fn missing_or_wrong_credentials_get_401() {
     let fake = Fake::new();
     let request = Request::get("/api/overview").body(Body::empty()).unwrap();
     let reply = send(router(fake.state()), request).await;
@@ -71,7 +71,7 @@ async fn without_a_good_password_nobody_comes_in() {
 }
 
 #[tokio::test]
-async fn guest_comes_in_from_this_machine_only() {
+async fn guest_logs_in_only_from_localhost() {
     let fake = Fake::new();
     for (address, status) in [("10.0.0.9:1", 401), ("[::1]:1", 200), ("[::ffff:127.0.0.1]:1", 200)]
     {
@@ -89,7 +89,7 @@ async fn guest_comes_in_from_this_machine_only() {
 }
 
 #[tokio::test]
-async fn tags_say_what_a_user_may_do() {
+async fn tags_control_access() {
     let fake = Fake::new();
     for (name, tags) in
         [("plain", ""), ("man", "management"), ("pol", "policymaker"), ("mon", "monitoring")]
@@ -124,7 +124,7 @@ async fn tags_say_what_a_user_may_do() {
 }
 
 #[tokio::test]
-async fn lists_show_the_vhosts_that_a_user_may_enter() {
+async fn vhost_list_is_limited_by_permissions() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/vhosts/other", None, 201).await;
     add_user(&fake, "man", "management").await;
@@ -137,7 +137,7 @@ async fn lists_show_the_vhosts_that_a_user_may_enter() {
 }
 
 #[tokio::test]
-async fn the_overview_counts_what_the_caller_may_see() {
+async fn overview_counts_only_visible_objects() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     fake.fill("q", 4, 4);
@@ -153,7 +153,7 @@ async fn the_overview_counts_what_the_caller_may_see() {
 }
 
 #[tokio::test]
-async fn who_monitors_sees_vhosts_and_not_what_is_in_them() {
+async fn monitoring_tag_lists_vhosts_but_not_their_objects() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     add_user(&fake, "mon", "monitoring").await;
@@ -164,7 +164,7 @@ async fn who_monitors_sees_vhosts_and_not_what_is_in_them() {
 }
 
 #[tokio::test]
-async fn administrators_look_into_vhosts_where_they_have_no_permissions() {
+async fn administrator_reads_vhosts_without_permissions() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     add_user(&fake, "admin", "administrator").await;
@@ -188,7 +188,7 @@ async fn administrators_look_into_vhosts_where_they_have_no_permissions() {
 }
 
 #[tokio::test]
-async fn a_vhost_made_with_a_token_gives_nothing_to_a_user_of_the_same_name() {
+async fn vhost_created_by_token_user_grants_nothing_to_internal_namesake() {
     let fake = Fake::new();
     add_user(&fake, "anna", "").await;
     let request = Request::put("/api/vhosts/new")
@@ -206,7 +206,7 @@ async fn a_vhost_made_with_a_token_gives_nothing_to_a_user_of_the_same_name() {
 // ---- setup and cleanup by test suites -----------------------------------------------------------
 
 #[tokio::test]
-async fn a_vhost_is_prepared_as_the_differential_test_does() {
+async fn differential_test_setup_sequence_succeeds() {
     let fake = Fake::new();
     let body = Some(json!({}));
     expect(&fake, "PUT", "/api/vhosts/dx-1", body.clone(), 201).await;
@@ -241,7 +241,7 @@ async fn a_vhost_is_prepared_as_the_differential_test_does() {
 }
 
 #[tokio::test]
-async fn a_broker_is_cleaned_as_the_suites_do() {
+async fn test_suite_cleanup_sequence_succeeds() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/a%20b%2Fc", Some(json!({"durable": true})), 201).await;
     expect(&fake, "PUT", "/api/exchanges/%2F/e", Some(json!({"type": "topic"})), 201).await;
@@ -260,7 +260,7 @@ async fn a_broker_is_cleaned_as_the_suites_do() {
 // ---- queues, exchanges, bindings ----------------------------------------------------------------
 
 #[tokio::test]
-async fn a_queue_shows_what_it_is_and_holds() {
+async fn queue_reports_properties_and_counts() {
     let fake = Fake::new();
     let body = json!({"durable": "true", "arguments": {"x-max-priority": 5}});
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(body), 201).await;
@@ -293,7 +293,7 @@ async fn a_queue_shows_what_it_is_and_holds() {
 }
 
 #[tokio::test]
-async fn a_queue_is_refused_in_the_words_of_amqp() {
+async fn queue_declare_errors_use_amqp_texts() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({"durable": true})), 201).await;
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({"durable": true})), 204).await;
@@ -314,7 +314,7 @@ async fn a_queue_is_refused_in_the_words_of_amqp() {
 }
 
 #[tokio::test]
-async fn declaring_needs_the_permissions_of_amqp() {
+async fn declare_requires_configure_permission() {
     let fake = Fake::new();
     add_user(&fake, "man", "management").await;
     permit(&fake, "man", "^mine").await;
@@ -327,7 +327,7 @@ async fn declaring_needs_the_permissions_of_amqp() {
 }
 
 #[tokio::test]
-async fn queues_are_deleted_on_condition_and_purged() {
+async fn conditional_delete_succeeds_after_purge() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     fake.fill("q", 3, 3);
@@ -339,7 +339,7 @@ async fn queues_are_deleted_on_condition_and_purged() {
 }
 
 #[tokio::test]
-async fn bindings_are_made_named_and_removed() {
+async fn bindings_are_created_listed_and_deleted() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     expect(&fake, "PUT", "/api/exchanges/%2F/x", Some(json!({"type": "headers"})), 201).await;
@@ -368,7 +368,7 @@ async fn bindings_are_made_named_and_removed() {
 // ---- users, policies, parameters ----------------------------------------------------------------
 
 #[tokio::test]
-async fn users_are_shown_with_hashes_and_never_passwords() {
+async fn users_expose_hashes_but_never_passwords() {
     let fake = Fake::new();
     add_user(&fake, "u", "monitoring, policymaker").await;
     let user = fake.get("/api/users/u").await;
@@ -399,9 +399,9 @@ async fn users_are_shown_with_hashes_and_never_passwords() {
 }
 
 #[tokio::test]
-async fn policies_are_checked_and_shown() {
+async fn policies_are_validated_and_listed() {
     let fake = Fake::new();
-    for (body, words) in [
+    for (body, fragment) in [
         (json!({"pattern": "^q"}), "[{key_missing,definition}]"),
         (json!({"pattern": "^q", "definition": {"foo": 1}}), "are not recognised policy settings"),
         (json!({"pattern": "(", "definition": {"max-length": 1}}), "missing closing parenthesis"),
@@ -409,7 +409,7 @@ async fn policies_are_checked_and_shown() {
         (json!({"pattern": "", "definition": 7}), "definition"),
     ] {
         let refused = expect(&fake, "PUT", "/api/policies/%2F/p", Some(body), 400).await;
-        assert!(refused["reason"].as_str().unwrap().contains(words), "{refused}");
+        assert!(refused["reason"].as_str().unwrap().contains(fragment), "{refused}");
     }
     let body = json!({"pattern": "^q", "definition": {"ha-mode": "exactly", "ha-params": 2}, "priority": "3", "apply-to": "queues"});
     expect(&fake, "PUT", "/api/policies/%2F/p", Some(body), 201).await;
@@ -423,7 +423,7 @@ async fn policies_are_checked_and_shown() {
 }
 
 #[tokio::test]
-async fn a_policy_that_names_unknown_nodes_is_taken_and_says_so() {
+async fn policy_with_unknown_nodes_is_accepted_with_warning() {
     let fake = Fake::new();
     let own = fake.get("/api/overview").await["node"].clone();
     let definition = |nodes: Value| json!({"ha-mode": "nodes", "ha-params": nodes});
@@ -438,7 +438,7 @@ async fn a_policy_that_names_unknown_nodes_is_taken_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_quorum_queue_of_a_broker_that_is_alone_has_one_member() {
+async fn standalone_quorum_queue_has_one_member() {
     let fake = Fake::new();
     let quorum = json!({"durable": true, "arguments": {"x-queue-type": "quorum"}});
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(quorum), 201).await;
@@ -451,7 +451,7 @@ async fn a_quorum_queue_of_a_broker_that_is_alone_has_one_member() {
 }
 
 #[tokio::test]
-async fn members_of_a_quorum_queue_are_shown_and_a_broker_that_is_alone_has_its_own() {
+async fn replica_routes_work_on_standalone_broker() {
     let fake = Fake::new();
     let quorum = json!({"durable": true, "arguments": {"x-queue-type": "quorum"}});
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(quorum), 201).await;
@@ -464,12 +464,12 @@ async fn members_of_a_quorum_queue_are_shown_and_a_broker_that_is_alone_has_its_
     expect(&fake, "POST", "/api/queues/quorum/%2F/q/replicas/add", there, 400).await;
     let grow = "/api/queues/quorum/replicas/on/rabbit@test/grow";
     expect(&fake, "POST", grow, None, 204).await;
-    let told = expect(&fake, "POST", "/api/leveret/replicas/on/rabbit@test", None, 200).await;
-    assert_eq!(told, json!([]), "the node already has every replica");
+    let results = expect(&fake, "POST", "/api/leveret/replicas/on/rabbit@test", None, 200).await;
+    assert_eq!(results, json!([]), "the node already has every replica");
 }
 
 #[tokio::test]
-async fn without_statistics_a_queue_is_what_it_is() {
+async fn disable_stats_omits_queue_statistics() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     fake.fill("q", 4, 4);
@@ -484,7 +484,7 @@ async fn without_statistics_a_queue_is_what_it_is() {
 }
 
 #[tokio::test]
-async fn a_shovel_says_that_it_does_not_run() {
+async fn shovel_is_stored_and_reported_as_terminated() {
     let fake = Fake::new();
     let value = json!({"value": {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://"}});
     let reply = fake.call("PUT", "/api/parameters/shovel/%2F/move", Some(value)).await;
@@ -509,7 +509,7 @@ async fn a_shovel_says_that_it_does_not_run() {
 }
 
 #[tokio::test]
-async fn a_federation_link_says_that_nothing_follows_it() {
+async fn federation_links_report_an_error() {
     let fake = Fake::new();
     let upstream =
         json!({"value": {"uri": ["amqp://me:secret@there/v", "amqp://b"], "queue": "t"}});
@@ -537,7 +537,7 @@ async fn a_federation_link_says_that_nothing_follows_it() {
 }
 
 #[tokio::test]
-async fn parameters_and_the_name_of_the_cluster_are_kept() {
+async fn parameters_and_cluster_name_are_stored() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/cluster-name", Some(json!({"name": "hares"})), 204).await;
     assert_eq!(fake.get("/api/cluster-name").await, json!({"name": "hares"}));
@@ -559,7 +559,7 @@ async fn parameters_and_the_name_of_the_cluster_are_kept() {
 
 // ---- connections --------------------------------------------------------------------------------
 
-fn with_a_client(fake: &Fake) {
+fn add_client(fake: &Fake) {
     let id = ConnectionId(4);
     let key = ChannelKey { connection: id, number: 1, incarnation: 1 };
     fake.connections.lock().unwrap().push(ConnectionView {
@@ -619,7 +619,7 @@ fn with_a_client(fake: &Fake) {
 async fn connections_channels_and_consumers_refer_to_one_another() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
-    with_a_client(&fake);
+    add_client(&fake);
     let name = "127.0.0.1:5555 -> 127.0.0.1:5672";
     let path = "/api/connections/127.0.0.1%3A5555%20-%3E%20127.0.0.1%3A5672";
     let connection = fake.get(path).await;
@@ -655,10 +655,10 @@ async fn connections_channels_and_consumers_refer_to_one_another() {
 }
 
 #[tokio::test]
-async fn nobody_sees_or_ends_the_connections_of_others() {
+async fn user_cannot_list_or_close_other_users_connections() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
-    with_a_client(&fake);
+    add_client(&fake);
     add_user(&fake, "man", "management").await;
     permit(&fake, "man", ".*").await;
     for path in ["/api/connections", "/api/channels", "/api/consumers"] {
@@ -678,7 +678,7 @@ async fn nobody_sees_or_ends_the_connections_of_others() {
 // ---- the broker ---------------------------------------------------------------------------------
 
 #[tokio::test]
-async fn overview_and_nodes_have_what_tools_read() {
+async fn overview_and_nodes_have_the_fields_tools_read() {
     let fake = Fake::new();
     let overview = fake.get("/api/overview").await;
     assert_eq!(overview["rabbitmq_version"], "3.13.7");
@@ -723,7 +723,7 @@ async fn health_checks_fail_with_503_and_a_reason() {
 }
 
 #[tokio::test]
-async fn what_does_not_exist_is_said_in_json() {
+async fn unknown_path_gets_404_and_wrong_method_405() {
     let fake = Fake::new();
     expect(&fake, "GET", "/api/nothing", None, 404).await;
     let refused = expect(&fake, "PATCH", "/api/queues", None, 405).await;
@@ -743,7 +743,7 @@ async fn bodies_are_bounded_and_must_be_json() {
 // ---- definitions --------------------------------------------------------------------------------
 
 #[tokio::test]
-async fn bindings_of_queues_that_are_gone_are_left_out() {
+async fn import_skips_bindings_to_missing_queues() {
     let fake = Fake::new();
     let binding = |queue: &str| json!({"vhost": "/", "source": "amq.direct", "destination": queue, "destination_type": "queue", "routing_key": "k"});
     let document = json!({"queues": [{"vhost": "/", "name": "q"}], "bindings": [binding("gone"), binding("q")]});
@@ -753,7 +753,7 @@ async fn bindings_of_queues_that_are_gone_are_left_out() {
 }
 
 #[tokio::test]
-async fn who_takes_in_a_vhost_may_use_it() {
+async fn importer_gets_permissions_on_new_vhost() {
     let fake = Fake::new();
     let document = json!({"vhosts": [{"name": "new"}]});
     expect(&fake, "POST", "/api/definitions", Some(document), 204).await;
@@ -761,7 +761,7 @@ async fn who_takes_in_a_vhost_may_use_it() {
 }
 
 #[tokio::test]
-async fn definitions_go_out_and_come_in_again() {
+async fn definitions_round_trip() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/vhosts/v", Some(json!({"description": "d", "tags": "a,b"})), 201)
         .await;
@@ -806,7 +806,7 @@ async fn definitions_go_out_and_come_in_again() {
 }
 
 #[tokio::test]
-async fn a_definitions_file_of_old_is_understood() {
+async fn imports_rabbitmq_3_5_definitions() {
     let fake = Fake::new();
     // The md5 hash of "test12" with the salt 0a0b0c0d, as RabbitMQ 3.5 wrote it.
     let file = json!({
@@ -831,18 +831,18 @@ async fn a_definitions_file_of_old_is_understood() {
         true,
         "imported queues default to durable"
     );
-    for (file, words) in [
+    for (file, fragment) in [
         (json!({"users": [{"name": "x"}]}), "tags_not_present"),
         (json!({"queues": [{"name": "x"}]}), "has no vhost field"),
         (json!({"queues": 7}), "not a list"),
     ] {
         let refused = expect(&fake, "POST", "/api/definitions", Some(file), 400).await;
-        assert!(refused["reason"].as_str().unwrap().contains(words), "{refused}");
+        assert!(refused["reason"].as_str().unwrap().contains(fragment), "{refused}");
     }
 }
 
 #[tokio::test]
-async fn a_mistake_anywhere_in_a_definitions_file_leaves_everything_as_it_was() {
+async fn invalid_definitions_change_nothing() {
     let fake = Fake::new();
     let before = fake.get("/api/definitions").await;
     let queue = |name: &str, ttl: Value| json!({"name": name, "vhost": "new", "arguments": {"x-message-ttl": ttl}});
@@ -866,7 +866,7 @@ async fn a_mistake_anywhere_in_a_definitions_file_leaves_everything_as_it_was() 
 // ---- Prometheus ---------------------------------------------------------------------------------
 
 #[tokio::test]
-async fn metrics_have_rabbitmqs_names() {
+async fn metrics_use_rabbitmq_names() {
     let fake = Fake::new();
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     fake.fill("q", 4, 4);

@@ -3,7 +3,7 @@
 //! A binding is identified by its `properties_key`: the routing key, followed by a hash of the
 //! arguments if there are any.
 
-use super::{Answer, App, no_content};
+use super::{ApiResult, App, no_content};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -22,18 +22,18 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Characters that are percent-encoded in a properties key.
-const KEPT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+const KEY_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// Characters that are percent-encoded when a properties key is the last segment of a path. `~`
 /// stays, because tools read the key back from that segment.
 // rabbitmq: seen with 3.10 and 4.3
-const KEPT_IN_PATHS: &AsciiSet = &KEPT.remove(b'~');
+const PATH_ESCAPES: &AsciiSet = &KEY_ESCAPES.remove(b'~');
 
 /// Returns the properties key of a binding, which is `~` if it has no routing key and no arguments.
 // rabbitmq: rabbit_mgmt_format pack_binding_props
 fn properties_key(binding: &Binding) -> String {
     let key = String::from_utf8_lossy(&binding.key);
-    let quoted = utf8_percent_encode(&key, KEPT).to_string().replace("%20", "+");
+    let quoted = utf8_percent_encode(&key, KEY_ESCAPES).to_string().replace("%20", "+");
     match (quoted.as_str(), binding.arguments.is_empty()) {
         ("", true) => "~".to_owned(),
         (_, true) => quoted,
@@ -52,12 +52,12 @@ fn arguments_hash(arguments: &Table) -> String {
 
 /// Returns whether a path segment identifies the binding. Some tools send the unencoded routing
 /// key.
-fn is_named(binding: &Binding, segment: &str) -> bool {
+fn is_identified_by(binding: &Binding, segment: &str) -> bool {
     properties_key(binding) == segment
         || (binding.arguments.is_empty() && *binding.key == *segment.as_bytes())
 }
 
-pub(super) fn show(vhost: &str, binding: &Binding) -> Value {
+pub(super) fn to_json(vhost: &str, binding: &Binding) -> Value {
     let kind = match binding.destination {
         Destination::Exchange(_) => "exchange",
         Destination::Queue(_) => "queue",
@@ -92,7 +92,7 @@ fn of_vhost(vhost: &Vhost) -> Vec<Binding> {
 /// Returns the bindings to a destination. A queue name always has its implicit binding, even if the
 /// queue does not exist.
 // rabbitmq: rabbit_binding list_for_destination
-fn leading_to(vhost: &Vhost, destination: &Destination) -> Vec<Binding> {
+fn bindings_to(vhost: &Vhost, destination: &Destination) -> Vec<Binding> {
     match destination {
         Destination::Exchange(name) => vhost.bindings_to_exchange(name).collect(),
         Destination::Queue(name) => {
@@ -110,19 +110,21 @@ fn reply_with(
     vhost: &str,
     query: &ListQuery,
     pick: impl FnOnce(&Vhost) -> Vec<Binding>,
-) -> Answer {
+) -> ApiResult {
     let found = app.read(|topology| match topology.vhost(vhost) {
-        Some(known) => caller.look_into(topology, vhost).map(|()| pick(known)),
+        Some(known) => caller.check_objects_visible(topology, vhost).map(|()| pick(known)),
         None => Ok(Vec::new()),
     })?;
-    query.reply(found.iter().map(|binding| show(vhost, binding)).collect())
+    query.reply(found.iter().map(|binding| to_json(vhost, binding)).collect())
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
+pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     let items = app.read(|topology| {
         let mut items = Vec::new();
-        for vhost in topology.vhosts().filter(|vhost| caller.sees(topology, vhost.name())) {
-            items.extend(of_vhost(vhost).iter().map(|binding| show(vhost.name(), binding)));
+        for vhost in
+            topology.vhosts().filter(|vhost| caller.can_list_objects(topology, vhost.name()))
+        {
+            items.extend(of_vhost(vhost).iter().map(|binding| to_json(vhost.name(), binding)));
         }
         items
     });
@@ -134,8 +136,8 @@ pub(super) async fn list_in(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    app.look(&caller, &vhost, |_| ())?;
+) -> ApiResult {
+    app.read_vhost(&caller, &vhost, |_| ())?;
     reply_with(&app, &caller, &vhost, &query, of_vhost)
 }
 
@@ -144,7 +146,7 @@ pub(super) async fn from_exchange(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let name = super::exchange_name(&name);
     reply_with(&app, &caller, &vhost, &query, |vhost| match name {
         "" => vhost.queues().map(|queue| implicit(&queue.name)).collect(),
@@ -157,9 +159,9 @@ pub(super) async fn to_exchange(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let destination = Destination::Exchange(super::exchange_name(&name).into());
-    reply_with(&app, &caller, &vhost, &query, |vhost| leading_to(vhost, &destination))
+    reply_with(&app, &caller, &vhost, &query, |vhost| bindings_to(vhost, &destination))
 }
 
 pub(super) async fn to_queue(
@@ -167,9 +169,9 @@ pub(super) async fn to_queue(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let destination = Destination::Queue(name.into());
-    reply_with(&app, &caller, &vhost, &query, |vhost| leading_to(vhost, &destination))
+    reply_with(&app, &caller, &vhost, &query, |vhost| bindings_to(vhost, &destination))
 }
 
 /// Parses the source and destination of `/bindings/V/e/S/q|e/D` without checking that they exist.
@@ -187,10 +189,10 @@ pub(super) async fn between(
     Path((vhost, source, kind, destination)): Path<(String, String, String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let (source, destination) = ends(&source, &kind, &destination)?;
     reply_with(&app, &caller, &vhost, &query, |vhost| {
-        let mut all = leading_to(vhost, &destination);
+        let mut all = bindings_to(vhost, &destination);
         all.retain(|binding| *binding.source == *source);
         all
     })
@@ -202,9 +204,9 @@ pub(super) async fn post(
     uri: Uri,
     caller: Caller,
     fields: Fields,
-) -> Answer {
+) -> ApiResult {
     let (source, destination) = ends(&source, &kind, &destination)?;
-    fields.refuse_null_arguments()?;
+    fields.reject_null_arguments()?;
     let binding = Binding {
         source: source.into(),
         destination,
@@ -214,9 +216,9 @@ pub(super) async fn post(
     };
     let key = properties_key(&binding);
     let spec = spec(&vhost, binding);
-    allow(&app, &caller, &spec)?;
+    authorise(&app, &caller, &spec)?;
     app.propose(&caller, Command::Bind(spec)).await?;
-    let segment = utf8_percent_encode(&key, KEPT_IN_PATHS);
+    let segment = utf8_percent_encode(&key, PATH_ESCAPES);
     // A nested router sees the path without the `/api` prefix.
     let location = HeaderValue::from_str(&format!("/api{}/{segment}", uri.path()))
         .map_err(|_| ApiError::bad_request("the request path is not a valid Location header"))?;
@@ -240,16 +242,16 @@ fn spec(vhost: &str, binding: Binding) -> BindingSpec {
 }
 
 /// Checks the permissions that AMQP requires to bind or unbind, and that both ends exist.
-fn allow(app: &App, caller: &Caller, spec: &BindingSpec) -> Result<(), ApiError> {
+fn authorise(app: &App, caller: &Caller, spec: &BindingSpec) -> Result<(), ApiError> {
     app.read(|topology| {
-        caller.make_in(topology, &spec.vhost)?;
+        caller.check_target_vhost(topology, &spec.vhost)?;
         topology.authorise_bind(caller.user(), spec)?;
-        there(topology, spec)
+        check_ends_exist(topology, spec)
     })
 }
 
 /// Fails with RabbitMQ's 404 text if the source or the destination does not exist.
-fn there(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiError> {
+fn check_ends_exist(topology: &Topology, spec: &BindingSpec) -> Result<(), ApiError> {
     let vhost = &spec.vhost;
     let exchange = |name: &str| match topology.vhost(vhost).and_then(|vhost| vhost.exchange(name)) {
         Some(_) => Ok(()),
@@ -274,10 +276,10 @@ fn find(
     (vhost, source, kind, destination, properties): &OneBinding,
 ) -> Result<Binding, ApiError> {
     let (source, destination) = ends(source, kind, destination)?;
-    let found = app.look(caller, vhost, |topology| {
-        leading_to(topology.vhost(vhost)?, &destination)
+    let found = app.read_vhost(caller, vhost, |topology| {
+        bindings_to(topology.vhost(vhost)?, &destination)
             .into_iter()
-            .find(|binding| *binding.source == *source && is_named(binding, properties))
+            .find(|binding| *binding.source == *source && is_identified_by(binding, properties))
     })?;
     found.ok_or_else(ApiError::not_found)
 }
@@ -287,17 +289,17 @@ pub(super) async fn one(
     Path(path): Path<OneBinding>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    query.reply_one(&show(&path.0, &find(&app, &caller, &path)?))
+) -> ApiResult {
+    query.reply_one(&to_json(&path.0, &find(&app, &caller, &path)?))
 }
 
 pub(super) async fn delete(
     State(app): State<App>,
     Path(path): Path<OneBinding>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     let spec = spec(&path.0, find(&app, &caller, &path)?);
-    allow(&app, &caller, &spec)?;
+    authorise(&app, &caller, &spec)?;
     app.propose(&caller, Command::Unbind(spec)).await?;
     no_content()
 }
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn properties_keys_are_those_of_rabbitmq() {
+    fn properties_keys_match_rabbitmq() {
         for (key, shown) in [
             ("", "~"),
             ("a.b", "a.b"),
@@ -331,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_make_a_key_of_their_own_that_stays() {
+    fn properties_key_has_stable_hash_of_arguments() {
         let one = properties_key(&binding("k", json!({"x-match": "all"})));
         assert!(one.starts_with("k~") && one.len() == 8, "{one}");
         assert_eq!(one, properties_key(&binding("k", json!({"x-match": "all"}))));
@@ -339,9 +341,9 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_key_names_a_binding_without_arguments() {
-        assert!(is_named(&binding("a.#", json!({})), "a.#"));
-        assert!(is_named(&binding("a.#", json!({})), "a.%23"));
-        assert!(!is_named(&binding("a.#", json!({"n": 1})), "a.#"));
+    fn unencoded_key_identifies_binding_without_arguments() {
+        assert!(is_identified_by(&binding("a.#", json!({})), "a.#"));
+        assert!(is_identified_by(&binding("a.#", json!({})), "a.%23"));
+        assert!(!is_identified_by(&binding("a.#", json!({"n": 1})), "a.#"));
     }
 }

@@ -1,12 +1,12 @@
 //! `/connections`, `/channels` and `/consumers`. Users without the `monitoring` tag see only their
 //! own.
 
-use super::{Answer, App, no_content, stats};
+use super::{ApiResult, App, no_content, stats};
+use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::ListQuery;
-use crate::others::Asked;
 use crate::samples::Subject;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
@@ -25,9 +25,9 @@ const REASON_HEADER: &str = "x-reason";
 /// empty strings instead.
 const NO_TLS_IN_LISTS: Value = Value::Null;
 /// The field that carries a connection's ID in responses between nodes.
-const NUMBER: &str = "leveret_number";
+const CONNECTION_ID: &str = "leveret_number";
 /// The field that carries the client-provided connection name.
-const GIVEN_NAME: &str = "user_provided_name";
+const CLIENT_NAME: &str = "user_provided_name";
 
 fn name(connection: &ConnectionView) -> String {
     format!("{} -> {}", connection.peer, connection.local)
@@ -43,19 +43,24 @@ fn host_and_port(address: &str) -> (String, u16) {
 pub(super) fn details(connection: &ConnectionView) -> Value {
     let (host, port) = host_and_port(&connection.peer);
     let mut details = json!({"name": name(connection), "peer_host": host, "peer_port": port});
-    put_given_name(&mut details, connection);
+    insert_client_name(&mut details, connection);
     details
 }
 
 /// Inserts the client-provided connection name, if any. RabbitMQ includes it only in connection
 /// lists.
-fn put_given_name(details: &mut Value, connection: &ConnectionView) {
+fn insert_client_name(details: &mut Value, connection: &ConnectionView) {
     if let Some(given) = &connection.user_provided_name {
-        details[GIVEN_NAME] = json!(&**given);
+        details[CLIENT_NAME] = json!(&**given);
     }
 }
 
-fn show(app: &App, connection: &ConnectionView, query: &ListQuery, without_tls: &Value) -> Value {
+fn to_json(
+    app: &App,
+    connection: &ConnectionView,
+    query: &ListQuery,
+    without_tls: &Value,
+) -> Value {
     let (peer_host, peer_port) = host_and_port(&connection.peer);
     let (host, port) = host_and_port(&connection.local);
     let mut value = json!({
@@ -87,14 +92,14 @@ fn show(app: &App, connection: &ConnectionView, query: &ListQuery, without_tls: 
         "garbage_collection": {},
         "reductions": 0,
     });
-    stats::put_bytes(app, &mut value, &Subject::Connection(connection.id), query);
-    put_tls(&mut value, connection.tls.as_deref(), without_tls);
-    put_given_name(&mut value, connection);
+    stats::insert_byte_details(app, &mut value, &Subject::Connection(connection.id), query);
+    insert_tls(&mut value, connection.tls.as_deref(), without_tls);
+    insert_client_name(&mut value, connection);
     value
 }
 
 /// Inserts the negotiated TLS parameters. Without TLS, each field is set to `without`.
-fn put_tls(value: &mut Value, tls: Option<&TlsView>, without: &Value) {
+fn insert_tls(value: &mut Value, tls: Option<&TlsView>, without: &Value) {
     let text = |of: fn(&TlsView) -> Option<&str>| match tls {
         Some(tls) => json!(of(tls).unwrap_or_default()),
         None => without.clone(),
@@ -121,20 +126,25 @@ fn visible(app: &App, caller: &Caller) -> Vec<ConnectionView> {
 
 pub(super) async fn list(
     State(app): State<App>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    let others = app.others(&caller, &asked.with_query(query.of_part())).await;
+) -> ApiResult {
+    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
     let all = visible(&app, &caller);
-    query.reply_with(all.iter().map(|c| show_part(&app, c, &asked, &query)).collect(), others)
+    query.reply_with(all.iter().map(|c| list_item_json(&app, c, &request, &query)).collect(), peers)
 }
 
 /// Returns a connection as a list item. A response to a peer also carries the connection ID.
-fn show_part(app: &App, connection: &ConnectionView, asked: &Asked, query: &ListQuery) -> Value {
-    let mut value = show(app, connection, query, &NO_TLS_IN_LISTS);
-    if asked.own {
-        value[NUMBER] = json!(connection.id.0);
+fn list_item_json(
+    app: &App,
+    connection: &ConnectionView,
+    request: &ApiRequest,
+    query: &ListQuery,
+) -> Value {
+    let mut value = to_json(app, connection, query, &NO_TLS_IN_LISTS);
+    if request.local_only {
+        value[CONNECTION_ID] = json!(connection.id.0);
     }
     value
 }
@@ -142,19 +152,19 @@ fn show_part(app: &App, connection: &ConnectionView, asked: &Asked, query: &List
 pub(super) async fn list_in(
     State(app): State<App>,
     Path(vhost): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    app.look(&caller, &vhost, |_| ())?;
-    let others = app.others(&caller, &asked.with_query(query.of_part())).await;
+) -> ApiResult {
+    app.read_vhost(&caller, &vhost, |_| ())?;
+    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
     let connections = visible(&app, &caller);
     let inside = connections.iter().filter(|connection| *connection.vhost == *vhost);
-    query.reply_with(inside.map(|c| show(&app, c, &query, &NO_TLS_IN_LISTS)).collect(), others)
+    query.reply_with(inside.map(|c| to_json(&app, c, &query, &NO_TLS_IN_LISTS)).collect(), peers)
 }
 
 /// Returns whether the named connection is on this node.
-fn is_here(app: &App, wanted: &str) -> bool {
+fn is_local(app: &App, wanted: &str) -> bool {
     app.registry.connections().iter().any(|connection| name(connection) == wanted)
 }
 
@@ -170,30 +180,30 @@ fn find(app: &App, caller: &Caller, wanted: &str) -> Result<ConnectionView, ApiE
 pub(super) async fn one(
     State(app): State<App>,
     Path(name): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    if !is_here(&app, &name)
-        && let Some(told) = app.elsewhere(&caller, &asked).await
+) -> ApiResult {
+    if !is_local(&app, &name)
+        && let Some(response) = app.broadcast_find(&caller, &request).await
     {
-        return Ok(told);
+        return Ok(response);
     }
     let connection = find(&app, &caller, &name)?;
-    query.reply_one(&show(&app, &connection, &query, &json!("")))
+    query.reply_one(&to_json(&app, &connection, &query, &json!("")))
 }
 
 /// Fails for every connection, because only AMQP 1.0 has sessions.
 pub(super) async fn sessions(
     State(app): State<App>,
     Path(name): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    if !is_here(&app, &name)
-        && let Some(told) = app.elsewhere(&caller, &asked).await
+) -> ApiResult {
+    if !is_local(&app, &name)
+        && let Some(response) = app.broadcast_find(&caller, &request).await
     {
-        return Ok(told);
+        return Ok(response);
     }
     find(&app, &caller, &name)?;
     Err(ApiError::bad_request("connection does not use AMQP 1.0"))
@@ -204,24 +214,24 @@ fn reason(headers: &HeaderMap) -> &str {
 }
 
 /// Checks that the caller is `user` or an administrator, as closing a connection requires.
-fn may_close(caller: &Caller, user: &str) -> Result<(), ApiError> {
-    if **caller.name() == *user { Ok(()) } else { caller.administrator() }
+fn check_may_close(caller: &Caller, user: &str) -> Result<(), ApiError> {
+    if **caller.name() == *user { Ok(()) } else { caller.require_administrator() }
 }
 
 pub(super) async fn close(
     State(app): State<App>,
     Path(name): Path<String>,
     headers: HeaderMap,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    if !is_here(&app, &name)
-        && let Some(told) = app.elsewhere(&caller, &asked).await
+) -> ApiResult {
+    if !is_local(&app, &name)
+        && let Some(response) = app.broadcast_find(&caller, &request).await
     {
-        return Ok(told);
+        return Ok(response);
     }
     let connection = find(&app, &caller, &name)?;
-    may_close(&caller, &connection.user)?;
+    check_may_close(&caller, &connection.user)?;
     if app.propose.close_connection(connection.id, reason(&headers)) {
         return no_content();
     }
@@ -231,29 +241,29 @@ pub(super) async fn close(
 pub(super) async fn of_user(
     State(app): State<App>,
     Path(user): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     if !caller.is_monitor() {
-        may_close(&caller, &user)?;
+        check_may_close(&caller, &user)?;
     }
-    let others = app.others(&caller, &asked.with_query(query.of_part())).await;
+    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
     let connections = visible(&app, &caller);
     let own = connections.iter().filter(|connection| *connection.user == *user);
-    query.reply_with(own.map(|c| show(&app, c, &query, &NO_TLS_IN_LISTS)).collect(), others)
+    query.reply_with(own.map(|c| to_json(&app, c, &query, &NO_TLS_IN_LISTS)).collect(), peers)
 }
 
 pub(super) async fn close_of_user(
     State(app): State<App>,
     Path(user): Path<String>,
     headers: HeaderMap,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    may_close(&caller, &user)?;
+) -> ApiResult {
+    check_may_close(&caller, &user)?;
     // Each peer closes its own connections of this user; the responses are not needed.
-    app.elsewhere(&caller, &asked).await;
+    app.broadcast_find(&caller, &request).await;
     for connection in app.registry.connections() {
         if *connection.user == *user {
             // A connection that has closed in the meantime is not an error.
@@ -268,7 +278,7 @@ fn channel_name(connection: &ConnectionView, number: u16) -> String {
     format!("{} ({number})", name(connection))
 }
 
-fn show_channel(
+fn channel_json(
     app: &App,
     connection: &ConnectionView,
     channel: &ChannelView,
@@ -300,8 +310,8 @@ fn show_channel(
     });
     let subject = &Subject::Channel(channel.key);
     let messages = stats::of_messages(app, subject, &channel.stats, query);
-    stats::put_idle(app, &mut value, subject);
-    stats::put(&mut value, messages);
+    stats::insert_idle_since(app, &mut value, subject);
+    stats::insert(&mut value, messages);
     value
 }
 
@@ -314,46 +324,46 @@ fn channels_on(app: &App, connections: &[ConnectionView], query: &ListQuery) -> 
     let shown = channels.iter().filter_map(|channel| {
         by_id
             .get(&channel.key.connection)
-            .map(|connection| show_channel(app, connection, channel, query))
+            .map(|connection| channel_json(app, connection, channel, query))
     });
     shown.collect()
 }
 
 pub(super) async fn channels(
     State(app): State<App>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    let others = app.others(&caller, &asked.with_query(query.of_part())).await;
-    query.reply_with(channels_on(&app, &visible(&app, &caller), &query), others)
+) -> ApiResult {
+    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
+    query.reply_with(channels_on(&app, &visible(&app, &caller), &query), peers)
 }
 
 pub(super) async fn channels_in(
     State(app): State<App>,
     Path(vhost): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    app.look(&caller, &vhost, |_| ())?;
-    let others = app.others(&caller, &asked.with_query(query.of_part())).await;
+) -> ApiResult {
+    app.read_vhost(&caller, &vhost, |_| ())?;
+    let peers = app.gather(&caller, &request.with_query(query.peer_query())).await;
     let mut connections = visible(&app, &caller);
     connections.retain(|connection| *connection.vhost == *vhost);
-    query.reply_with(channels_on(&app, &connections, &query), others)
+    query.reply_with(channels_on(&app, &connections, &query), peers)
 }
 
 pub(super) async fn channels_of(
     State(app): State<App>,
     Path(name): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    if !is_here(&app, &name)
-        && let Some(told) = app.elsewhere(&caller, &asked).await
+) -> ApiResult {
+    if !is_local(&app, &name)
+        && let Some(response) = app.broadcast_find(&caller, &request).await
     {
-        return Ok(told);
+        return Ok(response);
     }
     let connection = find(&app, &caller, &name)?;
     query.reply(channels_on(&app, &[connection], &query))
@@ -362,15 +372,15 @@ pub(super) async fn channels_of(
 pub(super) async fn channel(
     State(app): State<App>,
     Path(wanted): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let (connection, _) = wanted.rsplit_once(" (").ok_or_else(ApiError::not_found)?;
-    if !is_here(&app, connection)
-        && let Some(told) = app.elsewhere(&caller, &asked).await
+    if !is_local(&app, connection)
+        && let Some(response) = app.broadcast_find(&caller, &request).await
     {
-        return Ok(told);
+        return Ok(response);
     }
     let connection = find(&app, &caller, connection)?;
     let all = channels_on(&app, std::slice::from_ref(&connection), &query);
@@ -383,7 +393,7 @@ pub(super) async fn channel(
     for key in ["publishes", "deliveries"] {
         value[key] = json!([]);
     }
-    value["consumer_details"] = show_consumers(&app, |consumer| {
+    value["consumer_details"] = consumers_json(&app, |consumer| {
         consumer.channel.connection == connection.id && number == consumer.channel.number
     })
     .into();
@@ -391,7 +401,7 @@ pub(super) async fn channel(
 }
 
 /// Returns the consumers of local queues that match `keep`.
-pub(super) fn show_consumers(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Vec<Value> {
+pub(super) fn consumers_json(app: &App, keep: impl Fn(&ConsumerView) -> bool) -> Vec<Value> {
     let mut consumers = app.registry.consumers();
     consumers.retain(|consumer| keep(consumer));
     consumers.sort_by_key(|consumer| consumer.id);
@@ -399,15 +409,15 @@ pub(super) fn show_consumers(app: &App, keep: impl Fn(&ConsumerView) -> bool) ->
         app.registry.connections().into_iter().map(|c| (c.id, c)).collect();
     consumers
         .iter()
-        .map(|consumer| show_consumer(app, consumer, connections.get(&consumer.channel.connection)))
+        .map(|consumer| consumer_json(app, consumer, connections.get(&consumer.channel.connection)))
         .collect()
 }
 
-fn show_consumer(app: &App, consumer: &ConsumerView, connection: Option<&ConnectionView>) -> Value {
+fn consumer_json(app: &App, consumer: &ConsumerView, connection: Option<&ConnectionView>) -> Value {
     let number = consumer.channel.number;
     let channel_details = connection.map_or_else(
         // The connection is on another node.
-        || json!({"number": number, "user": &*consumer.user, NUMBER: consumer.channel.connection.0}),
+        || json!({"number": number, "user": &*consumer.user, CONNECTION_ID: consumer.channel.connection.0}),
         |connection| {
             let (host, port) = host_and_port(&connection.peer);
             let mut details = json!({
@@ -419,7 +429,7 @@ fn show_consumer(app: &App, consumer: &ConsumerView, connection: Option<&Connect
                 "peer_port": port,
                 "user": &*connection.user,
             });
-            put_given_name(&mut details, connection);
+            insert_client_name(&mut details, connection);
             details
         },
     );
@@ -449,30 +459,37 @@ fn activity(consumer: &ConsumerView) -> &'static str {
 
 /// Fills in the connection details of consumers that are connected to a node other than their
 /// queue's leader.
-pub(super) async fn complete(app: &App, caller: &Caller, asked: &Asked, consumers: &mut [Value]) {
-    let is_open = |consumer: &Value| consumer["channel_details"].get(NUMBER).is_some();
-    if asked.own || !consumers.iter().any(is_open) {
+pub(super) async fn fill_remote_details(
+    app: &App,
+    caller: &Caller,
+    request: &ApiRequest,
+    consumers: &mut [Value],
+) {
+    let lacks_details = |consumer: &Value| consumer["channel_details"].get(CONNECTION_ID).is_some();
+    if request.local_only || !consumers.iter().any(lacks_details) {
         return;
     }
     let query = ListQuery::default();
-    let mut known = HashMap::new();
-    let others = app.others(caller, &asked.at("/api/connections")).await.parts.into_iter();
+    let mut by_id = HashMap::new();
+    let peers = app.gather(caller, &request.for_path("/api/connections")).await.parts.into_iter();
     let own = visible(app, caller).into_iter().map(|connection| {
-        let mut shown = show(app, &connection, &query, &NO_TLS_IN_LISTS);
-        shown[NUMBER] = json!(connection.id.0);
+        let mut shown = to_json(app, &connection, &query, &NO_TLS_IN_LISTS);
+        shown[CONNECTION_ID] = json!(connection.id.0);
         shown
     });
-    for part in others.chain([own.collect()]) {
+    for part in peers.chain([own.collect()]) {
         if let Value::Array(connections) = part {
-            known.extend(connections.into_iter().filter_map(|c| Some((c[NUMBER].as_u64()?, c))));
+            by_id.extend(
+                connections.into_iter().filter_map(|c| Some((c[CONNECTION_ID].as_u64()?, c))),
+            );
         }
     }
     for consumer in consumers {
         let details = &mut consumer["channel_details"];
-        let Some(number) = details.as_object_mut().and_then(|all| all.remove(NUMBER)) else {
+        let Some(number) = details.as_object_mut().and_then(|all| all.remove(CONNECTION_ID)) else {
             continue;
         };
-        let Some(connection) = number.as_u64().and_then(|number| known.get(&number)) else {
+        let Some(connection) = number.as_u64().and_then(|number| by_id.get(&number)) else {
             continue;
         };
         let name = connection["name"].as_str().unwrap_or_default();
@@ -481,8 +498,8 @@ pub(super) async fn complete(app: &App, caller: &Caller, asked: &Asked, consumer
         for key in ["node", "peer_host", "peer_port"] {
             details[key] = connection[key].clone();
         }
-        if let Some(given) = connection.get(GIVEN_NAME) {
-            details[GIVEN_NAME] = given.clone();
+        if let Some(given) = connection.get(CLIENT_NAME) {
+            details[CLIENT_NAME] = given.clone();
         }
     }
 }
@@ -491,46 +508,46 @@ pub(super) async fn complete(app: &App, caller: &Caller, asked: &Asked, consumer
 async fn reply_consumers(
     app: &App,
     caller: &Caller,
-    (asked, query): (&Asked, &ListQuery),
+    (request, query): (&ApiRequest, &ListQuery),
     keep: impl Fn(&ConsumerView) -> bool,
-) -> Answer {
+) -> ApiResult {
     // Fetch each peer's full list, because connection details must be filled in before sorting.
-    let mut others = app.others(caller, &asked.with_query(String::new())).await;
-    let mut all = show_consumers(app, keep);
-    for part in std::mem::take(&mut others.parts) {
+    let mut peers = app.gather(caller, &request.with_query(String::new())).await;
+    let mut all = consumers_json(app, keep);
+    for part in std::mem::take(&mut peers.parts) {
         if let Value::Array(consumers) = part {
             all.extend(consumers);
         }
     }
-    complete(app, caller, asked, &mut all).await;
-    query.reply_with(all, others)
+    fill_remote_details(app, caller, request, &mut all).await;
+    query.reply_with(all, peers)
 }
 
 pub(super) async fn consumers(
     State(app): State<App>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let own = caller.name().clone();
     let everything = caller.is_monitor();
     let keep = |consumer: &ConsumerView| everything || consumer.user == own;
-    reply_consumers(&app, &caller, (&asked, &query), keep).await
+    reply_consumers(&app, &caller, (&request, &query), keep).await
 }
 
 pub(super) async fn consumers_in(
     State(app): State<App>,
     Path(vhost): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    app.read(|topology| caller.look_at(topology, &vhost))?;
+) -> ApiResult {
+    app.read(|topology| caller.check_vhost_visible(topology, &vhost))?;
     let own = caller.name().clone();
     let everything = caller.is_monitor();
     let keep =
         |consumer: &ConsumerView| *consumer.vhost == *vhost && (everything || consumer.user == own);
-    reply_consumers(&app, &caller, (&asked, &query), keep).await
+    reply_consumers(&app, &caller, (&request, &query), keep).await
 }
 
 #[cfg(test)]
@@ -538,7 +555,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_come_apart_in_both_families() {
+    fn splits_ipv4_and_ipv6_addresses() {
         assert_eq!(host_and_port("127.0.0.1:5555"), ("127.0.0.1".to_owned(), 5555));
         assert_eq!(host_and_port("[::1]:5672"), ("::1".to_owned(), 5672));
         assert_eq!(host_and_port("?"), ("?".to_owned(), 0));

@@ -3,14 +3,14 @@
 
 mod import;
 
-use super::{Answer, App, no_content, reply};
+use super::{ApiResult, App, no_content, reply};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::json;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderValue, header};
-use import::{Rehearsal, take_in};
+use import::{DryRun, import_document};
 use leveret_engine::auth::User;
 use leveret_engine::command::Destination;
 use leveret_engine::topology::{Binding, Topology, Vhost};
@@ -25,7 +25,7 @@ pub(super) struct Download {
 
 impl Download {
     // rabbitmq: seen with 3.10 and 4.3
-    fn reply(&self, document: Value) -> Answer {
+    fn reply(&self, document: Value) -> ApiResult {
         let mut answer = reply(document)?;
         let name = self.download.as_ref().map(|name| format!("attachment; filename={name}"));
         if let Some(Ok(name)) = name.map(HeaderValue::try_from) {
@@ -39,11 +39,11 @@ pub(super) async fn export(
     State(app): State<App>,
     Query(download): Query<Download>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     let version = app.node.product_version();
     let cluster = app.node.cluster_name();
-    download.reply(app.read(|topology| whole(topology, version, &cluster)))
+    download.reply(app.read(|topology| export_all(topology, version, &cluster)))
 }
 
 pub(super) async fn export_vhost(
@@ -51,17 +51,17 @@ pub(super) async fn export_vhost(
     Path(name): Path<String>,
     Query(download): Query<Download>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     let version = app.node.product_version();
     let found = app.read(|topology| {
         topology.vhost(&name).map(|vhost| {
-            let mut document = head(version, "single_virtual_host");
+            let mut document = header_fields(version, "single_virtual_host");
             let explanation = format!("Definitions of virtual host '{name}'");
             document.insert("explanation".to_owned(), json!(explanation));
             document.insert("original_vhost_name".to_owned(), json!(name));
-            document.extend(facts(vhost));
-            objects(topology, &[vhost], &mut document);
+            document.extend(vhost_fields(vhost));
+            insert_objects(topology, &[vhost], &mut document);
             strip_vhost(&mut document);
             document
         })
@@ -70,8 +70,8 @@ pub(super) async fn export_vhost(
     download.reply(Value::Object(found))
 }
 
-fn head(version: &str, format: &str) -> Map<String, Value> {
-    let Value::Object(head) = json!({
+fn header_fields(version: &str, format: &str) -> Map<String, Value> {
+    let Value::Object(header_fields) = json!({
         "rabbit_version": version,
         "rabbitmq_version": version,
         "product_name": "RabbitMQ",
@@ -80,20 +80,20 @@ fn head(version: &str, format: &str) -> Map<String, Value> {
     }) else {
         return Map::new();
     };
-    head
+    header_fields
 }
 
-fn whole(topology: &Topology, version: &str, cluster: &str) -> Value {
-    let mut document = head(version, "cluster");
+fn export_all(topology: &Topology, version: &str, cluster: &str) -> Value {
+    let mut document = header_fields(version, "cluster");
     let mut put = |key: &str, value: Vec<Value>| {
         document.insert(key.to_owned(), Value::Array(value));
     };
-    put("users", topology.users().map(super::users::show).collect());
-    put("vhosts", topology.vhosts().map(show_vhost).collect());
-    let permissions = topology.permissions().map(|p| super::permissions::show(&p.spec()));
+    put("users", topology.users().map(super::users::to_json).collect());
+    put("vhosts", topology.vhosts().map(vhost_json).collect());
+    let permissions = topology.permissions().map(|p| super::permissions::to_json(&p.spec()));
     put("permissions", permissions.collect());
     let topics = topology.vhosts().flat_map(|vhost| vhost.topic_permissions());
-    let topics = topics.map(|p| super::permissions::show_topic(&p.spec));
+    let topics = topics.map(|p| super::permissions::topic_json(&p.spec));
     put("topic_permissions", topics.collect());
     // rabbitmq: internal global parameters are not exported
     let mut globals = super::parameters::all_globals(topology);
@@ -103,34 +103,34 @@ fn whole(topology: &Topology, version: &str, cluster: &str) -> Value {
     let explanation = format!("Definitions of cluster '{cluster}'");
     document.insert("explanation".to_owned(), json!(explanation));
     let vhosts: Vec<&Vhost> = topology.vhosts().collect();
-    objects(topology, &vhosts, &mut document);
+    insert_objects(topology, &vhosts, &mut document);
     Value::Object(document)
 }
 
-fn show_vhost(vhost: &Vhost) -> Value {
-    let mut shown = facts(vhost);
+fn vhost_json(vhost: &Vhost) -> Value {
+    let mut shown = vhost_fields(vhost);
     shown.insert("name".to_owned(), json!(&**vhost.name()));
     Value::Object(shown)
 }
 
 /// Returns the exported fields of a vhost, except its name.
-fn facts(vhost: &Vhost) -> Map<String, Value> {
+fn vhost_fields(vhost: &Vhost) -> Map<String, Value> {
     let info = vhost.info();
     let tags: Vec<&str> = info.tags.iter().map(|tag| &**tag).collect();
     let kind = info.default_queue_type.unwrap_or_default().name();
-    let mut facts = Map::new();
+    let mut vhost_fields = Map::new();
     // Older importers read the description and tags outside `metadata`.
     let metadata =
         json!({"description": &*info.description, "tags": tags, "default_queue_type": kind});
-    facts.insert("description".to_owned(), json!(&*info.description));
-    facts.insert("tags".to_owned(), json!(tags));
-    facts.insert("metadata".to_owned(), metadata);
-    facts.insert("limits".to_owned(), Value::Object(super::limits::of_vhost(vhost)));
-    facts
+    vhost_fields.insert("description".to_owned(), json!(&*info.description));
+    vhost_fields.insert("tags".to_owned(), json!(tags));
+    vhost_fields.insert("metadata".to_owned(), metadata);
+    vhost_fields.insert("limits".to_owned(), Value::Object(super::limits::of_vhost(vhost)));
+    vhost_fields
 }
 
 /// Adds the parameters, policies, queues, exchanges and bindings of the vhosts to `document`.
-fn objects(topology: &Topology, vhosts: &[&Vhost], document: &mut Map<String, Value>) {
+fn insert_objects(topology: &Topology, vhosts: &[&Vhost], document: &mut Map<String, Value>) {
     let mut put = |key: &str, value: Vec<Value>| {
         document.insert(key.to_owned(), Value::Array(value));
     };
@@ -138,7 +138,7 @@ fn objects(topology: &Topology, vhosts: &[&Vhost], document: &mut Map<String, Va
         vhosts.iter().flat_map(|vhost| super::parameters::of_vhost(topology, vhost.name()));
     put("parameters", parameters.collect());
     let policies = vhosts.iter().flat_map(|vhost| vhost.policies());
-    put("policies", policies.map(|policy| super::policies::show(policy)).collect());
+    put("policies", policies.map(|policy| super::policies::to_json(policy)).collect());
     let queues = vhosts.iter().flat_map(|vhost| vhost.queues());
     put(
         "queues",
@@ -179,9 +179,9 @@ fn objects(topology: &Topology, vhosts: &[&Vhost], document: &mut Map<String, Va
 }
 
 fn bindings(vhost: &Vhost) -> Vec<Value> {
-    let lasting = vhost.bindings().filter(|binding| !leads_to_exclusive(vhost, binding));
-    let shown = lasting.map(|binding| {
-        let mut shown = super::bindings::show(vhost.name(), &binding);
+    let exported = vhost.bindings().filter(|binding| !binds_exclusive_queue(vhost, binding));
+    let shown = exported.map(|binding| {
+        let mut shown = super::bindings::to_json(vhost.name(), &binding);
         if let Some(fields) = shown.as_object_mut() {
             fields.shift_remove("properties_key");
         }
@@ -190,7 +190,7 @@ fn bindings(vhost: &Vhost) -> Vec<Value> {
     shown.collect()
 }
 
-fn leads_to_exclusive(vhost: &Vhost, binding: &Binding) -> bool {
+fn binds_exclusive_queue(vhost: &Vhost, binding: &Binding) -> bool {
     let Destination::Queue(name) = &binding.destination else { return false };
     vhost.queue(name).is_some_and(|queue| queue.exclusive_owner.is_some())
 }
@@ -212,15 +212,15 @@ pub(super) async fn import(
     State(app): State<App>,
     caller: Caller,
     fields: Result<Fields, ApiError>,
-) -> Answer {
-    caller.administrator()?;
-    let fields = fields.map_err(unparsed)?;
-    take_in(&app, caller.user(), None, fields).await?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    let fields = fields.map_err(map_parse_error)?;
+    import_document(&app, caller.user(), None, fields).await?;
     no_content()
 }
 
 /// Replaces the `not_json` error with the text that RabbitMQ uses for definitions.
-fn unparsed(error: ApiError) -> ApiError {
+fn map_parse_error(error: ApiError) -> ApiError {
     if error == ApiError::not_json() {
         ApiError::bad_request("failed_to_parse_json")
     } else {
@@ -234,8 +234,8 @@ fn unparsed(error: ApiError) -> ApiError {
 /// Returns a human-readable description of the problem.
 pub(crate) async fn import_bytes(app: &App, document: &[u8]) -> Result<(), String> {
     let document = Fields::parse(document).map_err(|error| error.reason())?;
-    let taken_in = take_in(app, &User::operator().into(), None, document).await;
-    taken_in.map_err(|error| error.reason())
+    let imported = import_document(app, &User::operator().into(), None, document).await;
+    imported.map_err(|error| error.reason())
 }
 
 /// Applies a definitions document to `topology` without affecting any broker, and returns the
@@ -243,10 +243,10 @@ pub(crate) async fn import_bytes(app: &App, document: &[u8]) -> Result<(), Strin
 ///
 /// # Errors
 /// Returns a human-readable description of the first problem in the document.
-pub fn rehearse_definitions(topology: Topology, document: &[u8]) -> Result<Topology, String> {
-    let mut rehearsal = Rehearsal::new(topology, User::operator().into(), None, None);
-    let sections = Fields::parse(document).and_then(|document| rehearsal.run(&document));
-    sections.map(|_| rehearsal.into_topology()).map_err(|error| error.reason())
+pub fn dry_run_definitions(topology: Topology, document: &[u8]) -> Result<Topology, String> {
+    let mut dry_run = DryRun::new(topology, User::operator().into(), None, None);
+    let sections = Fields::parse(document).and_then(|document| dry_run.run(&document));
+    sections.map(|_| dry_run.into_topology()).map_err(|error| error.reason())
 }
 
 pub(super) async fn import_vhost(
@@ -254,10 +254,10 @@ pub(super) async fn import_vhost(
     Path(vhost): Path<String>,
     caller: Caller,
     fields: Result<Fields, ApiError>,
-) -> Answer {
-    caller.administrator()?;
-    let fields = fields.map_err(unparsed)?;
-    app.look(&caller, &vhost, |_| ()).map_err(|error| error.or_missing("vhost_not_found"))?;
-    take_in(&app, caller.user(), Some(&vhost), fields).await?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    let fields = fields.map_err(map_parse_error)?;
+    app.read_vhost(&caller, &vhost, |_| ()).map_err(|error| error.or_missing("vhost_not_found"))?;
+    import_document(&app, caller.user(), Some(&vhost), fields).await?;
     no_content()
 }

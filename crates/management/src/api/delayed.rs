@@ -1,12 +1,12 @@
 //! `/leveret/exchanges/VHOST/NAME/delayed`: lists and cancels the pending messages of a delayed
 //! message exchange. RabbitMQ's plugin can do neither.
 
-use super::{Answer, App, messages, no_content};
+use super::{ApiResult, App, messages, no_content};
+use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::list::ListQuery;
-use crate::moment::rfc3339;
-use crate::others::Asked;
+use crate::timestamp::rfc3339;
 use axum::extract::{Path, State};
 use leveret_engine::auth::Resource;
 use leveret_engine::error::Permission;
@@ -17,32 +17,32 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Maximum number of messages listed, earliest due first. An exchange may hold millions.
-const SHOWN_MAX: usize = 1000;
+const LISTED_MAX: usize = 1000;
 
 pub(super) async fn list(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    let queue = waiting_room(&app, &caller, &vhost, &name, Permission::Read)?;
-    if let Some(node) = super::queues::led_elsewhere(&app, &queue) {
-        return app.pass_on(&node, &caller, &asked, Vec::new()).await;
+) -> ApiResult {
+    let queue = delay_queue(&app, &caller, &vhost, &name, Permission::Read)?;
+    if let Some(node) = super::queues::remote_leader(&app, &queue) {
+        return app.forward(&node, &caller, &request, Vec::new()).await;
     }
-    let waiting = app.registry.delayed(queue.id, SHOWN_MAX);
-    query.reply(waiting.iter().map(show).collect::<Vec<Value>>())
+    let waiting = app.registry.delayed(queue.id, LISTED_MAX);
+    query.reply(waiting.iter().map(to_json).collect::<Vec<Value>>())
 }
 
 pub(super) async fn cancel(
     State(app): State<App>,
     Path((vhost, name, id)): Path<(String, String, u64)>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    let queue = waiting_room(&app, &caller, &vhost, &name, Permission::Write)?;
-    if let Some(node) = super::queues::led_elsewhere(&app, &queue) {
-        return app.pass_on(&node, &caller, &asked, Vec::new()).await;
+) -> ApiResult {
+    let queue = delay_queue(&app, &caller, &vhost, &name, Permission::Write)?;
+    if let Some(node) = super::queues::remote_leader(&app, &queue) {
+        return app.forward(&node, &caller, &request, Vec::new()).await;
     }
     if app.propose.cancel_delayed(queue.id, id) {
         return no_content();
@@ -54,14 +54,14 @@ pub(super) async fn cancel(
 
 /// Checks `permission` on the exchange and returns the internal queue that holds its delayed
 /// messages. Cancelling needs the same permission as publishing.
-fn waiting_room(
+fn delay_queue(
     app: &App,
     caller: &Caller,
     vhost: &str,
     exchange: &str,
     permission: Permission,
 ) -> Result<Arc<QueueMeta>, ApiError> {
-    let delays = app.look(caller, vhost, |topology| {
+    let delays = app.read_vhost(caller, vhost, |topology| {
         topology.check(caller.user(), vhost, permission, Resource::Exchange(exchange))?;
         let found = topology.vhost(vhost).and_then(|vhost| vhost.exchange(exchange));
         Ok::<_, BrokerError>(found.map(|exchange| exchange.kind.delays()))
@@ -76,14 +76,14 @@ fn waiting_room(
     }
 }
 
-fn show(waiting: &HandDelayed) -> Value {
+fn to_json(waiting: &HandDelayed) -> Value {
     let message = waiting.message.as_ref();
     json!({
         "id": waiting.id,
         "due": waiting.due.0,
         "due_at": rfc3339(waiting.due),
         "routing_key": message.map(|message| &message.routing_key),
-        "properties": message.map(|message| messages::properties::show(&message.properties)),
+        "properties": message.map(|message| messages::properties::to_json(&message.properties)),
         "payload_bytes": message.map(|message| message.body_bytes),
     })
 }

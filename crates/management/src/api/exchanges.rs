@@ -1,6 +1,6 @@
 //! `/exchanges`. Declaring and deleting require the same permissions as over AMQP.
 
-use super::{Answer, App, exchange_name, stats};
+use super::{ApiResult, App, exchange_name, stats};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-pub(super) fn show(exchange: &Exchange) -> Value {
+pub(super) fn to_json(exchange: &Exchange) -> Value {
     let mut value = json!({
         "name": &*exchange.name,
         "vhost": &*exchange.vhost,
@@ -45,9 +45,9 @@ fn select(app: &App, query: &ListQuery, keep: impl Fn(&Topology, &str) -> bool) 
         let vhosts = topology.vhosts().filter(|vhost| keep(topology, vhost.name()));
         let exchanges = vhosts.flat_map(|vhost| vhost.exchanges());
         let shown = exchanges.map(|exchange| {
-            let mut value = show(exchange);
+            let mut value = to_json(exchange);
             if let Some(totals) = counted.get(&of(exchange)) {
-                stats::put(&mut value, stats::of_exchange(app, totals, query));
+                stats::insert(&mut value, stats::of_exchange(app, totals, query));
             }
             value
         });
@@ -55,8 +55,8 @@ fn select(app: &App, query: &ListQuery, keep: impl Fn(&Topology, &str) -> bool) 
     })
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    query.reply(select(&app, &query, |topology, name| caller.sees(topology, name)))
+pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    query.reply(select(&app, &query, |topology, name| caller.can_list_objects(topology, name)))
 }
 
 pub(super) async fn list_in(
@@ -64,8 +64,8 @@ pub(super) async fn list_in(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    app.look(&caller, &vhost, |_| ())?;
+) -> ApiResult {
+    app.read_vhost(&caller, &vhost, |_| ())?;
     query.reply(select(&app, &query, |_, name| *name == *vhost))
 }
 
@@ -76,7 +76,7 @@ pub(super) fn find(
     vhost: &str,
     segment: &str,
 ) -> Result<Arc<Exchange>, ApiError> {
-    let found = app.look(caller, vhost, |topology| {
+    let found = app.read_vhost(caller, vhost, |topology| {
         topology.vhost(vhost).and_then(|v| v.exchange(exchange_name(segment)).cloned())
     })?;
     found.ok_or_else(ApiError::not_found)
@@ -87,13 +87,13 @@ pub(super) async fn one(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let exchange = find(&app, &caller, &vhost, &name)?;
-    let mut value = show(&exchange);
+    let mut value = to_json(&exchange);
     let mut totals = app.registry.exchange_totals().into_iter();
     let totals = totals.find(|t| t.vhost == exchange.vhost && t.exchange == exchange.name);
     if let Some(totals) = totals {
-        stats::put(&mut value, stats::of_exchange(&app, &totals, &query));
+        stats::insert(&mut value, stats::of_exchange(&app, &totals, &query));
     }
     for key in ["incoming", "outgoing"] {
         value[key] = json!([]);
@@ -130,9 +130,9 @@ pub(super) async fn put(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    app.read(|topology| caller.make_in(topology, &vhost))?;
-    fields.refuse_null_arguments()?;
+) -> ApiResult {
+    app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
+    fields.reject_null_arguments()?;
     // rabbitmq: the HTTP API uses the defaults of the AMQP method
     let declare = spec(&vhost, exchange_name(&name), &fields, false, caller.name())?;
     app.read(|topology| {
@@ -158,7 +158,7 @@ pub(super) fn check_node(app: &App, fields: &Fields) -> Result<(), ApiError> {
 
 fn check(app: &App, caller: &Caller, vhost: &str, name: &str) -> Result<(), ApiError> {
     app.read(|topology| {
-        caller.look_into(topology, vhost)?;
+        caller.check_objects_visible(topology, vhost)?;
         let resource = Resource::Exchange(name);
         topology
             .check(caller.user(), vhost, Permission::Configure, resource)
@@ -186,7 +186,7 @@ pub(super) async fn delete(
     Path((vhost, name)): Path<(String, String)>,
     Query(only): Query<Conditions>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     let exchange = find(&app, &caller, &vhost, &name)?;
     check(&app, &caller, &vhost, &exchange.name)?;
     app.remove(

@@ -2,8 +2,8 @@
 //! policy assigns to an exchange or queue. leveret does not run federation, so every link has the
 //! status `error`.
 
-use super::links::NOT_FOLLOWED;
-use super::{Answer, App};
+use super::shovels::FEDERATION_WARNING;
+use super::{ApiResult, App};
 use crate::caller::Caller;
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
@@ -13,8 +13,8 @@ use leveret_engine::policy::Policy;
 use leveret_engine::topology::Vhost;
 use serde_json::{Value, json};
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    caller.monitor()?;
+pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    caller.require_monitoring()?;
     reply(&app, &caller, &query, None)
 }
 
@@ -23,17 +23,18 @@ pub(super) async fn list_in(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.monitor()?;
-    app.check_there(&vhost)?;
+) -> ApiResult {
+    caller.require_monitoring()?;
+    app.check_vhost_exists(&vhost)?;
     reply(&app, &caller, &query, Some(&vhost))
 }
 
 /// Lists the links of `vhost`, or of all vhosts.
 // rabbitmq: rabbitmq_federation_management, seen with 4.3
-fn reply(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> Answer {
+fn reply(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> ApiResult {
     query.reply(app.read(|topology| {
-        let visible = topology.vhosts().filter(|vhost| caller.sees(topology, vhost.name()));
+        let visible =
+            topology.vhosts().filter(|vhost| caller.can_list_objects(topology, vhost.name()));
         let wanted = visible.filter(|one| vhost.is_none_or(|vhost| **one.name() == *vhost));
         wanted.flat_map(|vhost| links(app, vhost)).collect::<Vec<Value>>()
     }))
@@ -42,13 +43,13 @@ fn reply(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> 
 fn links(app: &App, vhost: &Vhost) -> Vec<Value> {
     let exchanges = vhost.exchanges().map(|one| ("exchange", &*one.name, one.policy.as_deref()));
     let queues = vhost.queues().map(|one| ("queue", &*one.name, one.policy.as_deref()));
-    let mut followers: Vec<_> = exchanges.chain(queues).collect();
-    followers.sort_by_key(|(kind, name, _)| (*kind, *name));
+    let mut targets: Vec<_> = exchanges.chain(queues).collect();
+    targets.sort_by_key(|(kind, name, _)| (*kind, *name));
     let mut links = Vec::new();
-    for (kind, name, policy) in followers {
+    for (kind, name, policy) in targets {
         let Some(policy) = policy else { continue };
         let upstreams = vhost.parameters().filter(|(component, upstream, _)| {
-            &***component == "federation-upstream" && is_named(policy, vhost, upstream)
+            &***component == "federation-upstream" && selects_upstream(policy, vhost, upstream)
         });
         links.extend(upstreams.map(|(_, upstream, value)| {
             let mut link = link(kind, name, (upstream, value));
@@ -61,7 +62,7 @@ fn links(app: &App, vhost: &Vhost) -> Vec<Value> {
 }
 
 /// Returns whether a policy selects an upstream by name, by pattern or through a set.
-fn is_named(policy: &Policy, vhost: &Vhost, upstream: &str) -> bool {
+fn selects_upstream(policy: &Policy, vhost: &Vhost, upstream: &str) -> bool {
     let text = |key| policy.get(key).and_then(ParameterValue::as_str);
     if let Some(name) = text("federation-upstream") {
         return name == upstream;
@@ -83,7 +84,7 @@ fn link(kind: &str, name: &str, (upstream, value): (&str, &ParameterValue)) -> V
         "id": format!("{kind}-{name}-{upstream}"),
         "uri": address(value),
         "status": "error",
-        "error": NOT_FOLLOWED,
+        "error": FEDERATION_WARNING,
     });
     link[kind] = json!(name);
     link[format!("upstream_{kind}")] = json!(field(value, kind).unwrap_or(name));
@@ -100,7 +101,7 @@ fn address(upstream: &ParameterValue) -> String {
     let first = uri.and_then(|uri| uri.as_list().map_or(Some(uri), <[_]>::first));
     let uri = first.and_then(ParameterValue::as_str).unwrap_or_default();
     match (uri.split_once("://"), uri.rsplit_once('@')) {
-        (Some((scheme, _)), Some((_, place))) => format!("{scheme}://{place}"),
+        (Some((scheme, _)), Some((_, host))) => format!("{scheme}://{host}"),
         _ => uri.to_owned(),
     }
 }

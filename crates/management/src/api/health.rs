@@ -1,12 +1,12 @@
 //! Health checks. Each returns 200 on success, or 503 with a reason.
 
-mod copies;
+mod replicas;
 
-use super::{Answer, App, reply};
+use super::{ApiResult, App, reply};
+use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::moment::rfc3339;
-use crate::others::Asked;
+use crate::timestamp::rfc3339;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -25,27 +25,27 @@ pub(super) fn routes() -> Router<App> {
         .route("/health/checks/port-listener/{port}", get(port))
         .route("/health/checks/protocol-listener/{protocol}", get(protocol))
         .route("/health/checks/certificate-expiration/{within}/{unit}", get(certificates))
-        .route("/health/checks/virtual-hosts", get(well))
-        .route("/health/checks/node-is-quorum-critical", get(copies::quorum_critical))
-        .route("/health/checks/node-is-mirror-sync-critical", get(copies::mirror_sync_critical))
-        .route("/health/checks/metadata-store/initialized", get(well))
-        .route("/health/checks/metadata-store/initialized/with-data", get(well))
-        .route("/health/checks/reached-target-cluster-size", get(ok_for_all))
+        .route("/health/checks/virtual-hosts", get(always_ok))
+        .route("/health/checks/node-is-quorum-critical", get(replicas::quorum_critical))
+        .route("/health/checks/node-is-mirror-sync-critical", get(replicas::mirror_sync_critical))
+        .route("/health/checks/metadata-store/initialized", get(always_ok))
+        .route("/health/checks/metadata-store/initialized/with-data", get(always_ok))
+        .route("/health/checks/reached-target-cluster-size", get(always_ok_anonymous))
         .route(
             "/health/checks/quorum-queues-without-elected-leaders/all-vhosts",
-            get(copies::leaderless),
+            get(replicas::leaderless),
         )
         .route(
             "/health/checks/quorum-queues-without-elected-leaders/all-vhosts/pattern/{pattern}",
-            get(copies::leaderless),
+            get(replicas::leaderless),
         )
         .route(
             "/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}",
-            get(copies::leaderless),
+            get(replicas::leaderless),
         )
         .route(
             "/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}/pattern/{pattern}",
-            get(copies::leaderless),
+            get(replicas::leaderless),
         )
         .route("/health/checks/is-in-service", get(in_service))
         .route("/health/checks/ready-to-serve-clients", get(ready))
@@ -58,12 +58,12 @@ const UNKNOWN_UNIT: &str = "Time unit not recognised. Supported units: days, wee
 /// Milliseconds per day.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-fn ok() -> Answer {
+fn ok() -> ApiResult {
     reply(json!({"status": "ok"}))
 }
 
 /// Returns a 503 response with a reason and the extra fields in `more`.
-pub(super) fn failed(reason: &str, more: Value) -> Answer {
+pub(super) fn failed(reason: &str, more: Value) -> ApiResult {
     let mut body = json!({"status": "failed", "reason": reason});
     if let (Some(body), Value::Object(more)) = (body.as_object_mut(), more) {
         body.extend(more);
@@ -71,30 +71,30 @@ pub(super) fn failed(reason: &str, more: Value) -> Answer {
     Ok((StatusCode::SERVICE_UNAVAILABLE, axum::Json(body)).into_response())
 }
 
-async fn well(_caller: Caller) -> Answer {
+async fn always_ok(_caller: Caller) -> ApiResult {
     ok()
 }
 
 /// A check that always passes and needs no authentication.
-async fn ok_for_all() -> Answer {
+async fn always_ok_anonymous() -> ApiResult {
     ok()
 }
 
-async fn in_service(State(app): State<App>) -> Answer {
+async fn in_service(State(app): State<App>) -> ApiResult {
     app.cluster.trouble().map_or_else(ok, |reason| failed(&reason, json!({})))
 }
 
 /// Checks that the vhost exists and the caller may use it. Declaring a queue, publishing and
 /// getting, as RabbitMQ does, would prove nothing more.
-async fn alive(State(app): State<App>, Path(vhost): Path<String>, caller: Caller) -> Answer {
+async fn alive(State(app): State<App>, Path(vhost): Path<String>, caller: Caller) -> ApiResult {
     app.read(|topology| {
-        caller.look_into(topology, &vhost)?;
-        caller.connect_to(topology, &vhost)
+        caller.check_objects_visible(topology, &vhost)?;
+        caller.check_can_connect(topology, &vhost)
     })?;
     ok()
 }
 
-async fn node(State(app): State<App>, _caller: Caller) -> Answer {
+async fn node(State(app): State<App>, _caller: Caller) -> ApiResult {
     let names = alarm_names(&app);
     if names.is_empty() {
         return ok();
@@ -102,8 +102,8 @@ async fn node(State(app): State<App>, _caller: Caller) -> Answer {
     failed(&format!("resource alarm(s) in effect: {}", names.join(", ")), json!({}))
 }
 
-async fn node_named(State(app): State<App>, Path(name): Path<String>, caller: Caller) -> Answer {
-    app.known_node(&name)?;
+async fn node_named(State(app): State<App>, Path(name): Path<String>, caller: Caller) -> ApiResult {
+    app.check_local_node(&name)?;
     node(State(app), caller).await
 }
 
@@ -117,33 +117,33 @@ pub(super) fn peer_alarms(app: &App) -> Vec<Value> {
     alarms.map(|it| json!({"node": &*it.node, "resource": it.alarm.resource()})).collect()
 }
 
-fn alarms_here(app: &App) -> Vec<Value> {
+fn own_alarms(app: &App) -> Vec<Value> {
     let names = alarm_names(app).into_iter();
     names.map(|name| json!({"node": app.node.name(), "resource": name})).collect()
 }
 
-async fn local_alarms(State(app): State<App>, _caller: Caller) -> Answer {
-    tell(&alarms_here(&app))
+async fn local_alarms(State(app): State<App>, _caller: Caller) -> ApiResult {
+    report_alarms(&own_alarms(&app))
 }
 
 /// Checks for alarms on all nodes. An unreachable node's alarm is listed as long as it blocks
 /// publishers.
-async fn alarms(State(app): State<App>, asked: Asked, caller: Caller) -> Answer {
-    let mut alarms = alarms_here(&app);
+async fn alarms(State(app): State<App>, request: ApiRequest, caller: Caller) -> ApiResult {
+    let mut alarms = own_alarms(&app);
     alarms.extend(peer_alarms(&app));
     // A peer with an alarm responds with 503, so every status is examined.
-    for told in app.answers(&caller, &asked).await {
-        let told: Value = serde_json::from_slice(&told.body).unwrap_or_default();
-        for alarm in told["alarms"].as_array().into_iter().flatten() {
+    for response in app.peer_responses(&caller, &request).await {
+        let response: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        for alarm in response["alarms"].as_array().into_iter().flatten() {
             if !alarms.contains(alarm) {
                 alarms.push(alarm.clone());
             }
         }
     }
-    tell(&alarms)
+    report_alarms(&alarms)
 }
 
-fn tell(alarms: &[Value]) -> Answer {
+fn report_alarms(alarms: &[Value]) -> ApiResult {
     if alarms.is_empty() {
         return ok();
     }
@@ -156,7 +156,7 @@ async fn certificates(
     State(app): State<App>,
     Path((within, unit)): Path<(String, String)>,
     _caller: Caller,
-) -> Answer {
+) -> ApiResult {
     let days = match unit.as_str() {
         "days" => 1,
         "weeks" => 7,
@@ -168,7 +168,7 @@ async fn certificates(
         within.parse().map_err(|_| ApiError::bad_request("Invalid expiration value."))?;
     let end = app.propose.now().plus(within.saturating_mul(days * DAY_MS));
     let all = app.node.certificates();
-    let ending: Vec<Value> = all
+    let expiring: Vec<Value> = all
         .iter()
         .filter(|certificate| certificate.not_after <= end)
         .map(|certificate| {
@@ -176,13 +176,13 @@ async fn certificates(
             json!({"node": app.node.name(), "file": &*certificate.file, "certfile_expires_on": not_after})
         })
         .collect();
-    if ending.is_empty() {
+    if expiring.is_empty() {
         return ok();
     }
-    failed("Certificates expiring", json!({"expired": ending}))
+    failed("Certificates expiring", json!({"expired": expiring}))
 }
 
-async fn port(State(app): State<App>, Path(port): Path<String>, _caller: Caller) -> Answer {
+async fn port(State(app): State<App>, Path(port): Path<String>, _caller: Caller) -> ApiResult {
     let port: u16 = port.parse().map_err(|_| ApiError::bad_request("Invalid port"))?;
     let ports: Vec<u16> = app.node.listeners().iter().map(|listener| listener.port).collect();
     if ports.contains(&port) {
@@ -195,15 +195,15 @@ async fn protocol(
     State(app): State<App>,
     Path(protocols): Path<String>,
     _caller: Caller,
-) -> Answer {
+) -> ApiResult {
     let listeners = app.node.listeners();
     let wanted: Vec<&str> = protocols.split(',').map(canonical).collect();
-    let is_there = |name: &&str| listeners.iter().any(|listener| *listener.protocol == **name);
-    let there: Vec<&str> = listeners.iter().map(|listener| &*listener.protocol).collect();
-    if wanted.iter().any(is_there) {
-        return reply(json!({"status": "ok", "protocols": there}));
+    let is_active = |name: &&str| listeners.iter().any(|listener| *listener.protocol == **name);
+    let active: Vec<&str> = listeners.iter().map(|listener| &*listener.protocol).collect();
+    if wanted.iter().any(is_active) {
+        return reply(json!({"status": "ok", "protocols": active}));
     }
-    failed("No active listener", json!({"missing": wanted, "protocols": there}))
+    failed("No active listener", json!({"missing": wanted, "protocols": active}))
 }
 
 /// Maps a protocol alias to the name that RabbitMQ uses for the listener.
@@ -217,21 +217,25 @@ fn canonical(name: &str) -> &str {
 }
 
 /// Returns whether the node is below its connection limit.
-fn has_place(app: &App) -> bool {
+fn is_below_connection_limit(app: &App) -> bool {
     let connections = app.registry.totals().connections;
     app.node.connection_max().is_none_or(|max| connections < max)
 }
 
-async fn below_limit(State(app): State<App>) -> Answer {
-    if has_place(&app) {
+async fn below_limit(State(app): State<App>) -> ApiResult {
+    if is_below_connection_limit(&app) {
         return ok();
     }
     failed("node connection limit is reached", json!({}))
 }
 
-async fn ready(State(app): State<App>) -> Answer {
+async fn ready(State(app): State<App>) -> ApiResult {
     if let Some(reason) = app.cluster.trouble() {
         return failed(&reason, json!({}));
     }
-    if has_place(&app) { ok() } else { failed("the node does not serve clients", json!({})) }
+    if is_below_connection_limit(&app) {
+        ok()
+    } else {
+        failed("the node does not serve clients", json!({}))
+    }
 }

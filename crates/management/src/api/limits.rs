@@ -1,6 +1,6 @@
 //! `/vhost-limits` and `/user-limits`. A negative value means unlimited; 0 allows nothing.
 
-use super::{Answer, App, no_content};
+use super::{ApiResult, App, no_content};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -51,15 +51,16 @@ fn value(name: &str, value: &Value) -> Result<Option<u64>, String> {
     Ok(u64::try_from(number).ok())
 }
 
-fn show(vhost: &Vhost) -> Option<Value> {
+fn to_json(vhost: &Vhost) -> Option<Value> {
     let limits = of_vhost(vhost);
     (!limits.is_empty()).then(|| json!({"vhost": &**vhost.name(), "value": limits}))
 }
 
-pub(super) async fn vhosts(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
+pub(super) async fn vhosts(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
     query.reply(app.read(|topology| {
-        let visible = topology.vhosts().filter(|vhost| caller.knows_of(topology, vhost.name()));
-        visible.filter_map(show).collect()
+        let visible =
+            topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
+        visible.filter_map(to_json).collect()
     }))
 }
 
@@ -68,9 +69,11 @@ pub(super) async fn vhost(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let shown = app.read(|topology| {
-        caller.look_at(topology, &vhost).map(|()| topology.vhost(&vhost).and_then(show))
+        caller
+            .check_vhost_visible(topology, &vhost)
+            .map(|()| topology.vhost(&vhost).and_then(to_json))
     })?;
     query.reply(shown.into_iter().collect())
 }
@@ -80,13 +83,13 @@ pub(super) async fn put_vhost(
     Path((vhost, limit)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.administrator()?;
-    let there = app.read(|topology| topology.vhost(&vhost).is_some());
-    if !there {
+) -> ApiResult {
+    caller.require_administrator()?;
+    let exists = app.read(|topology| topology.vhost(&vhost).is_some());
+    if !exists {
         return Err(ApiError::missing("vhost_not_found"));
     }
-    fields.need(&["value"])?;
+    fields.require(&["value"])?;
     let given = fields.0.get("value").unwrap_or(&Value::Null);
     if vhost_limit(&limit).is_none() {
         return Err(ApiError::validation(&unknown(&limit, given, "limits")));
@@ -99,7 +102,7 @@ pub(super) async fn clear_vhost(
     State(app): State<App>,
     Path((vhost, limit)): Path<(String, String)>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     set_vhost(&app, &caller, vhost, &limit, None).await
 }
 
@@ -109,17 +112,17 @@ async fn set_vhost(
     vhost: String,
     limit: &str,
     value: Option<u64>,
-) -> Answer {
-    caller.administrator()?;
-    app.look(caller, &vhost, |_| ())?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    app.read_vhost(caller, &vhost, |_| ())?;
     // rabbitmq: clearing an unknown limit succeeds
     let Some(limit) = vhost_limit(limit) else { return no_content() };
     app.propose(caller, Command::SetVhostLimit { vhost: vhost.into(), limit, value }).await?;
     no_content()
 }
 
-pub(super) async fn users(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    caller.administrator()?;
+pub(super) async fn users(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    caller.require_administrator()?;
     query.reply(user_limits(&app, |_| true))
 }
 
@@ -128,8 +131,8 @@ pub(super) async fn user(
     Path(user): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.monitor_or(&user)?;
+) -> ApiResult {
+    caller.require_monitoring_or_self(&user)?;
     if app.read(|topology| topology.user(&user).is_none()) {
         return Err(ApiError::not_found());
     }
@@ -153,9 +156,9 @@ pub(super) async fn put_user(
     Path((user, limit)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.administrator()?;
-    fields.need(&["value"])?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    fields.require(&["value"])?;
     let given = fields.0.get("value").unwrap_or(&Value::Null);
     if user_limit(&limit).is_none() {
         return Err(ApiError::bad_request(unknown(&limit, given, "user-limits")));
@@ -171,7 +174,7 @@ pub(super) async fn clear_user(
     State(app): State<App>,
     Path((user, limit)): Path<(String, String)>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     set_user(&app, &caller, user, &limit, None).await
 }
 
@@ -181,8 +184,8 @@ async fn set_user(
     user: String,
     limit: &str,
     value: Option<u64>,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     if app.read(|topology| topology.user(&user).is_none()) {
         return Err(ApiError::not_found());
     }

@@ -1,11 +1,11 @@
 //! Gets (`/queues/V/Q/get`), peeks at (`/leveret/queues/V/Q/messages`) and publishes
 //! (`/exchanges/V/X/publish`) messages over HTTP.
 
-use super::{Answer, App, exchange_name, queues, reply};
+use super::{ApiResult, App, exchange_name, queues, reply};
+use crate::aggregate::ApiRequest;
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::others::Asked;
 use axum::extract::{Path, Query, State};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -19,13 +19,13 @@ use std::sync::Arc;
 pub(super) mod properties;
 
 /// The AMQP reply code (INTERNAL_ERROR) that the backend reports on a timeout.
-const NO_ANSWER: u16 = 541;
+const TIMED_OUT: u16 = 541;
 
 /// The AMQP reply code for `basic.get` on a stream.
 const NOT_IMPLEMENTED: u16 = 540;
 
 /// Maximum number of messages that one peek returns.
-const PEEKED_MAX: u32 = 10_000;
+const PEEK_COUNT_MAX: u32 = 10_000;
 
 /// How payloads are encoded in responses.
 #[derive(Clone, Copy)]
@@ -40,18 +40,18 @@ pub(super) async fn get(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    enter(&app, &caller, &vhost)?;
+) -> ApiResult {
+    check_vhost(&app, &caller, &vhost)?;
     let queue = queues::find(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
-    fields.need(&["ackmode", "count", "encoding"])?;
-    let settle = settle(fields.needed_text("ackmode")?)?;
+    fields.require(&["ackmode", "count", "encoding"])?;
+    let settle = settle(fields.required_text("ackmode")?)?;
     // rabbitmq: a negative count never counts down to zero, so the whole queue is fetched
-    let count = needed_integer(&fields, "count")?.try_into().unwrap_or(u64::MAX);
-    let encoding = encoding(fields.needed_text("encoding")?)?;
+    let count = required_integer(&fields, "count")?.try_into().unwrap_or(u64::MAX);
+    let encoding = encoding(fields.required_text("encoding")?)?;
     let keep_bytes = match fields.get("truncate") {
         None => usize::MAX,
-        Some(_) => needed_integer(&fields, "truncate")?.try_into().unwrap_or(0),
+        Some(_) => required_integer(&fields, "truncate")?.try_into().unwrap_or(0),
     };
     let wanted = HandGet {
         user: Arc::clone(caller.user()),
@@ -61,10 +61,10 @@ pub(super) async fn get(
         settle,
         keep_bytes,
     };
-    app.read(|topology| caller.connect_to(topology, &vhost))?;
+    app.read(|topology| caller.check_can_connect(topology, &vhost))?;
     let got = app.propose.get(wanted).await.map_err(|refused| match refused.code {
         403 => ApiError::not_allowed(refused.text),
-        NO_ANSWER => ApiError::unavailable(
+        TIMED_OUT => ApiError::unavailable(
             "timed out waiting for the queue leader; retry, or check `leveret ctl cluster_status`",
         ),
         // rabbitmq: the reply code replaces the error name
@@ -75,19 +75,19 @@ pub(super) async fn get(
         // rabbitmq: seen with 4.3, for exclusive queues
         code => ApiError::bad_request(format!("{code} {}", refused.text)),
     })?;
-    reply(got.iter().map(|message| show(message, encoding)).collect())
+    reply(got.iter().map(|message| to_json(message, encoding)).collect())
 }
 
 /// The query parameters of a peek.
 #[derive(Deserialize)]
-pub(super) struct Looking {
-    #[serde(default = "few")]
+pub(super) struct PeekQuery {
+    #[serde(default = "default_peek_count")]
     count: u32,
     truncate: Option<usize>,
     encoding: Option<String>,
 }
 
-fn few() -> u32 {
+fn default_peek_count() -> u32 {
     10
 }
 
@@ -95,32 +95,32 @@ fn few() -> u32 {
 pub(super) async fn peek(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
-    Query(looking): Query<Looking>,
-    asked: Asked,
+    Query(query): Query<PeekQuery>,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     let queue = queues::find(&app, &caller, &vhost, &name)?;
     queues::check(&app, &caller, &vhost, &name, Permission::Read)?;
     queues::check_not_exclusive(&queue)?;
-    let encoding = encoding(looking.encoding.as_deref().unwrap_or("auto"))?;
-    if let Some(node) = queues::led_elsewhere(&app, &queue) {
-        return app.pass_on(&node, &caller, &asked, Vec::new()).await;
+    let encoding = encoding(query.encoding.as_deref().unwrap_or("auto"))?;
+    if let Some(node) = queues::remote_leader(&app, &queue) {
+        return app.forward(&node, &caller, &request, Vec::new()).await;
     }
     queues::check_leader(&app, &queue)?;
     let wanted = HandPeek {
         queue: queue.id,
-        count: looking.count.min(PEEKED_MAX),
-        keep_bytes: looking.truncate.unwrap_or(usize::MAX),
+        count: query.count.min(PEEK_COUNT_MAX),
+        keep_bytes: query.truncate.unwrap_or(usize::MAX),
     };
     let seen = app.propose.peek(wanted).await.map_err(|_| {
         ApiError::unavailable("timed out reading messages from disk; request fewer messages")
     })?;
-    reply(seen.iter().map(|message| show(message, encoding)).collect())
+    reply(seen.iter().map(|message| to_json(message, encoding)).collect())
 }
 
 /// Checks the vhost first, so that a missing or hidden one is reported before the objects in it.
-fn enter(app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
-    app.read(|topology| caller.make_in(topology, vhost))
+fn check_vhost(app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
+    app.read(|topology| caller.check_target_vhost(topology, vhost))
 }
 
 fn settle(word: &str) -> Result<HandSettle, ApiError> {
@@ -146,7 +146,7 @@ fn encoding(word: &str) -> Result<Encoding, ApiError> {
     }
 }
 
-fn needed_integer(fields: &Fields, key: &str) -> Result<i64, ApiError> {
+fn required_integer(fields: &Fields, key: &str) -> Result<i64, ApiError> {
     let text = match fields.get(key) {
         Some(Value::String(text)) => text.clone(),
         Some(value) => value.to_string(),
@@ -158,10 +158,10 @@ fn needed_integer(fields: &Fields, key: &str) -> Result<i64, ApiError> {
 /// Returns a message in the JSON format that the API returns and accepts for publishing.
 #[must_use]
 pub fn message_json(message: &HandGot) -> Value {
-    show(message, Encoding::Auto)
+    to_json(message, Encoding::Auto)
 }
 
-fn show(message: &HandGot, encoding: Encoding) -> Value {
+fn to_json(message: &HandGot, encoding: Encoding) -> Value {
     let text = match encoding {
         Encoding::Auto => str::from_utf8(&message.body).ok(),
         Encoding::Base64 => None,
@@ -176,7 +176,7 @@ fn show(message: &HandGot, encoding: Encoding) -> Value {
         "exchange": message.exchange,
         "routing_key": message.routing_key,
         "message_count": message.message_count,
-        "properties": properties::show(&message.properties),
+        "properties": properties::to_json(&message.properties),
         "payload": payload,
         "payload_encoding": encoding,
     })
@@ -187,12 +187,12 @@ pub(super) async fn publish(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    enter(&app, &caller, &vhost)?;
+) -> ApiResult {
+    check_vhost(&app, &caller, &vhost)?;
     let exchange = super::exchanges::find(&app, &caller, &vhost, exchange_name(&name))
         .map_err(|error| error.or_missing("exchange_not_found"))?;
-    fields.need(&["routing_key", "properties", "payload", "payload_encoding"])?;
-    let routing_key = fields.needed_text("routing_key")?;
+    fields.require(&["routing_key", "properties", "payload", "payload_encoding"])?;
+    let routing_key = fields.required_text("routing_key")?;
     if routing_key.len() > NAME_BYTES_MAX {
         return Err(ApiError::bad_request("routing key is too long"));
     }
@@ -204,9 +204,9 @@ pub(super) async fn publish(
         body: payload(&fields)?,
         properties: properties::read(&fields)?,
     };
-    app.read(|topology| caller.connect_to(topology, &vhost))?;
+    app.read(|topology| caller.check_can_connect(topology, &vhost))?;
     let published = app.propose.publish(message).await.map_err(|refused| {
-        if refused.code == NO_ANSWER {
+        if refused.code == TIMED_OUT {
             return ApiError::unavailable(
                 "timed out waiting for the publisher confirm; the message may still be enqueued, so check before retrying",
             );
@@ -228,7 +228,7 @@ fn payload(fields: &Fields) -> Result<Vec<u8>, ApiError> {
     let Some(Value::String(payload)) = fields.get("payload") else {
         return Err(ApiError::bad_request("payload_not_string"));
     };
-    match fields.needed_text("payload_encoding")? {
+    match fields.required_text("payload_encoding")? {
         "string" => Ok(payload.clone().into_bytes()),
         "base64" => {
             STANDARD.decode(payload).map_err(|_| ApiError::bad_value("not_base64", payload))

@@ -1,12 +1,12 @@
 //! Broker-wide resources: `/overview`, `/nodes`, the cluster name and the version.
 
-use super::{Answer, App, no_content, reply, stats};
+use super::{ApiResult, App, no_content, reply, stats};
+use crate::aggregate::{self, ApiRequest};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::counters;
 use crate::error::ApiError;
 use crate::list::ListQuery;
-use crate::others::{self, Asked};
 use crate::samples::Subject;
 use axum::extract::{Path, Query, State};
 use leveret_engine::command::Command;
@@ -59,7 +59,7 @@ pub const PLUGINS: [&str; 7] = [
 ];
 
 /// The overview fields that are merged across all nodes.
-const ADDED: [&str; 6] =
+const MERGED_FIELDS: [&str; 6] =
     ["message_stats", "churn_rates", "queue_totals", "object_totals", "listeners", "contexts"];
 
 /// The global parameter that holds the cluster name.
@@ -67,13 +67,14 @@ const CLUSTER_NAME: &str = "cluster_name";
 
 pub(super) async fn overview(
     State(app): State<App>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let totals = app.registry.totals();
     let (exchanges, queues) = app.read(|topology| {
-        let visible = topology.vhosts().filter(|vhost| caller.knows_of(topology, vhost.name()));
+        let visible =
+            topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
         let count = |vhost: &Vhost| (vhost.exchanges().count(), vhost.queues().count());
         visible.map(count).fold((0, 0), |sum, more| (sum.0 + more.0, sum.1 + more.1))
     });
@@ -113,51 +114,51 @@ pub(super) async fn overview(
         },
         "statistics_db_event_queue": 0,
     });
-    stats::put_lengths(&app, &mut overview["queue_totals"], &Subject::Node, &query);
+    stats::insert_length_details(&app, &mut overview["queue_totals"], &Subject::Node, &query);
     if !caller.is_monitor() {
         overview["object_totals"]["queues"] = json!(queues);
-        keep_own(&app, &caller, &query, &mut overview);
+        restrict_to_caller(&app, &caller, &query, &mut overview);
     }
     for (name, n) in counters::DISK.iter().zip(counters::disk(&*app.node)) {
         overview["message_stats"][*name] = json!(n);
     }
-    stats::put_disk(&app, &mut overview["message_stats"], &query);
+    stats::insert_disk_details(&app, &mut overview["message_stats"], &query);
     if caller.is_monitor() {
         overview["node"] = json!(app.node.name());
         overview["listeners"] = listeners(&*app.node);
         overview["contexts"] = contexts(&*app.node);
     }
-    let mut others = app.others(&caller, &asked.with_query(query.of_whole())).await;
-    for mut part in std::mem::take(&mut others.parts) {
-        for key in ADDED {
+    let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
+    for mut part in std::mem::take(&mut peers.parts) {
+        for key in MERGED_FIELDS {
             // A field that the peer omits is `null`, which adds nothing.
-            others::add(&mut overview[key], part[key].take());
+            aggregate::merge(&mut overview[key], part[key].take());
         }
     }
     // Every node has the same exchanges, so they must not be summed.
     overview["object_totals"]["exchanges"] = json!(exchanges);
-    if !asked.own && !app.cluster.members().is_empty() {
+    if !request.local_only && !app.cluster.members().is_empty() {
         // Count from the topology, which includes queues without a leader.
         overview["object_totals"]["queues"] = json!(queues);
     }
-    Ok(others.mark(query.reply_one(&overview)?))
+    Ok(peers.mark_missing(query.reply_one(&overview)?))
 }
 
 /// Restricts the overview to the caller's vhosts and connections, for a user without the
 /// `monitoring` tag.
 // rabbitmq: seen with 3.10 and 4.3
-fn keep_own(app: &App, caller: &Caller, query: &ListQuery, overview: &mut Value) {
+fn restrict_to_caller(app: &App, caller: &Caller, query: &ListQuery, overview: &mut Value) {
     let mut lengths: Value = counters::LENGTHS.iter().map(|name| (*name, 0)).collect();
     let mut messages = json!({});
-    for mut vhost in super::vhosts::known(app, caller, query) {
+    for mut vhost in super::vhosts::list_local(app, caller, query) {
         for name in counters::LENGTHS {
             for key in [name.to_owned(), format!("{name}_details")] {
                 let more = vhost[key.as_str()].take();
-                others::add(&mut lengths, json!({ (key): more }));
+                aggregate::merge(&mut lengths, json!({ (key): more }));
             }
         }
         if let Some(more) = vhost.get_mut("message_stats") {
-            others::add(&mut messages, more.take());
+            aggregate::merge(&mut messages, more.take());
         }
     }
     overview["queue_totals"] = lengths;
@@ -176,7 +177,7 @@ fn churn(app: &App, totals: &Totals, query: &ListQuery) -> Value {
     let values = counters::churn(totals);
     let fields = counters::CHURN.iter().zip(values);
     let mut churn = fields.map(|(name, value)| ((*name).to_owned(), json!(value))).collect();
-    stats::put_churn(app, &mut churn, query);
+    stats::insert_churn_details(app, &mut churn, query);
     churn
 }
 
@@ -229,36 +230,36 @@ fn contexts(node: &dyn NodeView) -> Value {
 
 pub(super) async fn list(
     State(app): State<App>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.monitor()?;
+) -> ApiResult {
+    caller.require_monitoring()?;
     let mut nodes = vec![node(&app, &query)];
-    let mut others = app.others(&caller, &asked.with_query(query.of_whole())).await;
-    for part in std::mem::take(&mut others.parts) {
+    let mut peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
+    for part in std::mem::take(&mut peers.parts) {
         if let Value::Array(part) = part {
             nodes.extend(part);
         }
     }
-    if !asked.own {
+    if !request.local_only {
         let missing = app.cluster.members().into_iter();
-        let missing = missing.filter(|member| others.missing.contains(&member.name));
-        nodes.extend(missing.map(|member| not_here(&member)));
+        let missing = missing.filter(|member| peers.missing.contains(&member.name));
+        nodes.extend(missing.map(|member| unreachable_node(&member)));
     }
     nodes.sort_by_cached_key(|node| node["name"].as_str().map(str::to_owned));
-    query.reply_with(nodes, others)
+    query.reply_with(nodes, peers)
 }
 
 /// Returns an unreachable node: RabbitMQ's fields for a stopped node, plus its membership state.
-fn not_here(member: &MemberView) -> Value {
+fn unreachable_node(member: &MemberView) -> Value {
     let mut value = json!({"name": &*member.name, "type": "disc", "running": false});
-    put_member(&mut value, member);
+    insert_membership(&mut value, member);
     value
 }
 
 /// Inserts a node's cluster membership fields.
-fn put_member(value: &mut Value, member: &MemberView) {
+fn insert_membership(value: &mut Value, member: &MemberView) {
     value["being_drained"] = json!(member.state == MemberState::Draining);
     value["leveret_cluster"] = json!({
         "number": member.number,
@@ -275,19 +276,19 @@ fn put_member(value: &mut Value, member: &MemberView) {
 pub(super) async fn one(
     State(app): State<App>,
     Path(name): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
     Query(memory): Query<WithMemory>,
-) -> Answer {
-    caller.monitor()?;
-    if let Some(member) = app.other_node(&name) {
-        let told = app.pass_on(&name, &caller, &asked, Vec::new()).await;
-        return told.or_else(|_| query.reply_one(&not_here(&member)));
+) -> ApiResult {
+    caller.require_monitoring()?;
+    if let Some(member) = app.find_peer(&name) {
+        let response = app.forward(&name, &caller, &request, Vec::new()).await;
+        return response.or_else(|_| query.reply_one(&unreachable_node(&member)));
     }
-    app.known_node(&name)?;
+    app.check_local_node(&name)?;
     let mut shown = node(&app, &query);
-    put_store(&mut shown, &*app.node);
+    insert_store(&mut shown, &*app.node);
     if memory.memory.as_deref() == Some("true") {
         shown["memory"] = super::status::memory_of(&app);
     }
@@ -301,7 +302,7 @@ pub(super) struct WithMemory {
 }
 
 /// Inserts the message store statistics, for which RabbitMQ has no fields.
-fn put_store(value: &mut Value, node: &dyn NodeView) {
+fn insert_store(value: &mut Value, node: &dyn NodeView) {
     let Some(store) = node.store() else { return };
     let syncs = store.sync_seconds.count.max(1) as f64;
     value["leveret_store"] = json!({
@@ -317,7 +318,7 @@ fn put_store(value: &mut Value, node: &dyn NodeView) {
 }
 
 /// Returns the garbage collection backlog of RabbitMQ's statistics tables, which is always 0.
-fn collections() -> Value {
+fn gc_queue_lengths() -> Value {
     const TABLES: [&str; 8] = [
         "connection_closed",
         "channel_closed",
@@ -371,7 +372,7 @@ fn node(app: &App, query: &ListQuery) -> Value {
         "partitions": [],
         "cluster_links": [],
         "net_ticktime": 60,
-        "metrics_gc_queue_length": collections(),
+        "metrics_gc_queue_length": gc_queue_lengths(),
         "db_dir": node.data_dir(),
         "ra_open_file_metrics": {"ra_log_wal": 0, "ra_log_segment_writer": 0},
         "rabbitmq_version": node.product_version(),
@@ -393,21 +394,21 @@ fn node(app: &App, query: &ListQuery) -> Value {
     {
         value.extend(churn);
     }
-    put_cluster(app, &mut value);
+    insert_cluster(app, &mut value);
     value
 }
 
 /// Inserts this node's membership fields, network partitions and links to peers.
-fn put_cluster(app: &App, value: &mut Value) {
+fn insert_cluster(app: &App, value: &mut Value) {
     let members = app.cluster.members();
     if let Some(own) = members.iter().find(|member| member.here) {
-        put_member(value, own);
+        insert_membership(value, own);
     }
-    let others = members.iter().filter(|member| !member.here);
+    let peers = members.iter().filter(|member| !member.here);
     // rabbitmq: partitions are the nodes that are running but unreachable
-    let cut = others.clone().filter(|member| member.is_running() && !member.connected);
-    value["partitions"] = cut.map(|member| json!(&*member.name)).collect();
-    let linked = others.filter(|member| member.connected);
+    let partitioned = peers.clone().filter(|member| member.is_running() && !member.connected);
+    value["partitions"] = partitioned.map(|member| json!(&*member.name)).collect();
+    let linked = peers.filter(|member| member.connected);
     value["cluster_links"] = linked
         .map(|member| {
             let (host, port) = member.address.rsplit_once(':').unwrap_or((&member.address, "0"));
@@ -421,7 +422,7 @@ fn put_cluster(app: &App, value: &mut Value) {
         .collect();
 }
 
-pub(super) async fn cluster_name(State(app): State<App>, _caller: Caller) -> Answer {
+pub(super) async fn cluster_name(State(app): State<App>, _caller: Caller) -> ApiResult {
     reply(json!({"name": app.node.cluster_name()}))
 }
 
@@ -429,9 +430,9 @@ pub(super) async fn put_cluster_name(
     State(app): State<App>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.administrator()?;
-    let value = fields.needed_text("name")?.into();
+) -> ApiResult {
+    caller.require_administrator()?;
+    let value = fields.required_text("name")?.into();
     app.propose(&caller, Command::PutGlobalParameter { name: CLUSTER_NAME.into(), value }).await?;
     no_content()
 }
@@ -441,7 +442,7 @@ pub(super) async fn configuration(
     State(app): State<App>,
     caller: Caller,
 ) -> Result<String, ApiError> {
-    caller.administrator()?;
+    caller.require_administrator()?;
     Ok(app.node.configuration())
 }
 
@@ -449,6 +450,6 @@ pub(super) async fn version(State(app): State<App>) -> String {
     app.node.product_version().to_owned()
 }
 
-pub(super) async fn extensions(_caller: Caller) -> Answer {
+pub(super) async fn extensions(_caller: Caller) -> ApiResult {
     reply(json!([{"javascript": "dispatcher.js"}]))
 }

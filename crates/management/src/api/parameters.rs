@@ -1,9 +1,9 @@
 //! `/parameters` and `/global-parameters`.
 
 use super::policies::with_warning;
-use super::{Answer, App, links};
+use super::{ApiResult, App, shovels};
 use crate::body::Fields;
-use crate::caller::{Caller, exists};
+use crate::caller::{Caller, check_exists};
 use crate::error::ApiError;
 use crate::json;
 use crate::list::ListQuery;
@@ -17,7 +17,7 @@ pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) 
     app.read(|topology| {
         topology
             .vhosts()
-            .filter(|vhost| caller.sees(topology, vhost.name()))
+            .filter(|vhost| caller.can_list_objects(topology, vhost.name()))
             .flat_map(|vhost| of_vhost(topology, vhost.name()))
             .filter(|parameter| keep(parameter))
             .collect()
@@ -28,28 +28,28 @@ pub(super) fn select(app: &App, caller: &Caller, keep: impl Fn(&Value) -> bool) 
 /// policies.
 pub(super) fn of_vhost(topology: &Topology, name: &str) -> Vec<Value> {
     let Some(vhost) = topology.vhost(name) else { return Vec::new() };
-    let show = |component: &str, key: &str, value: Value| json!({"vhost": name, "component": component, "name": key, "value": value});
+    let to_json = |component: &str, key: &str, value: Value| json!({"vhost": name, "component": component, "name": key, "value": value});
     let mut all: Vec<Value> = vhost
         .parameters()
-        .map(|(component, key, value)| show(component, key, json::parameter(value)))
+        .map(|(component, key, value)| to_json(component, key, json::parameter(value)))
         .collect();
     let limits = super::limits::of_vhost(vhost);
     if !limits.is_empty() {
-        all.push(show("vhost-limits", "limits", Value::Object(limits)));
+        all.push(to_json("vhost-limits", "limits", Value::Object(limits)));
     }
     all.extend(vhost.operator_policies().map(|policy| {
-        let mut value = super::policies::show(policy);
+        let mut value = super::policies::to_json(policy);
         if let Some(fields) = value.as_object_mut() {
             fields.shift_remove("vhost");
             fields.shift_remove("name");
         }
-        show("operator_policy", &policy.name, value)
+        to_json("operator_policy", &policy.name, value)
     }));
     all
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    caller.policymaker()?;
+pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    caller.require_policymaker()?;
     query.reply(select(&app, &caller, |_| true))
 }
 
@@ -58,8 +58,8 @@ pub(super) async fn list_of(
     Path(component): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.policymaker()?;
+) -> ApiResult {
+    caller.require_policymaker()?;
     query.reply(select(&app, &caller, |parameter| parameter["component"] == *component))
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn list_in(
     Path((component, vhost)): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     allow(&app, &caller, &vhost)?;
     query.reply(select(&app, &caller, |parameter| {
         parameter["component"] == *component && parameter["vhost"] == *vhost
@@ -78,8 +78,8 @@ pub(super) async fn list_in(
 /// Checks that the vhost exists and that the caller may change its policies and parameters.
 pub(super) fn allow(app: &App, caller: &Caller, vhost: &str) -> Result<(), ApiError> {
     app.read(|topology| {
-        exists(topology, vhost)?;
-        caller.policymaker_of(topology, vhost)
+        check_exists(topology, vhost)?;
+        caller.require_policymaker_in(topology, vhost)
     })
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn one(
     Path((component, vhost, name)): Path<(String, String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     allow(&app, &caller, &vhost)?;
     let mut found = select(&app, &caller, |parameter| {
         parameter["component"] == *component
@@ -103,9 +103,9 @@ pub(super) async fn put(
     Path((component, vhost, name)): Path<(String, String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
+) -> ApiResult {
     allow(&app, &caller, &vhost).map_err(|error| error.or_missing("vhost_not_found"))?;
-    fields.need(&["value"])?;
+    fields.require(&["value"])?;
     if component == "policy" {
         return Err(ApiError::bad_request("policies may not be set using this method"));
     }
@@ -115,7 +115,7 @@ pub(super) async fn put(
         name: name.into(),
         value: json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null)),
     };
-    let warning = links::without_effect(&command);
+    let warning = shovels::no_effect_warning(&command);
     let answer = app.put(&caller, command).await?;
     Ok(match warning {
         Some(warning) => with_warning(answer, warning),
@@ -127,7 +127,7 @@ pub(super) async fn delete(
     State(app): State<App>,
     Path((component, vhost, name)): Path<(String, String, String)>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     allow(&app, &caller, &vhost)?;
     app.remove(
         &caller,
@@ -153,8 +153,8 @@ pub(super) fn all_globals(topology: &Topology) -> Vec<Value> {
     all
 }
 
-pub(super) async fn globals(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    caller.policymaker()?;
+pub(super) async fn globals(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    caller.require_policymaker()?;
     query.reply(app.read(all_globals))
 }
 
@@ -163,8 +163,8 @@ pub(super) async fn global(
     Path(name): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.policymaker()?;
+) -> ApiResult {
+    caller.require_policymaker()?;
     let all = app.read(all_globals);
     let found = all.into_iter().find(|parameter| parameter["name"] == *name);
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
@@ -175,9 +175,9 @@ pub(super) async fn put_global(
     Path(name): Path<String>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.policymaker()?;
-    fields.need(&["value"])?;
+) -> ApiResult {
+    caller.require_policymaker()?;
+    fields.require(&["value"])?;
     let value = json::to_parameter(fields.0.get("value").unwrap_or(&Value::Null));
     app.put(&caller, Command::PutGlobalParameter { name: name.into(), value }).await
 }
@@ -186,7 +186,7 @@ pub(super) async fn delete_global(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-) -> Answer {
-    caller.policymaker()?;
+) -> ApiResult {
+    caller.require_policymaker()?;
     app.remove(&caller, Command::DeleteGlobalParameter { name: name.into() }).await
 }

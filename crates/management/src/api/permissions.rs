@@ -1,9 +1,9 @@
 //! `/permissions` and `/topic-permissions`: all of them, per vhost and per user.
 
-use super::{Answer, App, put_reply};
+use super::{ApiResult, App, put_reply};
 use crate::body::Fields;
 use crate::caller::Caller;
-use crate::error::{ApiError, letters};
+use crate::error::{ApiError, code_points};
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
 use leveret_engine::BrokerError;
@@ -11,7 +11,7 @@ use leveret_engine::auth::Permissions;
 use leveret_engine::command::{Command, PermissionSpec, TopicPermissionSpec};
 use serde_json::{Value, json};
 
-pub(super) fn show(spec: &PermissionSpec) -> Value {
+pub(super) fn to_json(spec: &PermissionSpec) -> Value {
     json!({
         "user": &*spec.user,
         "vhost": &*spec.vhost,
@@ -21,7 +21,7 @@ pub(super) fn show(spec: &PermissionSpec) -> Value {
     })
 }
 
-pub(super) fn show_topic(spec: &TopicPermissionSpec) -> Value {
+pub(super) fn topic_json(spec: &TopicPermissionSpec) -> Value {
     json!({
         "user": &*spec.user,
         "vhost": &*spec.vhost,
@@ -33,7 +33,7 @@ pub(super) fn show_topic(spec: &TopicPermissionSpec) -> Value {
 
 fn select(app: &App, keep: impl Fn(&Permissions) -> bool) -> Vec<Value> {
     app.read(|topology| {
-        topology.permissions().filter(|p| keep(p)).map(|p| show(&p.spec())).collect()
+        topology.permissions().filter(|p| keep(p)).map(|p| to_json(&p.spec())).collect()
     })
 }
 
@@ -41,12 +41,12 @@ fn select_topics(app: &App, keep: impl Fn(&TopicPermissionSpec) -> bool) -> Vec<
     app.read(|topology| {
         let all = topology.vhosts().flat_map(|vhost| vhost.topic_permissions());
         let all = all.map(|permission| &permission.spec);
-        all.filter(|spec| keep(spec)).map(show_topic).collect()
+        all.filter(|spec| keep(spec)).map(topic_json).collect()
     })
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    caller.administrator()?;
+pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    caller.require_administrator()?;
     query.reply(select(&app, |_| true))
 }
 
@@ -55,9 +55,9 @@ pub(super) async fn of_vhost(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
-    app.look(&caller, &vhost, |_| ())?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    app.read_vhost(&caller, &vhost, |_| ())?;
     query.reply(select(&app, |p| *p.vhost == *vhost))
 }
 
@@ -66,8 +66,8 @@ pub(super) async fn of_user(
     Path(user): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     user_exists(&app, &user)?;
     query.reply(select(&app, |p| *p.user == *user))
 }
@@ -79,8 +79,8 @@ fn both_exist(app: &App, vhost: &str, user: &str) -> Result<(), ApiError> {
 }
 
 fn user_exists(app: &App, user: &str) -> Result<(), ApiError> {
-    let there = app.read(|topology| topology.user(user).is_some());
-    if there { Ok(()) } else { Err(ApiError::not_found()) }
+    let exists = app.read(|topology| topology.user(user).is_some());
+    if exists { Ok(()) } else { Err(ApiError::not_found()) }
 }
 
 pub(super) async fn one(
@@ -88,10 +88,10 @@ pub(super) async fn one(
     Path((vhost, user)): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
-    let found =
-        app.read(|topology| topology.vhost(&vhost)?.permissions_of(&user).map(|p| show(&p.spec())));
+) -> ApiResult {
+    caller.require_administrator()?;
+    let found = app
+        .read(|topology| topology.vhost(&vhost)?.permissions_of(&user).map(|p| to_json(&p.spec())));
     query.reply_one(&found.ok_or_else(ApiError::not_found)?)
 }
 
@@ -100,27 +100,32 @@ pub(super) async fn put(
     Path((vhost, user)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     both_exist(&app, &vhost, &user)?;
-    fields.need(&["configure", "write", "read"])?;
+    fields.require(&["configure", "write", "read"])?;
     let spec = PermissionSpec {
         user: user.into(),
         vhost: vhost.into(),
-        configure: fields.needed_text("configure")?.into(),
-        write: fields.needed_text("write")?.into(),
-        read: fields.needed_text("read")?.into(),
+        configure: fields.required_text("configure")?.into(),
+        write: fields.required_text("write")?.into(),
+        read: fields.required_text("read")?.into(),
     };
-    set(&app, &caller, Command::SetPermission(spec), letters).await
+    set(&app, &caller, Command::SetPermission(spec), code_points).await
 }
 
-/// Proposes a command that sets permission patterns. `show` formats an invalid pattern for the
+/// Proposes a command that sets permission patterns. `format_pattern` formats an invalid pattern for the
 /// error.
-async fn set(app: &App, caller: &Caller, command: Command, show: fn(&str) -> Value) -> Answer {
+async fn set(
+    app: &App,
+    caller: &Caller,
+    command: Command,
+    format_pattern: fn(&str) -> Value,
+) -> ApiResult {
     match app.propose(caller, command).await {
         Ok(outcome) => super::outcome_reply(&outcome),
         Err(BrokerError::InvalidPattern { pattern, reason, at }) => {
-            Err(ApiError::invalid_regexp(show(&pattern), &reason, at))
+            Err(ApiError::invalid_regexp(format_pattern(&pattern), &reason, at))
         }
         Err(error) => Err(error.into()),
     }
@@ -130,13 +135,13 @@ pub(super) async fn delete(
     State(app): State<App>,
     Path((vhost, user)): Path<(String, String)>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     app.remove(&caller, Command::ClearPermission { user: user.into(), vhost: vhost.into() }).await
 }
 
-pub(super) async fn topics(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    caller.administrator()?;
+pub(super) async fn topics(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    caller.require_administrator()?;
     query.reply(select_topics(&app, |_| true))
 }
 
@@ -145,9 +150,9 @@ pub(super) async fn topics_of_vhost(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
-    app.look(&caller, &vhost, |_| ())?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    app.read_vhost(&caller, &vhost, |_| ())?;
     query.reply(select_topics(&app, |spec| *spec.vhost == *vhost))
 }
 
@@ -156,8 +161,8 @@ pub(super) async fn topics_of_user(
     Path(user): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     user_exists(&app, &user)?;
     query.reply(select_topics(&app, |spec| *spec.user == *user))
 }
@@ -167,8 +172,8 @@ pub(super) async fn topics_of(
     Path((vhost, user)): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     let found = select_topics(&app, |spec| *spec.user == *user && *spec.vhost == *vhost);
     if found.is_empty() {
         return Err(ApiError::not_found());
@@ -183,7 +188,7 @@ pub(super) async fn topic(
     Path((vhost, user, _exchange)): Path<(String, String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     topics_of(State(app), Path((vhost, user)), caller, query).await
 }
 
@@ -192,18 +197,18 @@ pub(super) async fn put_topic(
     Path((vhost, user)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     both_exist(&app, &vhost, &user)?;
-    fields.need(&["exchange", "write", "read"])?;
+    fields.require(&["exchange", "write", "read"])?;
     // rabbitmq: returns 204 if the user already has any topic permission in the vhost
     let had = !select_topics(&app, |spec| *spec.user == *user && *spec.vhost == *vhost).is_empty();
     let spec = TopicPermissionSpec {
         user: user.into(),
         vhost: vhost.into(),
-        exchange: fields.needed_text("exchange")?.into(),
-        write: fields.needed_text("write")?.into(),
-        read: fields.needed_text("read")?.into(),
+        exchange: fields.required_text("exchange")?.into(),
+        write: fields.required_text("write")?.into(),
+        read: fields.required_text("read")?.into(),
     };
     set(&app, &caller, Command::SetTopicPermission(spec), |pattern| json!(pattern)).await?;
     put_reply(!had)
@@ -213,8 +218,8 @@ pub(super) async fn delete_topics(
     State(app): State<App>,
     Path((vhost, user)): Path<(String, String)>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     clear_topics(&app, &caller, (vhost, user), None).await
 }
 
@@ -222,8 +227,8 @@ pub(super) async fn delete_topic(
     State(app): State<App>,
     Path((vhost, user, exchange)): Path<(String, String, String)>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     clear_topics(&app, &caller, (vhost, user), Some(exchange)).await
 }
 
@@ -232,7 +237,7 @@ async fn clear_topics(
     caller: &Caller,
     (vhost, user): (String, String),
     exchange: Option<String>,
-) -> Answer {
+) -> ApiResult {
     let command = Command::ClearTopicPermission {
         user: user.into(),
         vhost: vhost.into(),

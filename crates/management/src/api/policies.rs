@@ -1,6 +1,6 @@
 //! `/policies` and `/operator-policies`, which differ in the user tag that they require.
 
-use super::{Answer, App, parameters};
+use super::{ApiResult, App, parameters};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::{ApiError, bad_pattern};
@@ -33,8 +33,8 @@ fn all(owner: PolicyOwner, vhost: &Vhost) -> Vec<Arc<Policy>> {
 // rabbitmq: seen with 3.10 and 4.3
 fn has_tag(owner: PolicyOwner, caller: &Caller) -> Result<(), ApiError> {
     match owner {
-        PolicyOwner::Operator => caller.administrator(),
-        PolicyOwner::User => caller.policymaker(),
+        PolicyOwner::Operator => caller.require_administrator(),
+        PolicyOwner::User => caller.require_policymaker(),
     }
 }
 
@@ -48,7 +48,7 @@ fn allow_put(owner: PolicyOwner, app: &App, caller: &Caller, vhost: &str) -> Res
     allow(owner, app, caller, vhost).map_err(|error| error.or_missing("vhost_not_found"))
 }
 
-pub(super) fn show(policy: &Policy) -> Value {
+pub(super) fn to_json(policy: &Policy) -> Value {
     json!({
         "vhost": &*policy.vhost,
         "name": &*policy.name,
@@ -59,26 +59,26 @@ pub(super) fn show(policy: &Policy) -> Value {
     })
 }
 
-fn everywhere(app: &App, caller: &Caller, owner: PolicyOwner) -> Vec<Value> {
+fn in_all_vhosts(app: &App, caller: &Caller, owner: PolicyOwner) -> Vec<Value> {
     app.read(|topology| {
         topology
             .vhosts()
-            .filter(|vhost| caller.sees(topology, vhost.name()))
+            .filter(|vhost| caller.can_list_objects(topology, vhost.name()))
             .flat_map(|vhost| all(owner, vhost))
-            .map(|policy| show(&policy))
+            .map(|policy| to_json(&policy))
             .collect()
     })
 }
 
-fn inside(
+fn in_vhost(
     app: &App,
     caller: &Caller,
     vhost: &str,
     owner: PolicyOwner,
 ) -> Result<Vec<Value>, ApiError> {
-    app.look(caller, vhost, |topology| {
+    app.read_vhost(caller, vhost, |topology| {
         let policies = topology.vhost(vhost).map(|vhost| all(owner, vhost)).unwrap_or_default();
-        policies.iter().map(|policy| show(policy)).collect()
+        policies.iter().map(|policy| to_json(policy)).collect()
     })
 }
 
@@ -88,7 +88,7 @@ fn find(
     (vhost, name): &(String, String),
     owner: PolicyOwner,
 ) -> Result<Value, ApiError> {
-    let found = inside(app, caller, vhost, owner)?;
+    let found = in_vhost(app, caller, vhost, owner)?;
     found.into_iter().find(|policy| policy["name"] == **name).ok_or_else(ApiError::not_found)
 }
 
@@ -99,17 +99,17 @@ pub(super) fn spec(
     (vhost, name): (&str, &str),
     fields: &Fields,
 ) -> Result<PolicySpec, ApiError> {
-    fields.need(&["pattern", "definition"])?;
+    fields.require(&["pattern", "definition"])?;
     let definition = definition(fields)?;
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     if let Err(BrokerError::Validation(reason)) = owner.check(&definition) {
-        wrong.push(reason.to_string());
+        errors.push(reason.to_string());
     }
-    let apply_to = or_note(apply_to(fields), &mut wrong);
-    let pattern = or_note(pattern(fields), &mut wrong);
-    let priority = or_note(priority(fields), &mut wrong);
-    if !wrong.is_empty() {
-        return Err(ApiError::validation(&wrong.join("\n")));
+    let apply_to = or_collect_error(apply_to(fields), &mut errors);
+    let pattern = or_collect_error(pattern(fields), &mut errors);
+    let priority = or_collect_error(priority(fields), &mut errors);
+    if !errors.is_empty() {
+        return Err(ApiError::validation(&errors.join("\n")));
     }
     Ok(PolicySpec {
         vhost: vhost.into(),
@@ -121,9 +121,9 @@ pub(super) fn spec(
     })
 }
 
-fn or_note<T: Default>(read: Result<T, String>, wrong: &mut Vec<String>) -> T {
+fn or_collect_error<T: Default>(read: Result<T, String>, errors: &mut Vec<String>) -> T {
     read.unwrap_or_else(|reason| {
-        wrong.push(reason);
+        errors.push(reason);
         T::default()
     })
 }
@@ -180,16 +180,16 @@ fn priority(fields: &Fields) -> Result<i64, String> {
     }
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    query.reply(everywhere(&app, &caller, PolicyOwner::User))
+pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    query.reply(in_all_vhosts(&app, &caller, PolicyOwner::User))
 }
 
 pub(super) async fn operator_list(
     State(app): State<App>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    query.reply(everywhere(&app, &caller, PolicyOwner::Operator))
+) -> ApiResult {
+    query.reply(in_all_vhosts(&app, &caller, PolicyOwner::Operator))
 }
 
 pub(super) async fn list_in(
@@ -197,8 +197,8 @@ pub(super) async fn list_in(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    query.reply(inside(&app, &caller, &vhost, PolicyOwner::User)?)
+) -> ApiResult {
+    query.reply(in_vhost(&app, &caller, &vhost, PolicyOwner::User)?)
 }
 
 pub(super) async fn operator_list_in(
@@ -206,8 +206,8 @@ pub(super) async fn operator_list_in(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    query.reply(inside(&app, &caller, &vhost, PolicyOwner::Operator)?)
+) -> ApiResult {
+    query.reply(in_vhost(&app, &caller, &vhost, PolicyOwner::Operator)?)
 }
 
 pub(super) async fn one(
@@ -215,7 +215,7 @@ pub(super) async fn one(
     Path(path): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     has_tag(PolicyOwner::User, &caller)?;
     query.reply_one(&find(&app, &caller, &path, PolicyOwner::User)?)
 }
@@ -225,7 +225,7 @@ pub(super) async fn operator_one(
     Path(path): Path<(String, String)>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     has_tag(PolicyOwner::Operator, &caller)?;
     query.reply_one(&find(&app, &caller, &path, PolicyOwner::Operator)?)
 }
@@ -236,16 +236,16 @@ async fn set(
     caller: &Caller,
     spec: PolicySpec,
     command: fn(PolicySpec) -> Command,
-) -> Answer {
+) -> ApiResult {
     let unknown = unknown_nodes(app, &spec);
     let (name, vhost) = (Arc::clone(&spec.name), Arc::clone(&spec.vhost));
-    let answer = app.put(caller, command(spec)).await?;
+    let response = app.put(caller, command(spec)).await?;
     if unknown.is_empty() {
-        return Ok(answer);
+        return Ok(response);
     }
     let unknown = unknown.join(", ");
     Ok(with_warning(
-        answer,
+        response,
         &format!(
             "policy '{name}' in vhost '{vhost}' names nodes that are not in the cluster and get no replicas: {unknown}"
         ),
@@ -253,12 +253,12 @@ async fn set(
 }
 
 /// Adds a warning header to the response and logs the warning.
-pub(super) fn with_warning(mut answer: Response, warning: &str) -> Response {
+pub(super) fn with_warning(mut response: Response, warning: &str) -> Response {
     tracing::warn!("{warning}");
     if let Ok(warning) = HeaderValue::from_bytes(warning.as_bytes()) {
-        answer.headers_mut().insert(WARNING, warning);
+        response.headers_mut().insert(WARNING, warning);
     }
-    answer
+    response
 }
 
 /// Returns the nodes in the policy's `ha-params` that are not cluster members.
@@ -283,7 +283,7 @@ pub(super) async fn put(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
+) -> ApiResult {
     allow_put(PolicyOwner::User, &app, &caller, &vhost)?;
     set(&app, &caller, spec(PolicyOwner::User, (&vhost, &name), &fields)?, Command::PutPolicy).await
 }
@@ -293,7 +293,7 @@ pub(super) async fn operator_put(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
+) -> ApiResult {
     allow_put(PolicyOwner::Operator, &app, &caller, &vhost)?;
     set(
         &app,
@@ -308,7 +308,7 @@ pub(super) async fn delete(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     allow(PolicyOwner::User, &app, &caller, &vhost)?;
     app.remove(&caller, Command::DeletePolicy { vhost: vhost.into(), name: name.into() }).await
 }
@@ -317,7 +317,7 @@ pub(super) async fn operator_delete(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     allow(PolicyOwner::Operator, &app, &caller, &vhost)?;
     app.remove(&caller, Command::DeleteOperatorPolicy { vhost: vhost.into(), name: name.into() })
         .await

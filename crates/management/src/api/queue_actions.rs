@@ -5,7 +5,7 @@
 //! - `/leveret/...` transfers leadership and promotes replicas.
 
 use super::health::failed;
-use super::{Answer, App, no_content, reply};
+use super::{ApiResult, App, no_content, reply};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -22,12 +22,12 @@ pub(super) async fn act(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.administrator()?;
-    app.read(|topology| caller.make_in(topology, &vhost))?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
     let queue = super::queues::find(&app, &caller, &vhost, &name)
         .map_err(|error| error.or_missing("queue_not_found"))?;
-    let change = match fields.needed_text("action")? {
+    let change = match fields.required_text("action")? {
         "sync" => CopiesChange::Sync(queue.id),
         "cancel_sync" => CopiesChange::CancelSync(queue.id),
         other => return Err(ApiError::bad_value("unknown", other)),
@@ -46,10 +46,10 @@ async fn change(
     caller: &Caller,
     fields: &Fields,
     change: impl FnOnce(QueueId, Arc<str>) -> CopiesChange,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     let queue = super::queues::find(app, caller, vhost, name)?;
-    app.cluster.change(change(queue.id, fields.needed_text("node")?.into())).await?;
+    app.cluster.change(change(queue.id, fields.required_text("node")?.into())).await?;
     no_content()
 }
 
@@ -58,12 +58,12 @@ const CLASSIC: &str = "classic_queue_not_supported";
 
 /// Returns the quorum queue or stream in the path. Classic queues are rejected: their policy places
 /// the replicas and would undo a manual change.
-fn with_members(
+fn find_replicated(
     app: &App,
     caller: &Caller,
     (vhost, name): (&str, &str),
 ) -> Result<Arc<QueueMeta>, ApiError> {
-    caller.administrator()?;
+    caller.require_administrator()?;
     let queue = super::queues::find(app, caller, vhost, name)?;
     // rabbitmq: quorum queues, add_member
     match queue.kind {
@@ -74,7 +74,7 @@ fn with_members(
 
 /// Returns the cluster member named by the body's `node` field.
 fn member<'a>(app: &App, fields: &'a Fields) -> Result<&'a str, ApiError> {
-    let node = fields.needed_text("node")?;
+    let node = fields.required_text("node")?;
     if app.has_node(node) {
         return Ok(node);
     }
@@ -82,8 +82,8 @@ fn member<'a>(app: &App, fields: &'a Fields) -> Result<&'a str, ApiError> {
 }
 
 /// Returns whether `node` has a replica of the queue.
-fn has_copy(app: &App, queue: &QueueMeta, node: &str) -> bool {
-    super::copies::of(app, queue).copies.iter().any(|copy| *copy.node == *node)
+fn has_replica(app: &App, queue: &QueueMeta, node: &str) -> bool {
+    super::replicas::of_queue(app, queue).copies.iter().any(|replica| *replica.node == *node)
 }
 
 /// Returns the state of each replica of a quorum queue. Queues have no Raft log in leveret, so the
@@ -93,24 +93,24 @@ pub(super) async fn status(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     let queue = super::queues::find(&app, &caller, &vhost, &name)?;
     match queue.kind {
         QueueKind::Classic => return failed(CLASSIC, json!({})),
         QueueKind::Stream => return failed("not_quorum_queue", json!({})),
         QueueKind::Quorum => {}
     }
-    let view = super::copies::of(&app, &queue);
-    let show = |copy: &CopyView| {
+    let view = super::replicas::of_queue(&app, &queue);
+    let to_json = |replica: &CopyView| {
         let state = match &view.leader {
-            _ if !copy.online => "noproc",
-            Some(leader) if *leader == copy.node => "leader",
+            _ if !replica.online => "noproc",
+            Some(leader) if *leader == replica.node => "leader",
             _ => "follower",
         };
         json!({
-            "Node Name": &*copy.node,
+            "Node Name": &*replica.node,
             "Raft State": state,
-            "Membership": if copy.in_sync { "voter" } else { "promotable" },
+            "Membership": if replica.in_sync { "voter" } else { "promotable" },
             "Last Log Index": "",
             "Last Written": "",
             "Last Applied": "",
@@ -120,7 +120,7 @@ pub(super) async fn status(
             "Machine Version": "",
         })
     };
-    reply(view.copies.iter().map(show).collect())
+    reply(view.copies.iter().map(to_json).collect())
 }
 
 pub(super) async fn add_replica(
@@ -128,9 +128,9 @@ pub(super) async fn add_replica(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    let queue = with_members(&app, &caller, (&vhost, &name))?;
-    if has_copy(&app, &queue, member(&app, &fields)?) {
+) -> ApiResult {
+    let queue = find_replicated(&app, &caller, (&vhost, &name))?;
+    if has_replica(&app, &queue, member(&app, &fields)?) {
         return no_content();
     }
     let with = |queue, node| CopiesChange::Add { queue, node };
@@ -142,20 +142,20 @@ pub(super) async fn delete_replica(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    with_members(&app, &caller, (&vhost, &name))?;
+) -> ApiResult {
+    find_replicated(&app, &caller, (&vhost, &name))?;
     member(&app, &fields)?;
     let with = |queue, node| CopiesChange::Drop { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
 
 /// Transfers leadership to an in-sync replica. RabbitMQ has no such route.
-pub(super) async fn lead(
+pub(super) async fn transfer_leadership(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
+) -> ApiResult {
     let with = |queue, node| CopiesChange::Lead { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
@@ -166,7 +166,7 @@ pub(super) async fn promote(
     Path((vhost, name)): Path<(String, String)>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
+) -> ApiResult {
     let with = |queue, node| CopiesChange::Promote { queue, node };
     change(&app, (&vhost, &name), &caller, &fields, with).await
 }
@@ -195,7 +195,7 @@ async fn grow_on(
     node: &str,
     fields: &Fields,
 ) -> Result<Value, ApiError> {
-    known(app, caller, node)?;
+    check_member(app, caller, node)?;
     let only_even = match fields.text("strategy")?.unwrap_or("all") {
         "all" => false,
         "even" => true,
@@ -207,28 +207,28 @@ async fn grow_on(
         fields.text("queue_pattern")?.unwrap_or(".*"),
     )?;
     let lacks = |queue: &Arc<QueueMeta>| {
-        let is_even = || super::copies::of(app, queue).copies.len().is_multiple_of(2);
-        !has_copy(app, queue, node) && (!only_even || is_even())
+        let is_even = || super::replicas::of_queue(app, queue).copies.len().is_multiple_of(2);
+        !has_replica(app, queue, node) && (!only_even || is_even())
     };
     let chosen = all.into_iter().filter(lacks);
     let changes =
         chosen.map(|queue| (CopiesChange::Add { queue: queue.id, node: node.into() }, queue));
-    Ok(each(app, changes.collect()).await)
+    Ok(apply_each(app, changes.collect()).await)
 }
 
 /// Removes all quorum queue replicas from `node`. Returns the result for each queue.
 async fn shrink_on(app: &App, caller: &Caller, node: &str) -> Result<Value, ApiError> {
-    known(app, caller, node)?;
+    check_member(app, caller, node)?;
     let all = quorum_queues(app, ".*", ".*")?;
-    let chosen = all.into_iter().filter(|queue| has_copy(app, queue, node));
+    let chosen = all.into_iter().filter(|queue| has_replica(app, queue, node));
     let changes =
         chosen.map(|queue| (CopiesChange::Drop { queue: queue.id, node: node.into() }, queue));
-    Ok(each(app, changes.collect()).await)
+    Ok(apply_each(app, changes.collect()).await)
 }
 
 /// Checks that the caller is an administrator and that `node` is a cluster member.
-fn known(app: &App, caller: &Caller, node: &str) -> Result<(), ApiError> {
-    caller.administrator()?;
+fn check_member(app: &App, caller: &Caller, node: &str) -> Result<(), ApiError> {
+    caller.require_administrator()?;
     if app.has_node(node) { Ok(()) } else { Err(ApiError::not_found()) }
 }
 
@@ -238,7 +238,7 @@ pub(super) async fn grow(
     Path(node): Path<String>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
+) -> ApiResult {
     grow_on(&app, &caller, &node, &fields).await?;
     no_content()
 }
@@ -248,32 +248,32 @@ pub(super) async fn shrink(
     State(app): State<App>,
     Path(node): Path<String>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     shrink_on(&app, &caller, &node).await?;
     no_content()
 }
 
 /// Like [`grow`], but returns the per-queue results, which `leveret ctl` prints.
-pub(super) async fn grow_and_tell(
+pub(super) async fn grow_with_results(
     State(app): State<App>,
     Path(node): Path<String>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
+) -> ApiResult {
     reply(grow_on(&app, &caller, &node, &fields).await?)
 }
 
 /// Like [`shrink`], but returns the per-queue results, which `leveret ctl` prints.
-pub(super) async fn shrink_and_tell(
+pub(super) async fn shrink_with_results(
     State(app): State<App>,
     Path(node): Path<String>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     reply(shrink_on(&app, &caller, &node).await?)
 }
 
 /// Applies the changes one at a time and returns the result of each.
-async fn each(app: &App, changes: Vec<(CopiesChange, Arc<QueueMeta>)>) -> Value {
+async fn apply_each(app: &App, changes: Vec<(CopiesChange, Arc<QueueMeta>)>) -> Value {
     let mut done = Vec::new();
     for (change, queue) in changes {
         let (result, reason) = match app.cluster.change(change).await {

@@ -1,14 +1,14 @@
 //! `/queues`: lists, declares, deletes and purges queues.
 
 use super::exchanges::{Conditions, check_node};
-use super::{Answer, App, no_content, stats};
+use super::{ApiResult, App, no_content, stats};
+use crate::aggregate::{ApiRequest, PeerResults};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::counters;
 use crate::error::ApiError;
 use crate::json;
 use crate::list::{ListQuery, Row};
-use crate::others::{Asked, Others};
 use crate::samples::Subject;
 use axum::extract::{Path, Query, State};
 use leveret_engine::auth::Resource;
@@ -23,15 +23,15 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Returns a queue as a list item. With `disable_stats`, statistics are omitted.
-fn show(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
-    let figures = app.registry.queue_figures(queue.id);
+fn to_json(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
+    let queue_stats = app.registry.queue_figures(queue.id);
     let policies = [&queue.policy, &queue.operator_policy].map(Option::as_deref);
     let mut value = json!({
         "name": &*queue.name,
         "vhost": &*queue.vhost,
         "type": queue.kind.name(),
         "node": app.node.name(),
-        "state": if figures.is_some() { "running" } else { "down" },
+        "state": if queue_stats.is_some() { "running" } else { "down" },
         "durable": queue.durable,
         "auto_delete": queue.auto_delete,
         "exclusive": queue.exclusive_owner.is_some(),
@@ -43,48 +43,48 @@ fn show(app: &App, queue: &QueueMeta, query: &ListQuery) -> Value {
         "internal": false,
         "internal_owner": false,
     });
-    super::copies::put(app, &mut value, queue);
+    super::replicas::insert(app, &mut value, queue);
     if query.without_stats {
-        if let Some(figures) = figures.filter(|_| query.with_totals) {
-            put_totals(&mut value, &figures.counts);
+        if let Some(queue_stats) = queue_stats.filter(|_| query.with_totals) {
+            insert_totals(&mut value, &queue_stats.counts);
         }
         return value;
     }
-    put_constants(&mut value);
+    insert_constants(&mut value);
     if queue.settings.counts_deliveries {
         let limit = queue.settings.delivery_limit;
         // rabbitmq: quorum queues, seen with 4.3
         value["delivery_limit"] = limit.map_or_else(|| json!("unlimited"), |limit| json!(limit));
     }
-    if let Some(figures) = figures {
-        put_figures(&mut value, &figures);
-        put_residence(app, &mut value, queue, &figures);
+    if let Some(queue_stats) = queue_stats {
+        insert_stats(&mut value, &queue_stats);
+        insert_residence(app, &mut value, queue, &queue_stats);
         let subject = &Subject::Queue(queue.id);
-        stats::put_idle(app, &mut value, subject);
-        stats::put_lengths(app, &mut value, subject, query);
-        let messages = counters::queue_messages(&figures);
-        stats::put(&mut value, stats::of_messages(app, subject, &messages, query));
+        stats::insert_idle_since(app, &mut value, subject);
+        stats::insert_length_details(app, &mut value, subject, query);
+        let messages = counters::queue_messages(&queue_stats);
+        stats::insert(&mut value, stats::of_messages(app, subject, &messages, query));
     }
     value
 }
 
 /// Inserts the message counts, which `enable_queue_totals` requests even without other statistics.
-fn put_totals(value: &mut Value, counts: &QueueCounts) {
+fn insert_totals(value: &mut Value, counts: &QueueCounts) {
     value["messages"] = json!(counts.ready + counts.unacked + counts.dead + counts.delayed);
     value["messages_ready"] = json!(counts.ready);
     value["messages_unacknowledged"] = json!(counts.unacked);
 }
 
 /// Inserts constant values for RabbitMQ-specific fields that tools read.
-fn put_constants(value: &mut Value) {
+fn insert_constants(value: &mut Value) {
     value["reductions"] = json!(0);
     value["reductions_details"] = json!({"rate": 0.0});
     value["storage_version"] = json!(2);
 }
 
-fn put_figures(value: &mut Value, figures: &QueueFigures) {
-    let counts = &figures.counts;
-    put_totals(value, counts);
+fn insert_stats(value: &mut Value, queue_stats: &QueueFigures) {
+    let counts = &queue_stats.counts;
+    insert_totals(value, counts);
     for (key, n) in [
         (
             "message_bytes",
@@ -97,16 +97,16 @@ fn put_figures(value: &mut Value, figures: &QueueFigures) {
         ("messages_delayed", counts.delayed),
         ("message_bytes_delayed", counts.delayed_bytes),
         ("consumers", u64::from(counts.consumers)),
-        ("memory", figures.memory),
+        ("memory", queue_stats.memory),
     ] {
         value[key] = json!(n);
     }
-    value["exclusive_consumer_tag"] = json!(figures.exclusive_consumer.as_deref());
-    value["single_active_consumer_tag"] = json!(figures.single_active_consumer.as_deref());
+    value["exclusive_consumer_tag"] = json!(queue_stats.exclusive_consumer.as_deref());
+    value["single_active_consumer_tag"] = json!(queue_stats.single_active_consumer.as_deref());
 }
 
 /// Inserts the in-memory and persistent message counts, and the consumer capacity.
-fn put_residence(app: &App, value: &mut Value, queue: &QueueMeta, figures: &QueueFigures) {
+fn insert_residence(app: &App, value: &mut Value, queue: &QueueMeta, queue_stats: &QueueFigures) {
     let residence = app.registry.queue_residence(queue.id).unwrap_or_default();
     // A non-durable queue loses its messages on restart, whatever their delivery mode.
     let persistent = |n: u64| if queue.durable { n } else { 0 };
@@ -124,7 +124,7 @@ fn put_residence(app: &App, value: &mut Value, queue: &QueueMeta, figures: &Queu
         value[key] = json!(n);
     }
     value["head_message_timestamp"] = json!(residence.head_timestamp);
-    let capacity = app.samples.capacity(queue.id, figures);
+    let capacity = app.samples.capacity(queue.id, queue_stats);
     // rabbitmq: consumer_utilisation is the older name
     for key in ["consumer_capacity", "consumer_utilisation"] {
         value[key] = json!(capacity);
@@ -132,7 +132,7 @@ fn put_residence(app: &App, value: &mut Value, queue: &QueueMeta, figures: &Queu
 }
 
 /// Inserts the connection that owns an exclusive queue.
-fn put_owner(app: &App, value: &mut Value, queue: &QueueMeta) {
+fn insert_owner(app: &App, value: &mut Value, queue: &QueueMeta) {
     let Some(owner) = queue.exclusive_owner else { return };
     if let Some(connection) = app.registry.connections().into_iter().find(|c| c.id == owner) {
         value["owner_pid_details"] = super::connections::details(&connection);
@@ -157,8 +157,8 @@ impl Row for QueueRow<'_> {
 
     fn column(&self, column: &str) -> Option<Value> {
         let count = |of: fn(&QueueCounts) -> u64| {
-            let figures = self.app.registry.queue_figures(self.queue.id);
-            json!(figures.map(|figures| of(&figures.counts)))
+            let queue_stats = self.app.registry.queue_figures(self.queue.id);
+            json!(queue_stats.map(|queue_stats| of(&queue_stats.counts)))
         };
         Some(match column {
             "name" => json!(&*self.queue.name),
@@ -173,8 +173,8 @@ impl Row for QueueRow<'_> {
         })
     }
 
-    fn show(&self) -> Value {
-        show(self.app, self.queue, self.query)
+    fn to_json(&self) -> Value {
+        to_json(self.app, self.queue, self.query)
     }
 }
 
@@ -184,23 +184,28 @@ async fn reply_list(
     app: &App,
     mut queues: Vec<Arc<QueueMeta>>,
     caller: &Caller,
-    (asked, query): (&Asked, &ListQuery),
-) -> Answer {
-    let others = app.others(caller, &asked.with_query(query.of_part())).await;
-    queues.retain(|queue| is_shown_here(app, queue, asked, &others));
-    query.reply_with(queues.iter().map(|queue| QueueRow { app, queue, query }).collect(), others)
+    (request, query): (&ApiRequest, &ListQuery),
+) -> ApiResult {
+    let peers = app.gather(caller, &request.with_query(query.peer_query())).await;
+    queues.retain(|queue| is_listed_locally(app, queue, request, &peers));
+    query.reply_with(queues.iter().map(|queue| QueueRow { app, queue, query }).collect(), peers)
 }
 
-fn is_shown_here(app: &App, queue: &QueueMeta, asked: &Asked, others: &Others) -> bool {
+fn is_listed_locally(
+    app: &App,
+    queue: &QueueMeta,
+    request: &ApiRequest,
+    peers: &PeerResults,
+) -> bool {
     match app.cluster.leader(queue.id) {
         LeaderView::Here => true,
-        LeaderView::There(node) => others.missing.contains(&node),
-        LeaderView::Nobody => !asked.own,
+        LeaderView::There(node) => peers.missing.contains(&node),
+        LeaderView::Nobody => !request.local_only,
     }
 }
 
 /// Returns the queue's leader if that is another node.
-pub(super) fn led_elsewhere(app: &App, queue: &QueueMeta) -> Option<Arc<str>> {
+pub(super) fn remote_leader(app: &App, queue: &QueueMeta) -> Option<Arc<str>> {
     match app.cluster.leader(queue.id) {
         LeaderView::There(node) => Some(node),
         LeaderView::Here | LeaderView::Nobody => None,
@@ -213,50 +218,51 @@ pub(super) fn check_leader(app: &App, queue: &QueueMeta) -> Result<(), ApiError>
         return Ok(());
     }
     let copies = app.cluster.copies(queue.id).unwrap_or_default().copies;
-    let node = copies.first().map_or_else(|| "?".into(), |copy| Arc::clone(&copy.node));
+    let node = copies.first().map_or_else(|| "?".into(), |replica| Arc::clone(&replica.node));
     Err(leveret_engine::BrokerError::HomeNodeDown { queue: queue.resource(), node }.into())
 }
 
 pub(super) async fn list(
     State(app): State<App>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let queues: Vec<Arc<QueueMeta>> = app.read(|topology| {
-        let visible = topology.vhosts().filter(|vhost| caller.sees(topology, vhost.name()));
+        let visible =
+            topology.vhosts().filter(|vhost| caller.can_list_objects(topology, vhost.name()));
         visible.flat_map(|vhost| vhost.queues()).cloned().collect()
     });
-    reply_list(&app, queues, &caller, (&asked, &query)).await
+    reply_list(&app, queues, &caller, (&request, &query)).await
 }
 
 pub(super) async fn list_in(
     State(app): State<App>,
     Path(vhost): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    let queues: Vec<Arc<QueueMeta>> = app.look(&caller, &vhost, |topology| {
+) -> ApiResult {
+    let queues: Vec<Arc<QueueMeta>> = app.read_vhost(&caller, &vhost, |topology| {
         topology.vhost(&vhost).into_iter().flat_map(|v| v.queues()).cloned().collect()
     })?;
-    reply_list(&app, queues, &caller, (&asked, &query)).await
+    reply_list(&app, queues, &caller, (&request, &query)).await
 }
 
 /// Lists the queues that a user declared.
 pub(super) async fn of_user(
     State(app): State<App>,
     Path(user): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     let queues: Vec<Arc<QueueMeta>> = app.read(|topology| {
         let all = topology.vhosts().flat_map(|vhost| vhost.queues());
         all.filter(|queue| *queue.created_by == *user).cloned().collect()
     });
-    reply_list(&app, queues, &caller, (&asked, &query)).await
+    reply_list(&app, queues, &caller, (&request, &query)).await
 }
 
 /// Returns the queue, or 404 if it does not exist or the caller may not see it.
@@ -266,7 +272,7 @@ pub(super) fn find(
     vhost: &str,
     name: &str,
 ) -> Result<Arc<QueueMeta>, ApiError> {
-    let found = app.look(caller, vhost, |topology| {
+    let found = app.read_vhost(caller, vhost, |topology| {
         topology.vhost(vhost).and_then(|v| v.queue(name).cloned())
     })?;
     found.ok_or_else(ApiError::not_found)
@@ -275,28 +281,28 @@ pub(super) fn find(
 pub(super) async fn one(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let queue = find(&app, &caller, &vhost, &name)?;
-    if let Some(node) = led_elsewhere(&app, &queue)
-        && let Ok(told) = app.pass_on(&node, &caller, &asked, Vec::new()).await
+    if let Some(node) = remote_leader(&app, &queue)
+        && let Ok(response) = app.forward(&node, &caller, &request, Vec::new()).await
     {
-        return Ok(told);
+        return Ok(response);
     }
-    let mut value = show(&app, &queue, &query);
+    let mut value = to_json(&app, &queue, &query);
     if query.without_stats {
         return query.reply_one(&value);
     }
-    put_owner(&app, &mut value, &queue);
+    insert_owner(&app, &mut value, &queue);
     for key in ["incoming", "deliveries"] {
         value[key] = json!([]);
     }
     value["garbage_collection"] = json!({});
     let mut consumers =
-        super::connections::show_consumers(&app, |consumer| consumer.queue == queue.id);
-    super::connections::complete(&app, &caller, &asked, &mut consumers).await;
+        super::connections::consumers_json(&app, |consumer| consumer.queue == queue.id);
+    super::connections::fill_remote_details(&app, &caller, &request, &mut consumers).await;
     value["consumer_details"] = consumers.into();
     query.reply_one(&value)
 }
@@ -329,12 +335,12 @@ pub(super) fn spec(
 pub(super) async fn put(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    app.read(|topology| caller.make_in(topology, &vhost))?;
-    fields.refuse_null_arguments()?;
+) -> ApiResult {
+    app.read(|topology| caller.check_target_vhost(topology, &vhost))?;
+    fields.reject_null_arguments()?;
     // rabbitmq: the HTTP API uses the defaults of the AMQP method
     let declare = spec(&vhost, &name, &fields, false, caller.name())?;
     if declare.name.is_empty() {
@@ -346,7 +352,7 @@ pub(super) async fn put(
     check_node(&app, &fields)?;
     // rabbitmq: the queue is declared on the node named in the body
     if let Some(node) = fields.text("node")?.filter(|node| *node != app.node.name()) {
-        return app.pass_on(node, &caller, &asked, fields.to_bytes()).await;
+        return app.forward(node, &caller, &request, fields.to_bytes()).await;
     }
     app.put(&caller, Command::DeclareQueue(declare)).await
 }
@@ -359,7 +365,7 @@ pub(super) fn check(
     permission: Permission,
 ) -> Result<(), ApiError> {
     app.read(|topology| {
-        caller.look_into(topology, vhost)?;
+        caller.check_objects_visible(topology, vhost)?;
         topology
             .check(caller.user(), vhost, permission, Resource::Queue(name))
             .map_err(ApiError::from)
@@ -378,16 +384,16 @@ pub(super) async fn delete(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
     Query(only): Query<Conditions>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     let queue = find(&app, &caller, &vhost, &name)?;
     check(&app, &caller, &vhost, &name, Permission::Configure)?;
     check_not_exclusive(&queue)?;
     let only = DeleteOnly { if_unused: only.if_unused, if_empty: only.if_empty };
     let only = queue.check_delete(only)?;
-    if let Some(node) = led_elsewhere(&app, &queue) {
-        return app.pass_on(&node, &caller, &asked, Vec::new()).await;
+    if let Some(node) = remote_leader(&app, &queue) {
+        return app.forward(&node, &caller, &request, Vec::new()).await;
     }
     if only != DeleteOnly::default() {
         check_leader(&app, &queue)?;
@@ -399,15 +405,15 @@ pub(super) async fn delete(
 pub(super) async fn purge(
     State(app): State<App>,
     Path((vhost, name)): Path<(String, String)>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     let queue = find(&app, &caller, &vhost, &name)?;
     check(&app, &caller, &vhost, &name, Permission::Read)?;
     check_not_exclusive(&queue)?;
     check_leader(&app, &queue)?;
-    if let Some(node) = led_elsewhere(&app, &queue) {
-        return app.pass_on(&node, &caller, &asked, Vec::new()).await;
+    if let Some(node) = remote_leader(&app, &queue) {
+        return app.forward(&node, &caller, &request, Vec::new()).await;
     }
     app.propose.purge_queue(&vhost, &name).await?;
     no_content()

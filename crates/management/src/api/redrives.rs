@@ -3,11 +3,11 @@
 //!
 //! RabbitMQ has no equivalent; its web UI moves whole queues with a shovel.
 
-use super::{Answer, App, no_content, reply};
+use super::{ApiResult, App, no_content, reply};
+use crate::aggregate::{self, ApiRequest};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::others::{self, Asked};
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
@@ -25,95 +25,101 @@ use std::sync::Arc;
 /// the exchange and the routing key.
 const PUT_OVERHEAD_BYTES: usize = 136 * 1024;
 
-pub(super) async fn list(State(app): State<App>, asked: Asked, caller: Caller) -> Answer {
-    caller.policymaker()?;
-    let others = app.others(&caller, &asked).await;
+pub(super) async fn list(State(app): State<App>, request: ApiRequest, caller: Caller) -> ApiResult {
+    caller.require_policymaker()?;
+    let peers = app.gather(&caller, &request).await;
     let all = app.propose.redrives();
-    let mut seen: Value = all.iter().filter(|view| sees(&app, &caller, view)).map(show).collect();
-    for part in &others.parts {
-        others::add(&mut seen, part.clone());
+    let mut seen: Value =
+        all.iter().filter(|view| is_visible(&app, &caller, view)).map(to_json).collect();
+    for part in &peers.parts {
+        aggregate::merge(&mut seen, part.clone());
     }
-    Ok(others.mark(reply(seen)?))
+    Ok(peers.mark_missing(reply(seen)?))
 }
 
 /// Forwards the request to the node that runs the redrive, unless it runs here.
-async fn elsewhere(app: &App, id: u64, caller: &Caller, asked: &Asked) -> Option<Response> {
+async fn forward_if_remote(
+    app: &App,
+    id: u64,
+    caller: &Caller,
+    request: &ApiRequest,
+) -> Option<Response> {
     if app.propose.redrives().iter().any(|view| view.id == id) {
         return None;
     }
-    app.elsewhere(caller, asked).await
+    app.broadcast_find(caller, request).await
 }
 
 pub(super) async fn one(
     State(app): State<App>,
     Path(id): Path<u64>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    caller.policymaker()?;
-    if let Some(told) = elsewhere(&app, id, &caller, &asked).await {
-        return Ok(told);
+) -> ApiResult {
+    caller.require_policymaker()?;
+    if let Some(response) = forward_if_remote(&app, id, &caller, &request).await {
+        return Ok(response);
     }
     let all = app.propose.redrives();
-    let view = all.iter().find(|view| view.id == id && sees(&app, &caller, view));
-    reply(show(view.ok_or_else(ApiError::not_found)?))
+    let view = all.iter().find(|view| view.id == id && is_visible(&app, &caller, view));
+    reply(to_json(view.ok_or_else(ApiError::not_found)?))
 }
 
 pub(super) async fn cancel(
     State(app): State<App>,
     Path(id): Path<u64>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    caller.policymaker()?;
-    if let Some(told) = elsewhere(&app, id, &caller, &asked).await {
-        return Ok(told);
+) -> ApiResult {
+    caller.require_policymaker()?;
+    if let Some(response) = forward_if_remote(&app, id, &caller, &request).await {
+        return Ok(response);
     }
     let all = app.propose.redrives();
-    let found = all.iter().any(|view| view.id == id && sees(&app, &caller, view));
+    let found = all.iter().any(|view| view.id == id && is_visible(&app, &caller, view));
     if !found || !app.propose.cancel_redrive(id) {
         return Err(ApiError::not_found());
     }
     no_content()
 }
 
-fn sees(app: &App, caller: &Caller, view: &RedriveView) -> bool {
-    app.read(|topology| caller.policymaker_of(topology, &view.wanted.vhost).is_ok())
+fn is_visible(app: &App, caller: &Caller, view: &RedriveView) -> bool {
+    app.read(|topology| caller.require_policymaker_in(topology, &view.wanted.vhost).is_ok())
 }
 
-pub(super) async fn begin(
+pub(super) async fn start(
     State(app): State<App>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.policymaker()?;
-    let wanted = wanted(&app, &caller, &fields)?;
+) -> ApiResult {
+    caller.require_policymaker()?;
+    let wanted = parse_redrive(&app, &caller, &fields)?;
     let queue = super::queues::find(&app, &caller, &wanted.vhost, &wanted.queue)?;
-    if let Some(node) = super::queues::led_elsewhere(&app, &queue) {
-        return app.pass_on(&node, &caller, &asked, fields.to_bytes()).await;
+    if let Some(node) = super::queues::remote_leader(&app, &queue) {
+        return app.forward(&node, &caller, &request, fields.to_bytes()).await;
     }
     let id = app.propose.redrive(wanted).ok_or_else(|| {
         ApiError::bad_request("too many redrives are running; wait for one to finish or cancel one")
     })?;
     let all = app.propose.redrives();
-    let view = all.iter().find(|view| view.id == id).map_or(Value::Null, show);
+    let view = all.iter().find(|view| view.id == id).map_or(Value::Null, to_json);
     Ok((StatusCode::ACCEPTED, axum::Json(view)).into_response())
 }
 
 const FIELDS: [&str; 9] =
     ["vhost", "queue", "to", "died_in", "reason", "older_than", "rate", "limit", "dry_run"];
 
-fn wanted(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive, ApiError> {
+fn parse_redrive(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive, ApiError> {
     if let Some(unknown) = fields.0.keys().find(|key| !FIELDS.contains(&key.as_str())) {
         let reason = format!("unknown field {unknown}; valid fields are {}", FIELDS.join(", "));
         return Err(ApiError::bad_request(reason));
     }
-    let (vhost, queue) = (fields.needed_text("vhost")?, fields.needed_text("queue")?);
+    let (vhost, queue) = (fields.required_text("vhost")?, fields.required_text("queue")?);
     let to = fields.text("to")?;
     app.read(|topology| {
-        caller.policymaker_of(topology, vhost)?;
-        caller.look_into(topology, vhost)?;
+        caller.require_policymaker_in(topology, vhost)?;
+        caller.check_objects_visible(topology, vhost)?;
         for name in [Some(queue), to].into_iter().flatten() {
             if topology.queue(vhost, name).is_none() {
                 return Err(ApiError::not_found().or_missing("queue_not_found"));
@@ -149,7 +155,7 @@ fn wanted(app: &App, caller: &Caller, fields: &Fields) -> Result<Redrive, ApiErr
     })
 }
 
-fn show(view: &RedriveView) -> Value {
+fn to_json(view: &RedriveView) -> Value {
     let (state, error) = match &view.state {
         RedriveState::Running => ("running", None),
         RedriveState::Done => ("done", None),
@@ -181,11 +187,11 @@ fn show(view: &RedriveView) -> Value {
         "moved": view.moved.values().sum::<u64>(),
         "moved_to": targets,
         "failed": view.failed,
-        "failures": view.failures.iter().map(show_failure).collect::<Vec<_>>(),
+        "failures": view.failures.iter().map(failure_json).collect::<Vec<_>>(),
     })
 }
 
-fn show_failure(failure: &RedriveFailure) -> Value {
+fn failure_json(failure: &RedriveFailure) -> Value {
     json!({
         "position": failure.position,
         "message_id": failure.message_id,
@@ -204,12 +210,12 @@ pub(super) async fn put(
     Path((vhost, queue)): Path<(String, String)>,
     caller: Caller,
     request: Request,
-) -> Answer {
+) -> ApiResult {
     let largest_message = (app.propose.message_bytes_max() + PUT_OVERHEAD_BYTES).div_ceil(3) * 4;
     let extended = if caller.is_administrator() { largest_message } else { 0 };
     let request_bytes_max = app.body_bytes_max.max(extended);
     let fields = Fields::read(request, request_bytes_max).await?;
-    caller.administrator()?;
+    caller.require_administrator()?;
     super::queues::find(&app, &caller, &vhost, &queue)
         .map_err(|error| error.or_missing("queue_not_found"))?;
     let Some(Value::Array(entries)) = fields.get("messages") else {

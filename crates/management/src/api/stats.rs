@@ -3,12 +3,12 @@
 
 use super::App;
 use crate::counters::{
-    BYTES, CHURN, CHURN_AT, DELIVERED, DISK, DISK_AT, LENGTHS, LENGTHS_AT, PASSED, PUBLISHED,
+    BYTES, CHURN, CHURN_AT, DELIVERED, DISK, DISK_AT, EXCHANGE, LENGTHS, LENGTHS_AT, PUBLISHED,
     VHOST_BYTES_AT, messages, passed,
 };
 use crate::list::ListQuery;
-use crate::moment::rfc3339;
 use crate::samples::{History, Range, Subject};
+use crate::timestamp::rfc3339;
 use leveret_engine::view::{ExchangeTotals, MessageStats};
 use serde_json::{Map, Value, json};
 
@@ -27,13 +27,13 @@ pub(super) fn of_messages(
         // Queues report only `publish`; confirms and returns are counted per channel and exchange.
         let names = if matches!(subject, Subject::Queue(_)) { 1 } else { PUBLISHED.len() };
         let range = query.ranges.messages;
-        put_group(
+        insert_group(
             &mut shown,
             PUBLISHED.get(..names).unwrap_or(&PUBLISHED),
             published,
             (history, 0, range),
         );
-        put_group(&mut shown, &DELIVERED, delivered, (history, PUBLISHED.len(), range));
+        insert_group(&mut shown, &DELIVERED, delivered, (history, PUBLISHED.len(), range));
     });
     shown
 }
@@ -48,12 +48,12 @@ pub(super) fn of_exchange(
     let mut shown = Map::new();
     app.samples.with(&subject, |history| {
         let range = query.ranges.messages;
-        put_group(&mut shown, &PASSED, &passed(totals), (history, 0, range));
+        insert_group(&mut shown, &EXCHANGE, &passed(totals), (history, 0, range));
     });
     shown
 }
 
-fn put_group(
+fn insert_group(
     shown: &mut Map<String, Value>,
     names: &[&str],
     values: &[u64],
@@ -69,48 +69,63 @@ fn put_group(
 }
 
 /// Inserts `message_stats` into `object`, unless it is empty.
-pub(super) fn put(object: &mut Value, stats: Map<String, Value>) {
+pub(super) fn insert(object: &mut Value, stats: Map<String, Value>) {
     if let (Some(object), false) = (object.as_object_mut(), stats.is_empty()) {
         object.insert("message_stats".to_owned(), Value::Object(stats));
     }
 }
 
 /// Inserts `messages_details` and the details of the other queue lengths.
-pub(super) fn put_lengths(app: &App, object: &mut Value, subject: &Subject, query: &ListQuery) {
-    put_details(app, object, subject, (&LENGTHS, LENGTHS_AT), query.ranges.lengths);
+pub(super) fn insert_length_details(
+    app: &App,
+    object: &mut Value,
+    subject: &Subject,
+    query: &ListQuery,
+) {
+    insert_details(app, object, subject, (&LENGTHS, LENGTHS_AT), query.ranges.lengths);
 }
 
 /// Inserts the details of the churn counters.
-pub(super) fn put_churn(app: &App, object: &mut Value, query: &ListQuery) {
-    put_details(app, object, &Subject::Node, (&CHURN, CHURN_AT), query.ranges.messages);
+pub(super) fn insert_churn_details(app: &App, object: &mut Value, query: &ListQuery) {
+    insert_details(app, object, &Subject::Node, (&CHURN, CHURN_AT), query.ranges.messages);
 }
 
 /// Inserts the time of the object's last change, or the current time if it has not been sampled
 /// yet.
 // rabbitmq: idle_since
-pub(super) fn put_idle(app: &App, object: &mut Value, subject: &Subject) {
+pub(super) fn insert_idle_since(app: &App, object: &mut Value, subject: &Subject) {
     let since = app.samples.idle_since(subject).unwrap_or_else(|| app.propose.now());
     object["idle_since"] = json!(rfc3339(since));
 }
 
 /// Inserts the details of a vhost's byte counters.
-pub(super) fn put_vhost_bytes(app: &App, object: &mut Value, subject: &Subject, query: &ListQuery) {
-    put_details(app, object, subject, (&BYTES, VHOST_BYTES_AT), query.ranges.data);
+pub(super) fn insert_vhost_byte_details(
+    app: &App,
+    object: &mut Value,
+    subject: &Subject,
+    query: &ListQuery,
+) {
+    insert_details(app, object, subject, (&BYTES, VHOST_BYTES_AT), query.ranges.data);
 }
 
 /// Inserts the details of a connection's byte counters.
-pub(super) fn put_bytes(app: &App, object: &mut Value, subject: &Subject, query: &ListQuery) {
-    put_details(app, object, subject, (&BYTES, 0), query.ranges.data);
+pub(super) fn insert_byte_details(
+    app: &App,
+    object: &mut Value,
+    subject: &Subject,
+    query: &ListQuery,
+) {
+    insert_details(app, object, subject, (&BYTES, 0), query.ranges.data);
     // Reductions exist only in Erlang; the out-of-range index yields 0.
-    put_details(app, object, subject, (&["reductions"], usize::MAX), query.ranges.data);
+    insert_details(app, object, subject, (&["reductions"], usize::MAX), query.ranges.data);
 }
 
 /// Inserts the details of the disk read and write counters.
-pub(super) fn put_disk(app: &App, object: &mut Value, query: &ListQuery) {
-    put_details(app, object, &Subject::Node, (&DISK, DISK_AT), query.ranges.messages);
+pub(super) fn insert_disk_details(app: &App, object: &mut Value, query: &ListQuery) {
+    insert_details(app, object, &Subject::Node, (&DISK, DISK_AT), query.ranges.messages);
 }
 
-fn put_details(
+fn insert_details(
     app: &App,
     object: &mut Value,
     subject: &Subject,

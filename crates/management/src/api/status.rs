@@ -1,13 +1,13 @@
 //! Node internals in RabbitMQ's formats: feature flags, deprecated features, the memory breakdown,
 //! statistics reset, authentication attempts and form login.
 
-use super::{Answer, App, no_content, reply};
+use super::{ApiResult, App, no_content, reply};
+use crate::aggregate::ApiRequest;
 use crate::caller::Caller;
 use crate::counters::login_protocol;
 use crate::error::ApiError;
 use crate::list::ListQuery;
 use crate::memory::Memory;
-use crate::others::Asked;
 use axum::Form;
 use axum::extract::{Path, State};
 use axum::http::Extensions;
@@ -44,8 +44,8 @@ const FEATURE_FLAGS: [&str; 22] = [
     "virtual_host_metadata",
 ];
 
-pub(super) async fn feature_flags(_caller: Caller, query: ListQuery) -> Answer {
-    let show = |name: &&str| {
+pub(super) async fn feature_flags(_caller: Caller, query: ListQuery) -> ApiResult {
+    let to_json = |name: &&str| {
         json!({
             "name": name,
             "desc": "",
@@ -58,11 +58,11 @@ pub(super) async fn feature_flags(_caller: Caller, query: ListQuery) -> Answer {
             "provided_by": "rabbit",
         })
     };
-    query.reply(FEATURE_FLAGS.iter().map(show).collect())
+    query.reply(FEATURE_FLAGS.iter().map(to_json).collect())
 }
 
-pub(super) async fn enable_feature_flag(Path(name): Path<String>, caller: Caller) -> Answer {
-    caller.administrator()?;
+pub(super) async fn enable_feature_flag(Path(name): Path<String>, caller: Caller) -> ApiResult {
+    caller.require_administrator()?;
     if FEATURE_FLAGS.contains(&&*name) {
         return no_content();
     }
@@ -109,7 +109,7 @@ fn has_transient(topology: &Topology) -> bool {
         .any(|queue| !queue.durable && queue.exclusive_owner.is_none())
 }
 
-fn show_deprecated(feature: &Deprecated) -> Value {
+fn deprecated_json(feature: &Deprecated) -> Value {
     json!({
         "name": feature.name,
         "state": "permitted",
@@ -120,17 +120,17 @@ fn show_deprecated(feature: &Deprecated) -> Value {
     })
 }
 
-pub(super) async fn deprecated_features(_caller: Caller, query: ListQuery) -> Answer {
-    query.reply(DEPRECATED.iter().map(show_deprecated).collect())
+pub(super) async fn deprecated_features(_caller: Caller, query: ListQuery) -> ApiResult {
+    query.reply(DEPRECATED.iter().map(deprecated_json).collect())
 }
 
 pub(super) async fn deprecated_features_used(
     State(app): State<App>,
     _caller: Caller,
     query: ListQuery,
-) -> Answer {
+) -> ApiResult {
     let used = |topology: &Topology| {
-        DEPRECATED.iter().filter(|one| (one.is_used)(topology)).map(show_deprecated).collect()
+        DEPRECATED.iter().filter(|one| (one.is_used)(topology)).map(deprecated_json).collect()
     };
     query.reply(app.read(used))
 }
@@ -148,28 +148,28 @@ pub(super) fn memory_of(app: &App) -> Value {
 pub(super) async fn memory(
     State(app): State<App>,
     Path(name): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    caller.monitor()?;
-    if app.other_node(&name).is_some() {
-        return app.pass_on(&name, &caller, &asked, Vec::new()).await;
+) -> ApiResult {
+    caller.require_monitoring()?;
+    if app.find_peer(&name).is_some() {
+        return app.forward(&name, &caller, &request, Vec::new()).await;
     }
-    app.known_node(&name)?;
+    app.check_local_node(&name)?;
     reply(json!({"memory": memory_of(&app)}))
 }
 
 pub(super) async fn memory_relative(
     State(app): State<App>,
     Path(name): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    caller.monitor()?;
-    if app.other_node(&name).is_some() {
-        return app.pass_on(&name, &caller, &asked, Vec::new()).await;
+) -> ApiResult {
+    caller.require_monitoring()?;
+    if app.find_peer(&name).is_some() {
+        return app.forward(&name, &caller, &request, Vec::new()).await;
     }
-    app.known_node(&name)?;
+    app.check_local_node(&name)?;
     let memory = Memory::of(&app);
     let total = memory.rss.max(1);
     // rabbitmq: rounds up, so any non-zero use is at least 1%
@@ -183,24 +183,28 @@ pub(super) async fn tables(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-) -> Answer {
-    caller.monitor()?;
+) -> ApiResult {
+    caller.require_monitoring()?;
     if !app.has_node(&name) {
         return Err(ApiError::not_found());
     }
     reply(json!({"ets_tables_memory": {"total": 0}}))
 }
 
-pub(super) async fn rebalance(State(app): State<App>, caller: Caller) -> Answer {
-    caller.administrator()?;
+pub(super) async fn rebalance(State(app): State<App>, caller: Caller) -> ApiResult {
+    caller.require_administrator()?;
     app.cluster.rebalance().await?;
     no_content()
 }
 
 /// Discards the rate samples on all nodes. The counters themselves are never reset.
-pub(super) async fn reset(State(app): State<App>, asked: Asked, caller: Caller) -> Answer {
-    caller.administrator()?;
-    app.elsewhere(&caller, &asked).await;
+pub(super) async fn reset(
+    State(app): State<App>,
+    request: ApiRequest,
+    caller: Caller,
+) -> ApiResult {
+    caller.require_administrator()?;
+    app.broadcast_find(&caller, &request).await;
     app.samples.reset();
     no_content()
 }
@@ -208,14 +212,14 @@ pub(super) async fn reset(State(app): State<App>, asked: Asked, caller: Caller) 
 pub(super) async fn reset_node(
     State(app): State<App>,
     Path(name): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
-    if app.other_node(&name).is_some() {
-        return app.pass_on(&name, &caller, &asked, Vec::new()).await;
+) -> ApiResult {
+    caller.require_administrator()?;
+    if app.find_peer(&name).is_some() {
+        return app.forward(&name, &caller, &request, Vec::new()).await;
     }
-    app.known_node(&name)?;
+    app.check_local_node(&name)?;
     app.samples.reset();
     no_content()
 }
@@ -224,9 +228,9 @@ pub(super) async fn start_vhost(
     State(app): State<App>,
     Path((vhost, node)): Path<(String, String)>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
-    app.look(&caller, &vhost, |_| ())?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    app.read_vhost(&caller, &vhost, |_| ())?;
     if !app.has_node(&node) {
         return Err(ApiError::bad_request(format!("Unknown node: {node}")));
     }
@@ -241,10 +245,10 @@ pub(super) async fn login_attempts(
     Path(name): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.monitor()?;
-    app.known_node(&name)?;
-    let show = |counts: &LoginCounts| {
+) -> ApiResult {
+    caller.require_monitoring()?;
+    app.check_local_node(&name)?;
+    let to_json = |counts: &LoginCounts| {
         json!({
             "protocol": login_protocol(counts.protocol),
             "auth_attempts": counts.succeeded + counts.failed,
@@ -252,7 +256,7 @@ pub(super) async fn login_attempts(
             "auth_attempts_succeeded": counts.succeeded,
         })
     };
-    query.reply(app.registry.login_counts().iter().map(show).collect())
+    query.reply(app.registry.login_counts().iter().map(to_json).collect())
 }
 
 /// Returns an empty list: attempts are not tracked by source, which is also RabbitMQ's default.
@@ -260,19 +264,19 @@ pub(super) async fn login_sources(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-) -> Answer {
-    caller.monitor()?;
-    app.known_node(&name)?;
+) -> ApiResult {
+    caller.require_monitoring()?;
+    app.check_local_node(&name)?;
     reply(json!([]))
 }
 
-pub(super) async fn forget_login_attempts(
+pub(super) async fn reset_login_attempts(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
-    app.known_node(&name)?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    app.check_local_node(&name)?;
     app.propose.forget_login_counts();
     no_content()
 }
@@ -290,16 +294,16 @@ pub(super) async fn login(
     State(app): State<App>,
     extensions: Extensions,
     Form(login): Form<Login>,
-) -> Answer {
+) -> ApiResult {
     let caller = Caller::log_in(&app, &extensions, &login.username, &login.password)?;
     let token = STANDARD.encode(format!("{}:{}", login.username, login.password));
     reply(json!({
-        "user": super::users::show_caller(&caller),
+        "user": super::users::caller_json(&caller),
         "token": {"type": "basic", "value": token},
     }))
 }
 
 /// Does nothing: the server keeps no session, and the client discards its own token.
-pub(super) async fn logout() -> Answer {
+pub(super) async fn logout() -> ApiResult {
     no_content()
 }

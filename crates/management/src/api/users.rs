@@ -1,6 +1,6 @@
 //! `/users`, `/whoami` and password hashing.
 
-use super::{Answer, App, no_content};
+use super::{ApiResult, App, no_content};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::error::ApiError;
@@ -12,32 +12,32 @@ use leveret_engine::command::{Command, UserSpec};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-pub(super) async fn whoami(caller: Caller, query: ListQuery) -> Answer {
-    query.reply_one(&show_caller(&caller))
+pub(super) async fn whoami(caller: Caller, query: ListQuery) -> ApiResult {
+    query.reply_one(&caller_json(&caller))
 }
 
 /// Returns the caller's name and tags.
-pub(super) fn show_caller(caller: &Caller) -> Value {
+pub(super) fn caller_json(caller: &Caller) -> Value {
     let user = caller.user();
     json!({"name": &*user.name, "tags": tags(user), "is_internal_user": user.grant.is_none()})
 }
 
-pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    caller.administrator()?;
-    query.reply(app.read(|topology| topology.users().map(show).collect()))
+pub(super) async fn list(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    caller.require_administrator()?;
+    query.reply(app.read(|topology| topology.users().map(to_json).collect()))
 }
 
 pub(super) async fn without_permissions(
     State(app): State<App>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     query.reply(app.read(|topology| {
         topology
             .users()
             .filter(|user| !topology.permissions().any(|own| own.user == user.name))
-            .map(show)
+            .map(to_json)
             .collect()
     }))
 }
@@ -47,9 +47,9 @@ pub(super) async fn one(
     Path(name): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
-    let user = app.read(|topology| topology.user(&name).map(show));
+) -> ApiResult {
+    caller.require_administrator()?;
+    let user = app.read(|topology| topology.user(&name).map(to_json));
     query.reply_one(&user.ok_or_else(ApiError::not_found)?)
 }
 
@@ -58,8 +58,8 @@ pub(super) async fn put(
     Path(name): Path<String>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     let made = new_hash(&app, &fields).await?;
     let spec = spec(&name, &fields, made, HashAlgorithm::default())?;
     app.put(&caller, Command::PutUser(spec)).await
@@ -100,7 +100,7 @@ pub(super) fn spec(
             Some(hash)
         }
     };
-    let tags = fields.words("tags")?.unwrap_or_default();
+    let tags = fields.string_list("tags")?.unwrap_or_default();
     Ok(UserSpec { name: name.into(), password, tags })
 }
 
@@ -111,9 +111,13 @@ fn algorithm(fields: &Fields, default: HashAlgorithm) -> Result<HashAlgorithm, A
 }
 
 /// Checks a user's password. Ignores the user's tags, permissions and loopback restriction.
-pub(super) async fn authenticate(State(app): State<App>, caller: Caller, fields: Fields) -> Answer {
-    caller.administrator()?;
-    let (name, password) = (fields.needed_text("name")?, fields.needed_text("password")?);
+pub(super) async fn authenticate(
+    State(app): State<App>,
+    caller: Caller,
+    fields: Fields,
+) -> ApiResult {
+    caller.require_administrator()?;
+    let (name, password) = (fields.required_text("name")?, fields.required_text("password")?);
     let login = LogIn {
         protocol: LoginProtocol::Http,
         user: name,
@@ -131,18 +135,22 @@ pub(super) async fn delete(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     app.remove(&caller, Command::DeleteUser { name: name.into() }).await
 }
 
-pub(super) async fn bulk_delete(State(app): State<App>, caller: Caller, fields: Fields) -> Answer {
-    caller.administrator()?;
-    fields.need(&["users"])?;
+pub(super) async fn bulk_delete(
+    State(app): State<App>,
+    caller: Caller,
+    fields: Fields,
+) -> ApiResult {
+    caller.require_administrator()?;
+    fields.require(&["users"])?;
     if !fields.get("users").is_some_and(Value::is_array) {
         return Err(ApiError::bad_request("users is not a list of names"));
     }
-    for name in fields.words("users")?.unwrap_or_default() {
+    for name in fields.string_list("users")?.unwrap_or_default() {
         match app.propose(&caller, Command::DeleteUser { name }).await {
             // rabbitmq: users that do not exist are ignored
             Ok(_) | Err(BrokerError::NoSuchRecord { .. }) => {}
@@ -157,8 +165,8 @@ pub(super) async fn hash_password(
     Path(password): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     let hash = app.hashing.hash(&password).await;
     query.reply_one(&json!({"ok": hash.to_base64()}))
 }
@@ -179,7 +187,7 @@ pub(super) fn limits(user: &User) -> Value {
     Value::Object(limits)
 }
 
-pub(super) fn show(user: &Arc<User>) -> Value {
+pub(super) fn to_json(user: &Arc<User>) -> Value {
     let hash = user.password.as_ref();
     json!({
         "name": &*user.name,

@@ -1,12 +1,12 @@
 //! `/vhosts`: lists, creates, deletes and protects virtual hosts.
 
-use super::{Answer, App, no_content, stats};
+use super::{ApiResult, App, no_content, stats};
+use crate::aggregate::{self, ApiRequest, PeerResults};
 use crate::body::Fields;
 use crate::caller::Caller;
 use crate::counters::{LENGTHS, Lengths};
 use crate::error::ApiError;
 use crate::list::ListQuery;
-use crate::others::{self, Asked, Others};
 use crate::samples::Subject;
 use axum::extract::{Path, State};
 use leveret_engine::auth::User;
@@ -20,20 +20,21 @@ use std::sync::Arc;
 
 pub(super) async fn list(
     State(app): State<App>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    let others = app.others(&caller, &asked.with_query(query.of_whole())).await;
-    let mut rows = known(&app, &caller, &query);
-    let others = add(&mut rows, others);
-    query.reply_with(rows, others)
+) -> ApiResult {
+    let peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
+    let mut rows = list_local(&app, &caller, &query);
+    let peers = merge_peers(&mut rows, peers);
+    query.reply_with(rows, peers)
 }
 
 /// Returns the vhosts that the caller may list, with this node's statistics.
-pub(super) fn known(app: &App, caller: &Caller, query: &ListQuery) -> Vec<Value> {
+pub(super) fn list_local(app: &App, caller: &Caller, query: &ListQuery) -> Vec<Value> {
     let rows: Vec<_> = app.read(|topology| {
-        let visible = topology.vhosts().filter(|vhost| caller.knows_of(topology, vhost.name()));
+        let visible =
+            topology.vhosts().filter(|vhost| caller.can_list_vhost(topology, vhost.name()));
         visible.map(|vhost| row(vhost, app.node.name())).collect()
     });
     let totals = app.registry.vhost_totals();
@@ -41,41 +42,41 @@ pub(super) fn known(app: &App, caller: &Caller, query: &ListQuery) -> Vec<Value>
 }
 
 /// Adds the peers' statistics to the vhosts in `rows`.
-fn add(rows: &mut [Value], mut others: Others) -> Others {
-    let parts = std::mem::take(&mut others.parts).into_iter().map(|part| match part {
+fn merge_peers(rows: &mut [Value], mut peers: PeerResults) -> PeerResults {
+    let parts = std::mem::take(&mut peers.parts).into_iter().map(|part| match part {
         Value::Array(vhosts) => vhosts,
         one => vec![one],
     });
     for mut vhost in parts.flatten() {
         if let Some(row) = rows.iter_mut().find(|row| row["name"] == vhost["name"]) {
-            for key in ADDED {
+            for key in MERGED_FIELDS {
                 if let Some(more) = vhost.get_mut(key) {
-                    others::add(&mut row[key], more.take());
+                    aggregate::merge(&mut row[key], more.take());
                 }
             }
         }
     }
-    others
+    peers
 }
 
 pub(super) async fn one(
     State(app): State<App>,
     Path(name): Path<String>,
-    asked: Asked,
+    request: ApiRequest,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.administrator()?;
-    let others = app.others(&caller, &asked.with_query(query.of_whole())).await;
+) -> ApiResult {
+    caller.require_administrator()?;
+    let peers = app.gather(&caller, &request.with_query(query.unshaped_query())).await;
     let row = app.read(|topology| topology.vhost(&name).map(|vhost| row(vhost, app.node.name())));
     let row = row.ok_or_else(ApiError::not_found)?;
     let mut row = [with_messages(&app, row, &app.registry.vhost_totals(), &query)];
-    let others = add(&mut row, others);
-    Ok(others.mark(query.reply_one(&row[0])?))
+    let peers = merge_peers(&mut row, peers);
+    Ok(peers.mark_missing(query.reply_one(&row[0])?))
 }
 
 /// The vhost fields that are merged across all nodes.
-const ADDED: [&str; 12] = [
+const MERGED_FIELDS: [&str; 12] = [
     "messages",
     "messages_details",
     "messages_ready",
@@ -133,9 +134,9 @@ fn with_messages(
     value["recv_oct"] = json!(totals.received_bytes);
     value["send_oct"] = json!(totals.sent_bytes);
     let subject = &Subject::Vhost(name);
-    stats::put_lengths(app, &mut value, subject, query);
-    stats::put_vhost_bytes(app, &mut value, subject, query);
-    stats::put(&mut value, stats::of_messages(app, subject, &totals.messages, query));
+    stats::insert_length_details(app, &mut value, subject, query);
+    stats::insert_vhost_byte_details(app, &mut value, subject, query);
+    stats::insert(&mut value, stats::of_messages(app, subject, &totals.messages, query));
     value
 }
 
@@ -144,14 +145,14 @@ pub(super) async fn put(
     Path(name): Path<String>,
     caller: Caller,
     fields: Fields,
-) -> Answer {
-    caller.administrator()?;
-    let mut spec = described(&name, &fields, app.node.default_queue_type())?;
+) -> ApiResult {
+    caller.require_administrator()?;
+    let mut spec = parse_spec(&name, &fields, app.node.default_queue_type())?;
     let before = app.read(|topology| is_protected(topology, &name));
     spec.protected = before.unwrap_or(spec.protected);
     let answer = app.put(&caller, Command::PutVhost(spec)).await?;
     if before.is_none()
-        && let Some(access) = creators_access(caller.user(), &name)
+        && let Some(access) = creator_permission(caller.user(), &name)
     {
         app.propose(&caller, access).await?;
     }
@@ -165,7 +166,7 @@ pub(super) async fn put(
 /// Returns the command that grants a vhost's creator full access. Returns `None` for token users,
 /// whose permissions come from the token, and for the operator account.
 // rabbitmq: rabbit_vhost put_vhost, seen with 3.10 and 4.3
-pub(super) fn creators_access(user: &User, vhost: &str) -> Option<Command> {
+pub(super) fn creator_permission(user: &User, vhost: &str) -> Option<Command> {
     if user.operator || user.grant.is_some() {
         return None;
     }
@@ -199,7 +200,7 @@ pub(super) fn is_protected(topology: &Topology, name: &str) -> Option<bool> {
 /// Parses a vhost from a request body. Omitted fields are cleared, even on an existing vhost; an
 /// omitted queue type becomes `default`.
 // rabbitmq: seen with 3.10 and 4.3
-pub(super) fn described(
+pub(super) fn parse_spec(
     name: &str,
     fields: &Fields,
     default: Option<QueueKind>,
@@ -214,7 +215,7 @@ pub(super) fn described(
     Ok(VhostSpec {
         name: name.into(),
         description: fields.text("description")?.unwrap_or_default().into(),
-        tags: fields.words("tags")?.unwrap_or_default(),
+        tags: fields.string_list("tags")?.unwrap_or_default(),
         default_queue_type,
         protected: fields.flag("protected_from_deletion")?,
     })
@@ -224,8 +225,8 @@ pub(super) async fn delete(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-) -> Answer {
-    caller.administrator()?;
+) -> ApiResult {
+    caller.require_administrator()?;
     app.remove(&caller, Command::DeleteVhost { name: name.into() }).await
 }
 
@@ -233,7 +234,7 @@ pub(super) async fn protect(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     set_protected(&app, &caller, &name, true).await
 }
 
@@ -241,12 +242,12 @@ pub(super) async fn unprotect(
     State(app): State<App>,
     Path(name): Path<String>,
     caller: Caller,
-) -> Answer {
+) -> ApiResult {
     set_protected(&app, &caller, &name, false).await
 }
 
-async fn set_protected(app: &App, caller: &Caller, name: &str, protected: bool) -> Answer {
-    caller.administrator()?;
+async fn set_protected(app: &App, caller: &Caller, name: &str, protected: bool) -> ApiResult {
+    caller.require_administrator()?;
     let before = app.read(|topology| topology.vhost(name).map(spec));
     let before = before.ok_or_else(|| match protected {
         false => ApiError::not_found(),

@@ -37,14 +37,14 @@ impl Row for Counted<'_> {
         (column != "stats.rate").then(|| self.0.column(column)).flatten()
     }
 
-    fn show(&self) -> Value {
+    fn to_json(&self) -> Value {
         self.1.set(self.1.get() + 1);
         self.0.clone()
     }
 }
 
 #[test]
-fn of_a_long_list_only_the_page_is_shown_unless_a_column_needs_more() {
+fn converts_only_the_page_unless_sort_column_needs_json() {
     for (query, wanted, shown) in [
         (&[("page", "1"), ("page_size", "1")][..], "Orders", 1),
         (&[("page", "2"), ("page_size", "1"), ("sort", "messages")], "reorder", 1),
@@ -61,12 +61,12 @@ fn of_a_long_list_only_the_page_is_shown_unless_a_column_needs_more() {
 }
 
 #[test]
-fn without_a_query_the_list_is_bare() {
+fn unpaginated_list_is_a_plain_array() {
     assert_eq!(shaped(&[]).unwrap(), Value::Array(items()));
 }
 
 #[test]
-fn a_page_tells_where_it_is() {
+fn page_includes_counts_and_position() {
     let page = shaped(&[("page", "2"), ("page_size", "2"), ("pagination", "true")]).unwrap();
     assert_eq!(names(&page), ["reorder"]);
     for (key, n) in [
@@ -82,7 +82,7 @@ fn a_page_tells_where_it_is() {
 }
 
 #[test]
-fn names_are_filtered_by_part_or_pattern_in_any_case() {
+fn name_filter_is_case_insensitive_substring_or_regex() {
     let filtered =
         |name, regex| shaped(&[("page", "1"), ("name", name), ("use_regex", regex)]).unwrap();
     assert_eq!(names(&filtered("ORDER", "false")), ["Orders", "reorder"]);
@@ -94,7 +94,7 @@ fn names_are_filtered_by_part_or_pattern_in_any_case() {
 }
 
 #[test]
-fn pages_that_do_not_exist_are_refused() {
+fn invalid_pages_are_rejected() {
     let error = shaped(&[("page", "9")]).unwrap_err();
     let reason = "Page out of range, page: 9 page size: 100, len: 3";
     assert_eq!(error, ApiError::bad("page_out_of_range", reason));
@@ -122,15 +122,15 @@ fn columns_keep_their_nesting() {
 }
 
 #[test]
-fn columns_reach_into_lists_and_take_arguments_whole() {
+fn columns_project_arrays_and_keep_arguments_whole() {
     let item = json!({"details": [{"tag": "a", "n": 1}, {"tag": "b"}], "arguments": {"x": 1}});
     let pairs = vec![("columns".to_owned(), "details.tag,arguments.y".to_owned())];
-    let reduced = ListQuery::new(pairs, PAGE_SIZE_MAX).unwrap().reduce_one(&item);
+    let reduced = ListQuery::new(pairs, PAGE_SIZE_MAX).unwrap().project_one(&item);
     assert_eq!(reduced, json!({"details": [{"tag": "a"}, {"tag": "b"}], "arguments": {"x": 1}}));
 }
 
 #[test]
-fn a_page_of_several_nodes_is_the_page_of_one_with_all_their_items() {
+fn merged_page_equals_single_node_page() {
     let all: Vec<Value> = (0..40)
         .map(|n| json!({"name": format!("q{:02}", n * 7 % 40), "vhost": "/", "messages": n % 9}))
         .collect();
@@ -146,18 +146,18 @@ fn a_page_of_several_nodes_is_the_page_of_one_with_all_their_items() {
             pairs
         };
         let pairs: Vec<_> = query.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
-        let asked = ListQuery::new(pairs, PAGE_SIZE_MAX).unwrap();
+        let query = ListQuery::new(pairs, PAGE_SIZE_MAX).unwrap();
         let part_of = |items: &[Value]| {
-            let part = ListQuery::new(parse(&asked.of_part()), usize::MAX).unwrap();
+            let part = ListQuery::new(parse(&query.peer_query()), usize::MAX).unwrap();
             part.shape(items.to_vec()).unwrap()
         };
         let parts = vec![part_of(&all[10..25]), part_of(&all[25..])];
-        let joined = asked.join(all[..10].to_vec(), parts).unwrap();
-        let mut one = asked.shape(all.clone()).unwrap();
-        if asked.sort.is_none() {
+        let joined = query.join(all[..10].to_vec(), parts).unwrap();
+        let mut one = query.shape(all.clone()).unwrap();
+        if query.sort.is_none() {
             let mut sorted = all.clone();
             sorted.sort_by_key(|item| item["name"].as_str().map(str::to_owned));
-            one = asked.shape(sorted).unwrap();
+            one = query.shape(sorted).unwrap();
         }
         let order = |value: &Value| -> Vec<Value> {
             let items = value.as_array().or_else(|| value["items"].as_array()).unwrap();

@@ -1,8 +1,8 @@
 //! Cluster metrics: `leveret_cluster_*`, which a standalone broker omits, and RabbitMQ's
 //! cluster-wide `rabbitmq_cluster_*`.
 
-use super::Wanted;
-use super::page::{Kind, Page, labels};
+use super::Selection;
+use super::scrape::{Kind, Scrape, labels};
 use crate::State;
 use crate::caller::read;
 use leveret_engine::Exchange;
@@ -13,18 +13,18 @@ use leveret_engine::view::LeaderView;
 type Count = fn(&Vhost, &Exchange) -> usize;
 
 /// Adds the selected cluster-wide vhost and exchange metrics.
-pub(super) fn topology(state: &State, wanted: &Wanted, page: &mut Page) {
-    if wanted.has_of_cluster("vhost_status") {
+pub(super) fn topology(state: &State, selection: &Selection, scrape: &mut Scrape) {
+    if selection.has_cluster_group("vhost_status") {
         let vhosts: Vec<_> = read(&*state.registry, |topology| {
-            let seen = topology.vhosts().filter(|vhost| wanted.sees_vhost(vhost.name()));
+            let seen = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
             seen.map(|vhost| (labels(&[("vhost", vhost.name())]), 1)).collect()
         });
         let help = "Whether a given vhost is running";
-        page.lines(Kind::Gauge, "rabbitmq_cluster_vhost_status", help, vhosts);
+        scrape.lines(Kind::Gauge, "rabbitmq_cluster_vhost_status", help, vhosts);
     }
     let (bindings, itself): (Count, Count) =
         (|vhost, exchange| vhost.bindings_from(&exchange.name).count(), |_, _| 1);
-    for (family, name, help, count) in [
+    for (group, name, help, count) in [
         (
             "exchange_bindings",
             "rabbitmq_cluster_exchange_bindings",
@@ -39,15 +39,15 @@ pub(super) fn topology(state: &State, wanted: &Wanted, page: &mut Page) {
             itself,
         ),
     ] {
-        if wanted.has_of_cluster(family) {
-            page.lines(Kind::Gauge, name, help, exchanges(state, wanted, count));
+        if selection.has_cluster_group(group) {
+            scrape.lines(Kind::Gauge, name, help, exchanges(state, selection, count));
         }
     }
 }
 
-fn exchanges(state: &State, wanted: &Wanted, count: Count) -> Vec<(String, usize)> {
+fn exchanges(state: &State, selection: &Selection, count: Count) -> Vec<(String, usize)> {
     read(&*state.registry, |topology| {
-        let seen = topology.vhosts().filter(|vhost| wanted.sees_vhost(vhost.name()));
+        let seen = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
         let lines = seen.flat_map(|vhost| {
             vhost.exchanges().map(move |exchange| {
                 let (name, kind) = (&*exchange.name, exchange.kind.name());
@@ -59,14 +59,14 @@ fn exchanges(state: &State, wanted: &Wanted, count: Count) -> Vec<(String, usize
     })
 }
 
-pub(super) fn put(state: &State, page: &mut Page) {
+pub(super) fn collect(state: &State, scrape: &mut Scrape) {
     let members = state.cluster.members();
     let count = |keep: fn(&leveret_engine::view::MemberView) -> bool| {
         members.iter().filter(|member| keep(member)).count() as u64
     };
-    let cut = count(|member| !member.connected);
+    let unreachable = count(|member| !member.connected);
     let help = "Number of peers in the cluster the current node cannot reach.";
-    page.gauge("unreachable_cluster_peers_count", help, cut);
+    scrape.gauge("unreachable_cluster_peers_count", help, unreachable);
     if members.is_empty() {
         return;
     }
@@ -94,20 +94,20 @@ pub(super) fn put(state: &State, page: &mut Page) {
             u64::from(state.cluster.trouble().is_none()),
         ),
     ] {
-        page.gauge(name, help, n);
+        scrape.gauge(name, help, n);
     }
-    queues(state, page);
+    queues(state, scrape);
     let help = "Cluster events that this node has observed";
-    page.counters("leveret_cluster_notices_total", help, "event", &state.cluster.notices());
+    scrape.counters("leveret_cluster_notices_total", help, "event", &state.cluster.notices());
 }
 
 /// Adds the metrics of queue leadership, and of the followers of queues that this node leads.
-fn queues(state: &State, page: &mut Page) {
+fn queues(state: &State, scrape: &mut Scrape) {
     let mut ids = Vec::new();
     state.registry.with_topology(&mut |topology| {
         ids.extend(topology.vhosts().flat_map(|vhost| vhost.queues()).map(|queue| queue.id));
     });
-    let (mut led, mut mirrors, mut in_sync, mut alone, mut leaderless) = (0, 0, 0, 0, 0);
+    let (mut led, mut followers, mut in_sync, mut unprotected, mut leaderless) = (0, 0, 0, 0, 0);
     for id in ids {
         match state.cluster.leader(id) {
             LeaderView::Here => {}
@@ -119,12 +119,14 @@ fn queues(state: &State, page: &mut Page) {
         }
         led += 1;
         let Some(view) = state.cluster.copies(id) else { continue };
-        let others = view.copies.iter().filter(|copy| Some(&copy.node) != view.leader.as_ref());
-        let ready = others.clone().filter(|copy| copy.in_sync && copy.online).count() as u64;
-        let all = others.count() as u64;
-        mirrors += all;
+        let replicas =
+            view.copies.iter().filter(|replica| Some(&replica.node) != view.leader.as_ref());
+        let ready =
+            replicas.clone().filter(|replica| replica.in_sync && replica.online).count() as u64;
+        let all = replicas.count() as u64;
+        followers += all;
         in_sync += ready;
-        alone += u64::from(all > 0 && ready == 0);
+        unprotected += u64::from(all > 0 && ready == 0);
     }
     for (name, help, n) in [
         ("leveret_cluster_queues_led", "Queues that this node leads", led),
@@ -133,7 +135,7 @@ fn queues(state: &State, page: &mut Page) {
             "Queues in the cluster that have no leader",
             leaderless,
         ),
-        ("leveret_cluster_mirrors", "Followers of the queues that this node leads", mirrors),
+        ("leveret_cluster_mirrors", "Followers of the queues that this node leads", followers),
         (
             "leveret_cluster_mirrors_in_sync",
             "Online, in-sync followers of the queues that this node leads",
@@ -142,9 +144,9 @@ fn queues(state: &State, page: &mut Page) {
         (
             "leveret_cluster_queues_without_mirror_in_sync",
             "Replicated queues led by this node that have no online, in-sync follower",
-            alone,
+            unprotected,
         ),
     ] {
-        page.gauge(name, help, n);
+        scrape.gauge(name, help, n);
     }
 }

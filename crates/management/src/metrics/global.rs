@@ -1,6 +1,6 @@
 //! `rabbitmq_global_*`: message counters since the node started, by protocol and queue type.
 
-use super::page::{Figure, Kind, Page, labels};
+use super::scrape::{Kind, Metric, Scrape, labels};
 use crate::State;
 use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
 use leveret_engine::view::{MessageStats, Totals};
@@ -9,111 +9,111 @@ use leveret_engine::{DeathReason, Deaths};
 /// The `protocol` label. All traffic is AMQP 0-9-1.
 const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
 
-const PUBLISHED: [Figure<MessageStats>; 6] = [
-    Figure::counter(
+const PUBLISHED: [Metric<MessageStats>; 6] = [
+    Metric::counter(
         "global_messages_received_total",
         "Total number of messages received from publishers",
         |m| m.publish,
     ),
     // Counted when the confirm is sent, slightly after the message is received.
-    Figure::counter(
+    Metric::counter(
         "global_messages_received_confirm_total",
         "Total number of messages received from publishers expecting confirmations",
         |m| m.confirm,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_routed_total",
         "Total number of messages routed to queues or streams",
         |m| m.publish.saturating_sub(m.drop_unroutable + m.return_unroutable),
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_unroutable_dropped_total",
         "Total number of messages published as non-mandatory into an exchange and dropped as unroutable",
         |m| m.drop_unroutable,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_unroutable_returned_total",
         "Total number of messages published as mandatory into an exchange and returned to the publisher as unroutable",
         |m| m.return_unroutable,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_confirmed_total",
         "Total number of messages confirmed to publishers",
         |m| m.confirm,
     ),
 ];
 
-const DELIVERED: [Figure<MessageStats>; 8] = [
-    Figure::counter(
+const DELIVERED: [Metric<MessageStats>; 8] = [
+    Metric::counter(
         "global_messages_delivered_total",
         "Total number of messages delivered to consumers",
         |m| m.deliver + m.deliver_no_ack + m.get + m.get_no_ack,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_delivered_consume_manual_ack_total",
         "Total number of messages delivered to consumers using basic.consume with manual acknowledgment",
         |m| m.deliver,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_delivered_consume_auto_ack_total",
         "Total number of messages delivered to consumers using basic.consume with automatic acknowledgment",
         |m| m.deliver_no_ack,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_delivered_get_manual_ack_total",
         "Total number of messages delivered to consumers using basic.get with manual acknowledgment",
         |m| m.get,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_delivered_get_auto_ack_total",
         "Total number of messages delivered to consumers using basic.get with automatic acknowledgment",
         |m| m.get_no_ack,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_get_empty_total",
         "Total number of times basic.get operations fetched no message",
         |m| m.get_empty,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_redelivered_total",
         "Total number of messages redelivered to consumers",
         |m| m.redeliver,
     ),
-    Figure::counter(
+    Metric::counter(
         "global_messages_acknowledged_total",
         "Total number of messages acknowledged by consumers",
         |m| m.ack,
     ),
 ];
 
-pub(super) fn put(state: &State, totals: &Totals, page: &mut Page) {
+pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     let protocol = [labels(&[PROTOCOL])];
-    page.put(&PUBLISHED, &[totals.messages], Some(&protocol));
-    delivered(totals, page);
-    dead_letters(&state.registry.deaths(), page);
+    scrape.put(&PUBLISHED, &[totals.messages], Some(&protocol));
+    delivered(totals, scrape);
+    dead_letters(&state.registry.deaths(), scrape);
     let channels = state.registry.channels();
     let publishers = channels.iter().filter(|channel| channel.stats.publish > 0).count() as u64;
     for (name, help, n) in [
         ("global_publishers", "Current number of publishers", publishers),
         ("global_consumers", "Current number of consumers", totals.consumers),
     ] {
-        page.lines(Kind::Gauge, name, help, [(labels(&[PROTOCOL]), n)]);
+        scrape.lines(Kind::Gauge, name, help, [(labels(&[PROTOCOL]), n)]);
     }
     let help = "Size of messages received from publishers";
-    page.message_sizes(help, PROTOCOL.1, &totals.published_sizes, totals.published_bytes);
-    streams(page);
+    scrape.message_sizes(help, PROTOCOL.1, &totals.published_sizes, totals.published_bytes);
+    streams(scrape);
 }
 
-fn delivered(totals: &Totals, page: &mut Page) {
+fn delivered(totals: &Totals, scrape: &mut Scrape) {
     // rabbitmq: direct reply-to consumers count under this queue type
     let replies = MessageStats { deliver_no_ack: totals.replies, ..MessageStats::default() };
     let kinds = QueueKind::ALL.map(QueueKind::module).into_iter().chain(["rabbit_volatile_queue"]);
     let all: Vec<_> = totals.delivered.into_iter().chain([replies]).collect();
     let labels: Vec<_> = kinds.map(|kind| labels(&[PROTOCOL, ("queue_type", kind)])).collect();
-    page.put(&DELIVERED, &all, Some(&labels));
+    scrape.put(&DELIVERED, &all, Some(&labels));
 }
 
-fn dead_letters(deaths: &[Deaths], page: &mut Page) {
+fn dead_letters(deaths: &[Deaths], scrape: &mut Scrape) {
     for (reason, help) in [
         (
             Some(DeathReason::MaxLength),
@@ -137,7 +137,7 @@ fn dead_letters(deaths: &[Deaths], page: &mut Page) {
         let name = format!("global_messages_dead_lettered_{word}_total");
         let lines = deaths.iter().filter(|deaths| deaths.reason == reason);
         let lines = lines.map(|deaths| (labels(&of_deaths(deaths)), deaths.n));
-        page.lines(Kind::Counter, &name, help, lines);
+        scrape.lines(Kind::Counter, &name, help, lines);
     }
 }
 
@@ -173,9 +173,9 @@ const STREAM_ERRORS: [&str; 17] = [
 
 /// Adds the stream protocol error counters, which RabbitMQ's stream dashboard queries. They are
 /// always 0, because the protocol is not supported.
-fn streams(page: &mut Page) {
+fn streams(scrape: &mut Scrape) {
     for error in STREAM_ERRORS {
         let help = "Total number of errors of the stream protocol";
-        page.counter(&format!("global_stream_error_{error}_total"), help, 0);
+        scrape.counter(&format!("global_stream_error_{error}_total"), help, 0);
     }
 }

@@ -1,46 +1,46 @@
 //! Node metrics: churn, resource use, disk I/O, authentication attempts and Raft.
 
-use super::Wanted;
-use super::page::{Figure, Kind, Page, labels};
+use super::Selection;
+use super::scrape::{Kind, Metric, Scrape, labels};
 use crate::State;
 use crate::counters::login_protocol;
 use leveret_engine::auth::LoginCounts;
 use leveret_engine::view::{AgreementView, Alarm, Resources, StoreView, Totals};
 
-const CHURN: [Figure<Totals>; 7] = [
-    Figure::counter("connections_opened_total", "Total number of connections opened", |t| {
+const CHURN: [Metric<Totals>; 7] = [
+    Metric::counter("connections_opened_total", "Total number of connections opened", |t| {
         t.connections_opened
     }),
-    Figure::counter(
+    Metric::counter(
         "connections_closed_total",
         "Total number of connections closed or terminated",
         |t| t.connections_closed,
     ),
-    Figure::counter("channels_opened_total", "Total number of channels opened", |t| {
+    Metric::counter("channels_opened_total", "Total number of channels opened", |t| {
         t.channels_opened
     }),
-    Figure::counter("channels_closed_total", "Total number of channels closed", |t| {
+    Metric::counter("channels_closed_total", "Total number of channels closed", |t| {
         t.channels_closed
     }),
-    Figure::counter("queues_declared_total", "Total number of queues declared", |t| {
+    Metric::counter("queues_declared_total", "Total number of queues declared", |t| {
         t.queues_declared
     }),
-    Figure::counter("queues_created_total", "Total number of queues created", |t| t.queues_created),
-    Figure::counter("queues_deleted_total", "Total number of queues deleted", |t| t.queues_deleted),
+    Metric::counter("queues_created_total", "Total number of queues created", |t| t.queues_created),
+    Metric::counter("queues_deleted_total", "Total number of queues deleted", |t| t.queues_deleted),
 ];
 
-const USED: [Figure<Resources>; 3] = [
-    Figure::gauge("process_open_fds", "Open file descriptors", |r| r.descriptors_used),
-    Figure::gauge("process_resident_memory_bytes", "Memory used in bytes", |r| r.memory_used),
-    Figure::gauge("disk_space_available_bytes", "Disk space available in bytes", |r| r.disk_free),
+const USED: [Metric<Resources>; 3] = [
+    Metric::gauge("process_open_fds", "Open file descriptors", |r| r.descriptors_used),
+    Metric::gauge("process_resident_memory_bytes", "Memory used in bytes", |r| r.memory_used),
+    Metric::gauge("disk_space_available_bytes", "Disk space available in bytes", |r| r.disk_free),
 ];
 
-const LIMITS: [Figure<Resources>; 3] = [
-    Figure::gauge("process_max_fds", "Open file descriptors limit", |r| r.descriptors_total),
-    Figure::gauge("resident_memory_limit_bytes", "Memory high watermark in bytes", |r| {
+const LIMITS: [Metric<Resources>; 3] = [
+    Metric::gauge("process_max_fds", "Open file descriptors limit", |r| r.descriptors_total),
+    Metric::gauge("resident_memory_limit_bytes", "Memory high watermark in bytes", |r| {
         r.memory_limit
     }),
-    Figure::gauge(
+    Metric::gauge(
         "disk_space_available_limit_bytes",
         "Free disk space low watermark in bytes",
         |r| r.disk_limit,
@@ -48,44 +48,44 @@ const LIMITS: [Figure<Resources>; 3] = [
 ];
 
 /// A write operation is a group commit, and a read operation is a chunk read.
-const DISK: [Figure<StoreView>; 8] = [
-    Figure::counter("io_read_ops_total", "Total number of I/O read operations", |s| s.chunk_reads),
-    Figure::counter("io_read_bytes_total", "Total number of I/O bytes read", |s| {
+const DISK: [Metric<StoreView>; 8] = [
+    Metric::counter("io_read_ops_total", "Total number of I/O read operations", |s| s.chunk_reads),
+    Metric::counter("io_read_bytes_total", "Total number of I/O bytes read", |s| {
         s.chunk_read_bytes
     }),
-    Figure::counter("io_write_ops_total", "Total number of I/O write operations", |s| s.groups),
-    Figure::fraction(
+    Metric::counter("io_write_ops_total", "Total number of I/O write operations", |s| s.groups),
+    Metric::fraction(
         Kind::Counter,
         "io_write_bytes_total",
         "Total number of I/O bytes written",
         |s| s.group_bytes.sum,
     ),
-    Figure::counter("io_sync_ops_total", "Total number of I/O sync operations", |s| {
+    Metric::counter("io_sync_ops_total", "Total number of I/O sync operations", |s| {
         s.sync_seconds.count
     }),
-    Figure::fraction(Kind::Counter, "io_sync_time_seconds_total", "Total I/O sync time", |s| {
+    Metric::fraction(Kind::Counter, "io_sync_time_seconds_total", "Total I/O sync time", |s| {
         s.sync_seconds.sum
     }),
-    Figure::counter("msg_store_read_total", "Total number of Message Store read operations", |s| {
+    Metric::counter("msg_store_read_total", "Total number of Message Store read operations", |s| {
         s.chunk_reads
     }),
-    Figure::counter(
+    Metric::counter(
         "msg_store_write_total",
         "Total number of Message Store write operations",
         |s| s.groups,
     ),
 ];
 
-const LOGINS: [Figure<LoginCounts>; 3] = [
-    Figure::counter("auth_attempts_total", "Total number of authentication attempts", |l| {
+const LOGINS: [Metric<LoginCounts>; 3] = [
+    Metric::counter("auth_attempts_total", "Total number of authentication attempts", |l| {
         l.succeeded + l.failed
     }),
-    Figure::counter(
+    Metric::counter(
         "auth_attempts_succeeded_total",
         "Total number of successful authentication attempts",
         |l| l.succeeded,
     ),
-    Figure::counter(
+    Metric::counter(
         "auth_attempts_failed_total",
         "Total number of failed authentication attempts",
         |l| l.failed,
@@ -95,22 +95,22 @@ const LOGINS: [Figure<LoginCounts>; 3] = [
 /// The labels of RabbitMQ's metadata store, used for the metadata Raft group, leveret's only one.
 const GROUP: [(&str, &str); 2] = [("module", "rabbit_khepri"), ("ra_system", "coordination")];
 
-const AGREEMENT: [Figure<AgreementView>; 7] = [
-    Figure::counter("raft_term", "The current term.", |a| a.term),
-    Figure::gauge(
+const RAFT: [Metric<AgreementView>; 7] = [
+    Metric::counter("raft_term", "The current term.", |a| a.term),
+    Metric::gauge(
         "raft_last_applied",
         "The last applied index. Can go backwards if a ra server is restarted.",
         |a| a.last_applied,
     ),
-    Figure::counter("raft_commit_index", "The current commit index.", |a| a.last_applied),
-    Figure::counter("raft_last_index", "The last index of the log.", |a| a.last_written),
-    Figure::counter(
+    Metric::counter("raft_commit_index", "The current commit index.", |a| a.last_applied),
+    Metric::counter("raft_last_index", "The last index of the log.", |a| a.last_written),
+    Metric::counter(
         "raft_last_written_index",
         "The last fully written and fsynced index of the log.",
         |a| a.last_written,
     ),
-    Figure::counter("raft_snapshot_index", "The current snapshot index.", |a| a.snapshot),
-    Figure::fraction(
+    Metric::counter("raft_snapshot_index", "The current snapshot index.", |a| a.snapshot),
+    Metric::fraction(
         Kind::Gauge,
         "raft_commit_latency_seconds",
         "Approximate time taken from an entry being written to the log until it is committed.",
@@ -119,13 +119,13 @@ const AGREEMENT: [Figure<AgreementView>; 7] = [
 ];
 
 /// The Raft metrics under the names they had before RabbitMQ 4.2.
-const AGREEMENT_BEFORE: [Figure<AgreementView>; 6] = [
-    Figure::counter("raft_term_total", "Current Raft term number", |a| a.term),
-    Figure::gauge("raft_log_snapshot_index", "Raft log snapshot index", |a| a.snapshot),
-    Figure::gauge("raft_log_last_applied_index", "Raft log last applied index", |a| a.last_applied),
-    Figure::gauge("raft_log_commit_index", "Raft log commit index", |a| a.last_applied),
-    Figure::gauge("raft_log_last_written_index", "Raft log last written index", |a| a.last_written),
-    Figure::fraction(
+const RAFT_LEGACY: [Metric<AgreementView>; 6] = [
+    Metric::counter("raft_term_total", "Current Raft term number", |a| a.term),
+    Metric::gauge("raft_log_snapshot_index", "Raft log snapshot index", |a| a.snapshot),
+    Metric::gauge("raft_log_last_applied_index", "Raft log last applied index", |a| a.last_applied),
+    Metric::gauge("raft_log_commit_index", "Raft log commit index", |a| a.last_applied),
+    Metric::gauge("raft_log_last_written_index", "Raft log last written index", |a| a.last_written),
+    Metric::fraction(
         Kind::Gauge,
         "raft_entry_commit_latency_seconds",
         "Time taken for a log entry to be committed",
@@ -134,38 +134,38 @@ const AGREEMENT_BEFORE: [Figure<AgreementView>; 6] = [
 ];
 
 /// Adds the selected node metric groups.
-pub(super) fn put(state: &State, wanted: &Wanted, totals: &Totals, page: &mut Page) {
-    if wanted.has("connection_churn_metrics") {
-        page.of(&CHURN, totals);
+pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
+    if selection.has("connection_churn_metrics") {
+        scrape.of(&CHURN, totals);
     }
     let resources = state.node.resources();
-    if wanted.has("node_coarse_metrics") {
-        page.of(&USED, &resources);
+    if selection.has("node_coarse_metrics") {
+        scrape.of(&USED, &resources);
     }
-    if wanted.has("node_metrics") {
-        page.of(&LIMITS, &resources);
+    if selection.has("node_metrics") {
+        scrape.of(&LIMITS, &resources);
         let uptime = state.node.uptime_ms() as f64 / 1000.0;
-        page.one(Kind::Gauge, "erlang_uptime_seconds", "Node uptime", uptime);
+        scrape.one(Kind::Gauge, "erlang_uptime_seconds", "Node uptime", uptime);
     }
-    if wanted.has("node_persister_metrics") {
-        page.of(&DISK, &state.node.store().unwrap_or_default());
+    if selection.has("node_persister_metrics") {
+        scrape.of(&DISK, &state.node.store().unwrap_or_default());
     }
-    if wanted.has("auth_attempt_metrics") {
+    if selection.has("auth_attempt_metrics") {
         let logins = state.registry.login_counts();
         let label = |one: &LoginCounts| labels(&[("protocol", login_protocol(one.protocol))]);
         let labels: Vec<_> = logins.iter().map(label).collect();
-        page.put(&LOGINS, &logins, Some(&labels));
+        scrape.put(&LOGINS, &logins, Some(&labels));
     }
-    if wanted.has("ra_metrics")
+    if selection.has("ra_metrics")
         && let Some(agreement) = state.node.agreement()
     {
-        page.put(&AGREEMENT, &[agreement], Some(&[labels(&GROUP)]));
-        page.of(&AGREEMENT_BEFORE, &agreement);
+        scrape.put(&RAFT, &[agreement], Some(&[labels(&GROUP)]));
+        scrape.of(&RAFT_LEGACY, &agreement);
     }
 }
 
 /// Adds the metrics that belong to no group: object counts, sockets and alarms.
-pub(super) fn process(state: &State, totals: &Totals, page: &mut Page) {
+pub(super) fn process(state: &State, totals: &Totals, scrape: &mut Scrape) {
     let sockets = state.node.resources().sockets_total;
     for (name, help, n) in [
         ("connections", "Connections currently open", totals.connections),
@@ -175,7 +175,7 @@ pub(super) fn process(state: &State, totals: &Totals, page: &mut Page) {
         ("process_open_tcp_sockets", "Open TCP sockets", totals.connections),
         ("process_max_tcp_sockets", "Open TCP sockets limit", sockets),
     ] {
-        page.gauge(name, help, n);
+        scrape.gauge(name, help, n);
     }
     let alarms = state.node.alarms();
     for (name, help, alarm) in [
@@ -190,11 +190,11 @@ pub(super) fn process(state: &State, totals: &Totals, page: &mut Page) {
             Alarm::Memory,
         ),
     ] {
-        page.one(Kind::Untyped, name, help, u8::from(alarms.contains(&alarm)));
+        scrape.one(Kind::Untyped, name, help, u8::from(alarms.contains(&alarm)));
     }
 }
 
-pub(super) fn identity(state: &State, endpoint: &str, page: &mut Page) {
+pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape) {
     let node = &*state.node;
     let build = labels(&[
         ("rabbitmq_version", node.product_version()),
@@ -205,7 +205,7 @@ pub(super) fn identity(state: &State, endpoint: &str, page: &mut Page) {
         ("product_version", env!("CARGO_PKG_VERSION")),
     ]);
     let help = "RabbitMQ & Erlang/OTP version info";
-    page.lines(Kind::Untyped, "rabbitmq_build_info", help, [(build, 1)]);
+    scrape.lines(Kind::Untyped, "rabbitmq_build_info", help, [(build, 1)]);
     // Every panel of RabbitMQ's dashboards joins on this series.
     let cluster = node.cluster_name();
     let identity = labels(&[
@@ -215,5 +215,5 @@ pub(super) fn identity(state: &State, endpoint: &str, page: &mut Page) {
         ("rabbitmq_endpoint", endpoint),
     ]);
     let help = "RabbitMQ node & cluster identity info";
-    page.lines(Kind::Untyped, "rabbitmq_identity_info", help, [(identity, 1)]);
+    scrape.lines(Kind::Untyped, "rabbitmq_identity_info", help, [(identity, 1)]);
 }

@@ -32,7 +32,7 @@ impl<'a> History<'a> {
         let mut fields = Map::new();
         fields.insert("rate".to_owned(), json!(self.rate(index)));
         if let Some(range) = range {
-            self.put_samples(index, range, &mut fields);
+            self.insert_samples(index, range, &mut fields);
         }
         Value::Object(fields)
     }
@@ -56,7 +56,7 @@ impl<'a> History<'a> {
     }
 
     // rabbitmq: rabbit_mgmt_stats format_range: the newest sample first, at multiples of the step
-    fn put_samples(&self, index: usize, range: Range, fields: &mut Map<String, Value>) {
+    fn insert_samples(&self, index: usize, range: Range, fields: &mut Map<String, Value>) {
         let Some(&last) = self.rounds.back() else { return };
         let newest = last - last % range.step_ms;
         let count = (range.age_ms / range.step_ms).min(SAMPLES_SHOWN_MAX);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_that_of_the_last_two_rounds() {
+    fn rate_uses_last_two_rounds() {
         for (points, rate) in [
             (&[(5000, 0), (20_000, 50)][..], 10.0),
             (&[(5000, 0), (15_000, 50)], 0.0),

@@ -4,7 +4,7 @@ use super::*;
 use leveret_engine::view::PeerAlarm;
 
 #[tokio::test]
-async fn blocking_alarm_of_a_peer_that_does_not_answer_is_named() {
+async fn blocking_alarm_of_unreachable_peer_is_reported() {
     let fake = Fake::new();
     let alarm = PeerAlarm { node: "rabbit@b".into(), alarm: Alarm::Disk };
     fake.peer_alarms.lock().unwrap().push(alarm);

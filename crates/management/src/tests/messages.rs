@@ -21,7 +21,7 @@ async fn reason(fake: &std::sync::Arc<Fake>, path: &str, body: Value) -> (u16, V
 }
 
 #[tokio::test]
-async fn publishing_tells_whether_a_queue_was_reached() {
+async fn publish_reports_whether_message_was_routed() {
     let fake = Fake::new();
     for (key, routed) in [("q", true), ("nowhere", false)] {
         let reply = fake.call("POST", PUBLISH, Some(message(key))).await;
@@ -34,7 +34,7 @@ async fn publishing_tells_whether_a_queue_was_reached() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_a_message_is_named() {
+async fn invalid_publish_reports_the_reason() {
     let fake = Fake::new();
     let base64 = |payload: &str| {
         with(with(message("q"), "payload", json!(payload)), "payload_encoding", json!("base64"))
@@ -63,11 +63,11 @@ async fn what_is_wrong_with_a_message_is_named() {
     ] {
         assert_eq!(reason(&fake, PUBLISH, body.clone()).await, (400, expected), "{body}");
     }
-    assert!(fake.by_hand.lock().unwrap().is_empty());
+    assert!(fake.published.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_message_is_shown_as_it_was_published() {
+async fn get_returns_message_as_published() {
     let fake = Fake::new();
     fake.call("PUT", "/api/queues/%2F/q", Some(json!({"durable": true}))).await;
     let properties = json!({"content_type": "text/plain", "delivery_mode": 2, "priority": 5,
@@ -87,7 +87,7 @@ async fn a_message_is_shown_as_it_was_published() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_a_get_is_named() {
+async fn invalid_get_reports_the_reason() {
     let fake = Fake::new();
     fake.call("PUT", "/api/queues/%2F/q", Some(json!({}))).await;
     let path = "/api/queues/%2F/q/get";
@@ -118,7 +118,7 @@ async fn a_protected_vhost_is_not_deleted() {
 }
 
 #[tokio::test]
-async fn deprecated_features_in_use_are_named() {
+async fn deprecated_features_in_use_are_listed() {
     let fake = Fake::new();
     assert_eq!(fake.get("/api/deprecated-features/used").await, json!([]));
     fake.call("PUT", "/api/queues/%2F/q", Some(json!({"durable": false}))).await;
@@ -132,7 +132,7 @@ async fn deprecated_features_in_use_are_named() {
 }
 
 #[tokio::test]
-async fn the_inside_of_a_node_is_shown_in_rabbitmqs_shape() {
+async fn node_status_routes_use_rabbitmq_formats() {
     let fake = Fake::new();
     let memory = fake.get("/api/nodes/rabbit@test/memory").await;
     assert_eq!(memory["memory"]["total"]["rss"], json!(1000));
@@ -153,7 +153,7 @@ async fn the_inside_of_a_node_is_shown_in_rabbitmqs_shape() {
 }
 
 #[tokio::test]
-async fn rates_and_samples_come_from_rounds() {
+async fn rates_and_samples_come_from_sampling_rounds() {
     let fake = Fake::new();
     fake.call("PUT", "/api/queues/%2F/q", Some(json!({}))).await;
     for (round, n) in [(1, 10), (2, 60)] {

@@ -17,7 +17,7 @@ async fn with_queues(names: &[&str]) -> Arc<Fake> {
 }
 
 #[tokio::test]
-async fn a_redrive_is_begun_shown_and_cancelled() {
+async fn redrive_is_started_listed_and_cancelled() {
     let fake = with_queues(&["dead", "jobs"]).await;
     let body = json!({
         "vhost": "/", "queue": "dead", "died_in": "jobs", "reason": "rejected",
@@ -41,7 +41,7 @@ async fn a_redrive_is_begun_shown_and_cancelled() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_redriven_is_refused() {
+async fn invalid_redrive_is_rejected() {
     let fake = with_queues(&["dead"]).await;
     for (body, status, reason) in [
         (json!({"queue": "dead"}), 400, "[{key_missing,vhost}]"),
@@ -67,7 +67,7 @@ async fn what_cannot_be_redriven_is_refused() {
 }
 
 #[tokio::test]
-async fn messages_are_put_into_a_queue_as_they_are() {
+async fn imported_messages_keep_exchange_and_routing_key() {
     let fake = with_queues(&["q"]).await;
     let path = "/api/leveret/queues/%2F/q/messages";
     let message =

@@ -4,11 +4,11 @@
 //! anywhere leaves the broker unchanged. Queues and exchanges that already exist are not modified.
 
 use super::is_reserved;
-use crate::api::{App, links, policies, users, vhosts};
+use crate::api::{App, policies, shovels, users, vhosts};
 use crate::body::Fields;
 use crate::error::ApiError;
 use crate::json;
-use crate::work::finished;
+use crate::task::join_task;
 use leveret_engine::auth::{HashAlgorithm, User};
 use leveret_engine::command::{
     BindingSpec, Command, Destination, PermissionSpec, TopicPermissionSpec,
@@ -25,25 +25,25 @@ use std::task::Poll;
 use tokio::task::spawn_blocking;
 
 /// Maximum number of commands that an import has in flight.
-const TOGETHER: usize = 256;
+const IN_FLIGHT_MAX: usize = 256;
 
 /// The sections of a document, in import order.
 // rabbitmq: rabbit_definitions apply_defs
 const SECTIONS: [(&str, Reader); 10] = [
-    ("users", Rehearsal::user),
-    ("vhosts", Rehearsal::vhost),
-    ("permissions", Rehearsal::permission),
-    ("topic_permissions", Rehearsal::topic_permission),
-    ("exchanges", Rehearsal::exchange),
-    ("parameters", Rehearsal::parameter),
-    ("policies", Rehearsal::policy),
-    ("queues", Rehearsal::queue),
-    ("bindings", Rehearsal::binding),
+    ("users", DryRun::user),
+    ("vhosts", DryRun::vhost),
+    ("permissions", DryRun::permission),
+    ("topic_permissions", DryRun::topic_permission),
+    ("exchanges", DryRun::exchange),
+    ("parameters", DryRun::parameter),
+    ("policies", DryRun::policy),
+    ("queues", DryRun::queue),
+    ("bindings", DryRun::binding),
     ("global_parameters", |_, entry| global_parameter(entry)),
 ];
 
 /// Converts one entry of a section into commands.
-type Reader = fn(&Rehearsal, &Fields) -> Result<Vec<Command>, ApiError>;
+type Reader = fn(&DryRun, &Fields) -> Result<Vec<Command>, ApiError>;
 
 /// The commands that one section produces.
 pub(super) struct Section {
@@ -54,7 +54,7 @@ pub(super) struct Section {
 }
 
 /// Imports a document on behalf of `user`. Entries without a vhost go to `vhost`.
-pub(super) async fn take_in(
+pub(super) async fn import_document(
     app: &App,
     user: &Arc<User>,
     vhost: Option<&str>,
@@ -65,11 +65,11 @@ pub(super) async fn take_in(
     let (acting, vhost) = (Arc::clone(user), vhost.map(Arc::from));
     // A large document takes a while, so the dry run is kept off the async workers.
     let default = app.node.default_queue_type();
-    let rehearse = move || Rehearsal::new(copier(), acting, vhost, default).run(&document);
-    let rehearsed = spawn_blocking(rehearse);
-    let sections = finished(rehearsed).await?;
+    let validate = move || DryRun::new(copier(), acting, vhost, default).run(&document);
+    let validated = spawn_blocking(validate);
+    let sections = join_task(validated).await?;
     let commands = sections.iter().flat_map(|section| section.rounds.iter().flatten());
-    let warnings: BTreeSet<&str> = commands.filter_map(links::without_effect).collect();
+    let warnings: BTreeSet<&str> = commands.filter_map(shovels::no_effect_warning).collect();
     warnings.into_iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut done: Vec<&str> = Vec::new();
     for Section { name, rounds } in sections {
@@ -78,7 +78,7 @@ pub(super) async fn take_in(
                 if done.is_empty() {
                     return error;
                 }
-                error.after(&format!(
+                error.with_context(&format!(
                     "in section {name}; sections already imported: {}",
                     done.join(", ")
                 ))
@@ -109,15 +109,15 @@ async fn propose_all(app: &App, user: &Arc<str>, commands: Vec<Command>) -> Resu
     let propose = |command: Command| app.propose.propose(command.by(user));
     let mut commands = commands.into_iter().peekable();
     while commands.peek().is_some() {
-        let together = commands.by_ref().take(TOGETHER);
-        let waiting = together.map(propose).collect();
-        all(waiting).await.map_err(refused)?;
+        let batch = commands.by_ref().take(IN_FLIGHT_MAX);
+        let waiting = batch.map(propose).collect();
+        all(waiting).await.map_err(import_error)?;
     }
     Ok(())
 }
 
 /// Applies a document to a copy of the topology.
-pub(super) struct Rehearsal {
+pub(super) struct DryRun {
     /// The copy, with all earlier entries applied.
     topology: Topology,
     /// The user who imports the document.
@@ -130,7 +130,7 @@ pub(super) struct Rehearsal {
     hashed_with: HashAlgorithm,
 }
 
-impl Rehearsal {
+impl DryRun {
     pub(super) fn new(
         topology: Topology,
         user: Arc<User>,
@@ -169,14 +169,14 @@ impl Rehearsal {
                         // LavinMQ's shovels can target an HTTP server. Shovels do not run here, so
                         // an invalid one is skipped.
                         Err(BrokerError::Validation(reason))
-                            if links::without_effect(&command).is_some() =>
+                            if shovels::no_effect_warning(&command).is_some() =>
                         {
-                            let component = entry.needed_text("component")?;
-                            let name = entry.needed_text("name")?;
+                            let component = entry.required_text("component")?;
+                            let name = entry.required_text("name")?;
                             tracing::warn!("skipping imported {component} '{name}': {reason}");
                         }
                         applied => {
-                            applied.map_err(refused)?;
+                            applied.map_err(import_error)?;
                             rounds[nth].push(command);
                         }
                     }
@@ -190,11 +190,12 @@ impl Rehearsal {
     }
 
     fn user(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
-        let name = entry.needed_text("name")?;
+        let name = entry.required_text("name")?;
         let spec =
             users::spec(name, entry, None, self.hashed_with).map_err(|error| error.with_term())?;
-        let says_none = entry.get("password").is_none() && entry.get("password_hash").is_none();
-        let mut commands = vec![if says_none && self.topology.user(name).is_some() {
+        let has_no_password =
+            entry.get("password").is_none() && entry.get("password_hash").is_none();
+        let mut commands = vec![if has_no_password && self.topology.user(name).is_some() {
             // rabbitmq: clears the password, which locks the user out
             Command::SetUserTags { name: spec.name, tags: spec.tags }
         } else {
@@ -221,19 +222,19 @@ impl Rehearsal {
     }
 
     fn vhost(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
-        let name = entry.needed_text("name")?;
+        let name = entry.required_text("name")?;
         // Newer files have the description inside `metadata`, older ones at the top level.
         let mut all = match entry.get("metadata") {
             Some(Value::Object(metadata)) => metadata.clone(),
             _ => Map::new(),
         };
         all.extend(entry.0.clone().into_iter().filter(|(_, value)| !value.is_null()));
-        let mut spec = vhosts::described(name, &Fields(all), self.default_queue_type)?;
+        let mut spec = vhosts::parse_spec(name, &Fields(all), self.default_queue_type)?;
         let before = vhosts::is_protected(&self.topology, name);
         spec.protected |= before.unwrap_or(false);
         let mut commands = vec![Command::PutVhost(spec)];
         if before.is_none() {
-            commands.extend(vhosts::creators_access(&self.user, name));
+            commands.extend(vhosts::creator_permission(&self.user, name));
         }
         if entry.get("tracing").is_some() {
             let on = entry.flag("tracing")?;
@@ -244,46 +245,46 @@ impl Rehearsal {
 
     fn permission(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
         Ok(vec![Command::SetPermission(PermissionSpec {
-            user: entry.needed_text("user")?.into(),
+            user: entry.required_text("user")?.into(),
             vhost: self.vhost_of(entry)?,
-            configure: entry.needed_text("configure")?.into(),
-            write: entry.needed_text("write")?.into(),
-            read: entry.needed_text("read")?.into(),
+            configure: entry.required_text("configure")?.into(),
+            write: entry.required_text("write")?.into(),
+            read: entry.required_text("read")?.into(),
         })])
     }
 
     fn topic_permission(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
         Ok(vec![Command::SetTopicPermission(TopicPermissionSpec {
-            user: entry.needed_text("user")?.into(),
+            user: entry.required_text("user")?.into(),
             vhost: self.vhost_of(entry)?,
-            exchange: entry.needed_text("exchange")?.into(),
-            write: entry.needed_text("write")?.into(),
-            read: entry.needed_text("read")?.into(),
+            exchange: entry.required_text("exchange")?.into(),
+            write: entry.required_text("write")?.into(),
+            read: entry.required_text("read")?.into(),
         })])
     }
 
     fn parameter(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
-        entry.need(&["value"])?;
+        entry.require(&["value"])?;
         Ok(vec![Command::PutParameter {
             vhost: self.vhost_of(entry)?,
-            component: entry.needed_text("component")?.into(),
-            name: entry.needed_text("name")?.into(),
+            component: entry.required_text("component")?.into(),
+            name: entry.required_text("name")?.into(),
             value: json::to_parameter(entry.get("value").unwrap_or(&Value::Null)),
         }])
     }
 
     fn policy(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
         let vhost = self.vhost_of(entry)?;
-        let name = entry.needed_text("name")?;
+        let name = entry.required_text("name")?;
         let spec = policies::spec(PolicyOwner::User, (&vhost, name), entry)
-            .map_err(|error| error.after(&format!("vhost: \"{vhost}\" key: \"{name}\"")))?;
+            .map_err(|error| error.with_context(&format!("vhost: \"{vhost}\" key: \"{name}\"")))?;
         Ok(vec![Command::PutPolicy(spec)])
     }
 
     fn exchange(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
-        let (vhost, name) = (self.vhost_of(entry)?, entry.needed_text("name")?);
-        let there = |v: &Vhost| v.exchange(name).is_some();
-        if is_reserved(name) || self.is_there(&vhost, there) {
+        let (vhost, name) = (self.vhost_of(entry)?, entry.required_text("name")?);
+        let exists = |v: &Vhost| v.exchange(name).is_some();
+        if is_reserved(name) || self.vhost_matches(&vhost, exists) {
             return Ok(Vec::new());
         }
         let declare = crate::api::exchanges::spec(&vhost, name, entry, true, &self.user.name)?;
@@ -291,23 +292,23 @@ impl Rehearsal {
     }
 
     fn queue(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
-        let (vhost, name) = (self.vhost_of(entry)?, entry.needed_text("name")?);
-        if name.starts_with("amq.") || self.is_there(&vhost, |v| v.queue(name).is_some()) {
+        let (vhost, name) = (self.vhost_of(entry)?, entry.required_text("name")?);
+        if name.starts_with("amq.") || self.vhost_matches(&vhost, |v| v.queue(name).is_some()) {
             return Ok(Vec::new());
         }
         let declare = crate::api::queues::spec(&vhost, name, entry, true, &self.user.name)?;
         Ok(vec![Command::DeclareQueue(declare)])
     }
 
-    fn is_there(&self, vhost: &str, test: impl FnOnce(&Vhost) -> bool) -> bool {
+    fn vhost_matches(&self, vhost: &str, test: impl FnOnce(&Vhost) -> bool) -> bool {
         self.topology.vhost(vhost).is_some_and(test)
     }
 
     fn binding(&self, entry: &Fields) -> Result<Vec<Command>, ApiError> {
-        let source = entry.needed_text("source")?;
-        let name: Arc<str> = entry.needed_text("destination")?.into();
+        let source = entry.required_text("source")?;
+        let name: Arc<str> = entry.required_text("destination")?.into();
         let vhost = self.vhost_of(entry)?;
-        let destination = match entry.needed_text("destination_type")? {
+        let destination = match entry.required_text("destination_type")? {
             "exchange" => Destination::Exchange(name),
             _ => Destination::Queue(name),
         };
@@ -346,7 +347,7 @@ async fn all(
 
 /// Maps a broker error during an import to 400, since the document is at fault.
 // rabbitmq: rabbit_definitions prefixes AMQP errors with their names
-fn refused(error: BrokerError) -> ApiError {
+fn import_error(error: BrokerError) -> ApiError {
     match error {
         BrokerError::NotFound(_) | BrokerError::NoSuchRecord { .. } => {
             ApiError::bad_request(error.explain())
@@ -372,7 +373,7 @@ fn entries(document: &Fields, section: &str) -> Result<Vec<Fields>, ApiError> {
 }
 
 fn global_parameter(entry: &Fields) -> Result<Vec<Command>, ApiError> {
-    let name = entry.needed_text("name")?;
+    let name = entry.required_text("name")?;
     // rabbitmq: another cluster's ID is not imported
     if name == "internal_cluster_id" {
         return Ok(Vec::new());

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 /// Converts encoded properties to JSON, omitting those that are not set.
 // rabbitmq: a message without properties has an empty list
-pub(in crate::api) fn show(bytes: &[u8]) -> Value {
+pub(in crate::api) fn to_json(bytes: &[u8]) -> Value {
     let properties = Properties::new(bytes);
     let mut fields = Map::new();
     let mut put = |key: &str, value: Value| fields.insert(key.to_owned(), value);
@@ -55,7 +55,7 @@ pub(super) fn read(fields: &Fields) -> Result<Vec<u8>, ApiError> {
     let headers = match given.get("headers") {
         None | Some(Value::Null) => None,
         Some(Value::Object(headers)) => {
-            headers.values().try_for_each(json::refuse_null)?;
+            headers.values().try_for_each(json::reject_null)?;
             let table = json::to_table(headers);
             table.check().map_err(|error| ApiError::bad_request(error.to_string()))?;
             Some(table.to_bytes())

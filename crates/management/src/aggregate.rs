@@ -27,20 +27,20 @@ const USER: &str = "leveret-user";
 const SCOPES: &str = "leveret-scopes";
 
 /// The header that requests only the receiving node's own data, without aggregation.
-const PART: &str = "leveret-part";
+const LOCAL_ONLY: &str = "leveret-part";
 
 /// The response header that lists the nodes whose data is missing.
 const MISSING: HeaderName = HeaderName::from_static("leveret-missing-nodes");
 
 /// The parts of an incoming request that are needed to send it to peers.
-pub(crate) struct Asked {
+pub(crate) struct ApiRequest {
     method: String,
     path: String,
     query: String,
     /// The `x-reason` header, which gives the reason for closing a connection.
     reason: Option<String>,
     /// Whether a peer requested only this node's data.
-    pub(crate) own: bool,
+    pub(crate) local_only: bool,
 }
 
 /// Returns the name of the user that the sending node acts for.
@@ -63,11 +63,12 @@ fn encoded(text: &str) -> String {
 }
 
 /// Returns whether the request is from a peer that wants only this node's data.
-pub(crate) fn is_for_part(parts: &Parts) -> bool {
-    matches!(parts.extensions.get(), Some(Client::Node(_))) && parts.headers.contains_key(PART)
+pub(crate) fn is_local_only(parts: &Parts) -> bool {
+    matches!(parts.extensions.get(), Some(Client::Node(_)))
+        && parts.headers.contains_key(LOCAL_ONLY)
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Asked {
+impl<S: Send + Sync> FromRequestParts<S> for ApiRequest {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
@@ -78,30 +79,30 @@ impl<S: Send + Sync> FromRequestParts<S> for Asked {
             path: format!("/api{}", parts.uri.path()),
             query: parts.uri.query().unwrap_or_default().to_owned(),
             reason: reason.map(str::to_owned),
-            own: is_for_part(parts),
+            local_only: is_local_only(parts),
         })
     }
 }
 
-impl Asked {
+impl ApiRequest {
     /// Returns the same request with a different query string.
     pub(crate) fn with_query(&self, query: String) -> Self {
         let (method, path) = (self.method.clone(), self.path.clone());
-        Self { method, path, query, reason: self.reason.clone(), own: self.own }
+        Self { method, path, query, reason: self.reason.clone(), local_only: self.local_only }
     }
 
     /// Returns a GET request for a different path.
-    pub(crate) fn at(&self, path: &str) -> Self {
+    pub(crate) fn for_path(&self, path: &str) -> Self {
         Self {
             method: "GET".to_owned(),
             path: path.to_owned(),
             query: String::new(),
             reason: None,
-            own: self.own,
+            local_only: self.local_only,
         }
     }
 
-    fn question(&self, caller: &Caller, part: bool, body: Vec<u8>) -> Question {
+    fn to_peer_request(&self, caller: &Caller, part: bool, body: Vec<u8>) -> Question {
         let mut headers = Vec::new();
         if !caller.user().operator {
             headers.push((USER, encoded(caller.name())));
@@ -110,7 +111,7 @@ impl Asked {
             headers.push((SCOPES, encoded(grant.text())));
         }
         if part {
-            headers.push((PART, "own".to_owned()));
+            headers.push((LOCAL_ONLY, "own".to_owned()));
         }
         if let Some(reason) = &self.reason {
             headers.push(("x-reason", reason.clone()));
@@ -125,16 +126,16 @@ impl Asked {
 
 /// The partial results collected from peers.
 #[derive(Debug, Default)]
-pub(crate) struct Others {
+pub(crate) struct PeerResults {
     /// The JSON body from each peer that responded with 200.
     pub(crate) parts: Vec<Value>,
     /// The peers that are unreachable or did not respond with 200.
     pub(crate) missing: Vec<Arc<str>>,
 }
 
-impl Others {
+impl PeerResults {
     /// Adds the header that lists the missing nodes, if there are any.
-    pub(crate) fn mark(&self, mut response: Response) -> Response {
+    pub(crate) fn mark_missing(&self, mut response: Response) -> Response {
         let names = self.missing.join(", ");
         if let (false, Ok(names)) = (names.is_empty(), HeaderValue::from_str(&names)) {
             response.headers_mut().insert(MISSING, names);
@@ -145,73 +146,85 @@ impl Others {
 
 impl State {
     /// Collects every peer's partial result.
-    pub(crate) async fn others(&self, caller: &Caller, asked: &Asked) -> Others {
-        let mut others = Others::default();
-        for (name, told) in self.ask_all(caller, asked).await {
-            let part = told.filter(|told| told.status == 200);
-            match part.and_then(|told| serde_json::from_slice(&told.body).ok()) {
-                Some(part) => others.parts.push(part),
-                None => others.missing.push(name),
+    pub(crate) async fn gather(&self, caller: &Caller, request: &ApiRequest) -> PeerResults {
+        let mut peers = PeerResults::default();
+        for (name, response) in self.broadcast(caller, request).await {
+            let part = response.filter(|response| response.status == 200);
+            match part.and_then(|response| serde_json::from_slice(&response.body).ok()) {
+                Some(part) => peers.parts.push(part),
+                None => peers.missing.push(name),
             }
         }
-        others.missing.sort();
-        others
+        peers.missing.sort();
+        peers
     }
 
     /// Sends the request to every peer and returns the first response that is not a 404.
-    pub(crate) async fn elsewhere(&self, caller: &Caller, asked: &Asked) -> Option<Response> {
-        let told = self.ask_all(caller, asked).await;
-        let found = told.into_iter().filter_map(|(_, told)| told);
-        found.filter(|told| told.status != 404).map(relay).next()
+    pub(crate) async fn broadcast_find(
+        &self,
+        caller: &Caller,
+        request: &ApiRequest,
+    ) -> Option<Response> {
+        let response = self.broadcast(caller, request).await;
+        let found = response.into_iter().filter_map(|(_, response)| response);
+        found.filter(|response| response.status != 404).map(relay).next()
     }
 
     /// Sends the request to every peer and returns all responses, whatever their status.
-    pub(crate) async fn answers(&self, caller: &Caller, asked: &Asked) -> Vec<Told> {
-        self.ask_all(caller, asked).await.into_iter().filter_map(|(_, told)| told).collect()
+    pub(crate) async fn peer_responses(&self, caller: &Caller, request: &ApiRequest) -> Vec<Told> {
+        self.broadcast(caller, request)
+            .await
+            .into_iter()
+            .filter_map(|(_, response)| response)
+            .collect()
     }
 
-    async fn ask_all(&self, caller: &Caller, asked: &Asked) -> Vec<(Arc<str>, Option<Told>)> {
-        let members = if asked.own { Vec::new() } else { self.cluster.members() };
-        let mut told = Vec::new();
-        let mut asking = JoinSet::new();
+    async fn broadcast(
+        &self,
+        caller: &Caller,
+        request: &ApiRequest,
+    ) -> Vec<(Arc<str>, Option<Told>)> {
+        let members = if request.local_only { Vec::new() } else { self.cluster.members() };
+        let mut response = Vec::new();
+        let mut pending = JoinSet::new();
         for member in members.into_iter().filter(|member| !member.here) {
             if !member.is_running() || !member.connected {
-                told.push((member.name, None));
+                response.push((member.name, None));
                 continue;
             }
             let cluster = Arc::clone(&self.cluster);
-            let question = asked.question(caller, true, Vec::new());
-            asking.spawn(async move {
-                let told = cluster.ask(&member.name, question).await;
-                let told = told.inspect_err(
+            let question = request.to_peer_request(caller, true, Vec::new());
+            pending.spawn(async move {
+                let response = cluster.ask(&member.name, question).await;
+                let response = response.inspect_err(
                     |error| tracing::debug!(%error, "peer did not respond to an API request"),
                 );
-                (member.name, told.ok())
+                (member.name, response.ok())
             });
         }
-        while let Some(joined) = asking.join_next().await {
-            told.extend(joined.ok());
+        while let Some(joined) = pending.join_next().await {
+            response.extend(joined.ok());
         }
-        told
+        response
     }
 
     /// Forwards the request to `node` and relays the response.
-    pub(crate) async fn pass_on(
+    pub(crate) async fn forward(
         &self,
         node: &str,
         caller: &Caller,
-        asked: &Asked,
+        request: &ApiRequest,
         body: Vec<u8>,
     ) -> Result<Response, ApiError> {
-        let told = self.cluster.ask(node, asked.question(caller, false, body)).await;
-        told.map(relay).map_err(|error| ApiError::unavailable(error.to_string()))
+        let response = self.cluster.ask(node, request.to_peer_request(caller, false, body)).await;
+        response.map(relay).map_err(|error| ApiError::unavailable(error.to_string()))
     }
 }
 
-fn relay(told: Told) -> Response {
-    let status = StatusCode::from_u16(told.status).unwrap_or(StatusCode::BAD_GATEWAY);
+fn relay(response: Told) -> Response {
+    let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
     let json = HeaderValue::from_static("application/json");
-    let mut response = (status, told.body).into_response();
+    let mut response = (status, response.body).into_response();
     if status != StatusCode::NO_CONTENT {
         response.headers_mut().insert(header::CONTENT_TYPE, json);
     }
@@ -220,13 +233,13 @@ fn relay(told: Told) -> Response {
 
 /// Merges a peer's statistics into `to`. Numbers are summed, samples are matched by timestamp, and
 /// other lists are concatenated.
-pub(crate) fn add(to: &mut Value, more: Value) {
+pub(crate) fn merge(to: &mut Value, more: Value) {
     match (to, more) {
         (Value::Object(to), Value::Object(more)) => {
             for (key, value) in more {
                 match to.get_mut(&key) {
                     // Averages are summed like their samples; timestamps are not.
-                    Some(own) if key != "timestamp" => add(own, value),
+                    Some(own) if key != "timestamp" => merge(own, value),
                     Some(_) => {}
                     None => drop(to.insert(key, value)),
                 }
@@ -237,7 +250,7 @@ pub(crate) fn add(to: &mut Value, more: Value) {
                 let at = value.get("timestamp").cloned();
                 match to.iter_mut().find(|own| at.is_some() && own.get("timestamp") == at.as_ref())
                 {
-                    Some(own) => add(own, value),
+                    Some(own) => merge(own, value),
                     None => to.push(value),
                 }
             }
@@ -263,13 +276,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_nodes_count_is_added_and_samples_are_by_their_times() {
+    fn merge_sums_counters_and_matches_samples_by_timestamp() {
         let mut sum = json!({
             "publish": 1,
             "publish_details": {"rate": 1.5, "samples": [{"sample": 1, "timestamp": 10}, {"sample": 2, "timestamp": 5}]},
             "listeners": ["a"],
         });
-        add(
+        merge(
             &mut sum,
             json!({
                 "publish": 2,

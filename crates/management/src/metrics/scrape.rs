@@ -33,7 +33,7 @@ impl Kind {
 }
 
 /// One figure of an object: how it is called, and how it is read.
-pub(super) struct Figure<T> {
+pub(super) struct Metric<T> {
     name: &'static str,
     kind: Kind,
     help: &'static str,
@@ -45,7 +45,7 @@ enum Read<T> {
     Fraction(fn(&T) -> f64),
 }
 
-impl<T> Figure<T> {
+impl<T> Metric<T> {
     /// A number that only goes up.
     pub(super) const fn counter(
         name: &'static str,
@@ -70,37 +70,37 @@ impl<T> Figure<T> {
     }
 }
 
-pub(super) struct Page {
+pub(super) struct Scrape {
     /// What RabbitMQ's names begin with.
     prefix: &'static str,
     text: String,
     /// The names that are on the page: some figures belong to several families and are told once.
-    told: HashSet<String>,
+    seen: HashSet<String>,
 }
 
-impl Page {
+impl Scrape {
     pub(super) fn new(prefix: &'static str) -> Self {
-        Self { prefix, text: String::new(), told: HashSet::new() }
+        Self { prefix, text: String::new(), seen: HashSet::new() }
     }
 
     /// What the system says of the process, under the names that every exporter uses.
     pub(super) fn process(&mut self) {
-        let families = ProcessCollector::for_self().collect();
-        match TextEncoder::new().encode_to_string(&families) {
+        let groups = ProcessCollector::for_self().collect();
+        match TextEncoder::new().encode_to_string(&groups) {
             Ok(text) => self.text.push_str(&text),
             Err(error) => tracing::error!(%error, "the figures of the process cannot be shown"),
         }
     }
 
     /// Figures of one object.
-    pub(super) fn of<T>(&mut self, figures: &[Figure<T>], object: &T) {
+    pub(super) fn of<T>(&mut self, figures: &[Metric<T>], object: &T) {
         self.put(figures, std::slice::from_ref(object), None);
     }
 
     /// Figures of objects: of each with its labels, or else their sums.
     pub(super) fn put<T>(
         &mut self,
-        figures: &[Figure<T>],
+        figures: &[Metric<T>],
         objects: &[T],
         labels: Option<&[String]>,
     ) {
@@ -207,7 +207,7 @@ impl Page {
     /// Begins a figure; `false` if it is on the page already.
     fn head(&mut self, kind: Kind, name: &str, help: &str) -> bool {
         let (prefix, kind) = (self.prefix_of(name), kind.name());
-        if !self.told.insert(name.to_owned()) {
+        if !self.seen.insert(name.to_owned()) {
             return false;
         }
         let _infallible =

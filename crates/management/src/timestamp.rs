@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_written_as_people_count_them() {
+    fn formats_calendar_dates_including_leap_years() {
         for (ms, text) in [
             (0, "1970-01-01T00:00:00.000+00:00"),
             (951_782_400_000, "2000-02-29T00:00:00.000+00:00"),

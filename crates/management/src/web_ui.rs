@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_asks_no_other_host_and_has_no_markup_from_data() {
+    fn ui_has_no_external_urls_or_markup_injection() {
         for (path, _, text) in FILES {
             let text = text.replace("http://www.w3.org/2000/svg", "").replace("http://USER:", "");
             assert!(!text.contains("http://") && !text.contains("https://"), "{path}");
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_that_is_imported_is_served() {
+    fn every_imported_module_is_served() {
         let served = |name: &str| FILES.iter().any(|(path, _, _)| path.ends_with(name));
         for (path, _, text) in FILES {
             for part in text.split("from \"./").skip(1) {

@@ -2,7 +2,7 @@
 //! and exported, but leveret does not run them.
 
 use super::parameters::select;
-use super::{Answer, App};
+use super::{ApiResult, App};
 use crate::caller::Caller;
 use crate::list::ListQuery;
 use axum::extract::{Path, State};
@@ -10,19 +10,19 @@ use leveret_engine::command::Command;
 use serde_json::{Value, json};
 
 /// The status reason of every shovel, and the warning for setting one.
-const REASON: &str =
+const SHOVEL_WARNING: &str =
     "leveret does not run shovels; use `leveret ctl redrive` to move messages within a broker";
 
 /// The error of every federation link, and the warning for setting an upstream.
-pub(super) const NOT_FOLLOWED: &str =
+pub(super) const FEDERATION_WARNING: &str =
     "leveret does not run federation links; the parameter is only stored and exported";
 
 /// Returns a warning if the command sets a parameter that has no effect in leveret.
-pub(super) fn without_effect(command: &Command) -> Option<&'static str> {
+pub(super) fn no_effect_warning(command: &Command) -> Option<&'static str> {
     let Command::PutParameter { component, .. } = command else { return None };
     match &**component {
-        "shovel" => Some(REASON),
-        "federation-upstream" | "federation-upstream-set" => Some(NOT_FOLLOWED),
+        "shovel" => Some(SHOVEL_WARNING),
+        "federation-upstream" | "federation-upstream-set" => Some(FEDERATION_WARNING),
         _ => None,
     }
 }
@@ -34,21 +34,21 @@ fn status(app: &App, parameter: &Value) -> Value {
         "vhost": parameter["vhost"],
         "type": "dynamic",
         "state": "terminated",
-        "reason": REASON,
+        "reason": SHOVEL_WARNING,
     })
 }
 
 /// Lists the shovels of `vhost`, or of all vhosts.
 // rabbitmq: rabbitmq_shovel_management
-fn status_of_all(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> Answer {
+fn status_of_all(app: &App, caller: &Caller, query: &ListQuery, vhost: Option<&str>) -> ApiResult {
     let all = select(app, caller, |parameter| {
         parameter["component"] == "shovel" && vhost.is_none_or(|vhost| parameter["vhost"] == vhost)
     });
     query.reply(all.iter().map(|shovel| status(app, shovel)).collect::<Vec<_>>())
 }
 
-pub(super) async fn shovels(State(app): State<App>, caller: Caller, query: ListQuery) -> Answer {
-    caller.monitor()?;
+pub(super) async fn shovels(State(app): State<App>, caller: Caller, query: ListQuery) -> ApiResult {
+    caller.require_monitoring()?;
     status_of_all(&app, &caller, &query, None)
 }
 
@@ -57,8 +57,8 @@ pub(super) async fn shovels_in(
     Path(vhost): Path<String>,
     caller: Caller,
     query: ListQuery,
-) -> Answer {
-    caller.monitor()?;
-    app.check_there(&vhost)?;
+) -> ApiResult {
+    caller.require_monitoring()?;
+    app.check_vhost_exists(&vhost)?;
     status_of_all(&app, &caller, &query, Some(&vhost))
 }

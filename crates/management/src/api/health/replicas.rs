@@ -2,7 +2,7 @@
 //! queue has a leader.
 
 use super::{App, failed, ok};
-use crate::api::{Answer, reply};
+use crate::api::{ApiResult, reply};
 use crate::caller::Caller;
 use axum::extract::{Path, State};
 use leveret_engine::QueueKind;
@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of queues listed in one response.
-const NAMED_MAX: usize = 1000;
+const LISTED_MAX: usize = 1000;
 
 /// Returns the durable queues whose replicas match `keep`.
 fn queues(app: &App, keep: impl Fn(&QueueMeta, &CopiesView) -> bool) -> Vec<Arc<QueueMeta>> {
@@ -26,7 +26,7 @@ fn queues(app: &App, keep: impl Fn(&QueueMeta, &CopiesView) -> bool) -> Vec<Arc<
     queues
 }
 
-fn show(queue: &QueueMeta) -> Value {
+fn to_json(queue: &QueueMeta) -> Value {
     json!({
         "name": &*queue.name,
         "readable_name": queue.resource().to_string(),
@@ -35,32 +35,32 @@ fn show(queue: &QueueMeta) -> Value {
     })
 }
 
-fn answer(reason: &str, queues: &[Arc<QueueMeta>]) -> Answer {
+fn report(reason: &str, queues: &[Arc<QueueMeta>]) -> ApiResult {
     if queues.is_empty() {
         return ok();
     }
-    let shown: Vec<Value> = queues.iter().take(NAMED_MAX).map(|queue| show(queue)).collect();
+    let shown: Vec<Value> = queues.iter().take(LISTED_MAX).map(|queue| to_json(queue)).collect();
     failed(reason, json!({"queues": shown}))
 }
 
 /// Returns this node and all cluster members, or `None` unless there are at least two.
-fn here(app: &App) -> Option<(MemberView, Vec<MemberView>)> {
+fn membership(app: &App) -> Option<(MemberView, Vec<MemberView>)> {
     let members = app.cluster.members();
     let own = members.iter().find(|member| member.here).cloned()?;
     (members.len() > 1).then_some((own, members))
 }
 
-fn alone() -> Answer {
+fn single_node() -> ApiResult {
     reply(json!({"status": "ok", "reason": "single node cluster"}))
 }
 
-fn has_majority(kind: QueueKind) -> bool {
+fn needs_majority(kind: QueueKind) -> bool {
     matches!(kind, QueueKind::Quorum | QueueKind::Stream)
 }
 
 /// Fails if stopping this node would cost the Raft group, a quorum queue or a stream its majority.
-pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> Answer {
-    let Some((own, members)) = here(&app) else { return alone() };
+pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
+    let Some((own, members)) = membership(&app) else { return single_node() };
     let voters = members.iter().filter(|member| member.votes);
     let left = voters.clone().filter(|voter| voter.is_running() && !voter.here).count();
     if own.votes && left <= voters.count() / 2 {
@@ -68,29 +68,29 @@ pub(super) async fn quorum_critical(State(app): State<App>, _caller: Caller) -> 
         return failed(reason, json!({"queues": []}));
     }
     let critical = queues(&app, |queue, view| {
-        let mut ready = view.copies.iter().filter(|copy| copy.in_sync && copy.online);
-        let here = ready.clone().any(|copy| copy.node == own.name);
-        let left = ready.by_ref().filter(|copy| copy.node != own.name).count();
-        has_majority(queue.kind) && here && left < view.min_in_sync as usize
+        let mut ready = view.copies.iter().filter(|replica| replica.in_sync && replica.online);
+        let here = ready.clone().any(|replica| replica.node == own.name);
+        let left = ready.by_ref().filter(|replica| replica.node != own.name).count();
+        needs_majority(queue.kind) && here && left < view.min_in_sync as usize
     });
     let reason =
         "There are quorum queues that would lose their quorum if the target node is shut down";
-    answer(reason, &critical)
+    report(reason, &critical)
 }
 
 /// Fails if this node leads a mirrored queue that has no online, in-sync mirror.
-pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller) -> Answer {
-    let Some((own, _)) = here(&app) else { return alone() };
+pub(super) async fn mirror_sync_critical(State(app): State<App>, _caller: Caller) -> ApiResult {
+    let Some((own, _)) = membership(&app) else { return single_node() };
     let critical = queues(&app, |queue, view| {
-        let other = |copy: &leveret_engine::view::CopyView| {
-            copy.in_sync && copy.online && copy.node != own.name
+        let other = |replica: &leveret_engine::view::CopyView| {
+            replica.in_sync && replica.online && replica.node != own.name
         };
-        !has_majority(queue.kind)
-            && crate::api::copies::is_mirrored(queue, view.copies.len())
+        !needs_majority(queue.kind)
+            && crate::api::replicas::is_mirrored(queue, view.copies.len())
             && view.leader.as_ref() == Some(&own.name)
             && !view.copies.iter().any(other)
     });
-    answer("There are classic mirrored queues without online synchronised mirrors", &critical)
+    report("There are classic mirrored queues without online synchronised mirrors", &critical)
 }
 
 /// Fails if a quorum queue or stream has no leader. The path may filter by vhost and name pattern.
@@ -98,16 +98,16 @@ pub(super) async fn leaderless(
     State(app): State<App>,
     Path(path): Path<HashMap<String, String>>,
     _caller: Caller,
-) -> Answer {
+) -> ApiResult {
     // rabbitmq: an unknown vhost has no queues, and an invalid pattern matches none
     let pattern = path.get("pattern").map(|text| Pattern::new(text).ok());
     let found = queues(&app, |queue, view| {
-        has_majority(queue.kind)
+        needs_majority(queue.kind)
             && view.leader.is_none()
             && path.get("vhost").is_none_or(|vhost| **vhost == *queue.vhost)
             && pattern.as_ref().is_none_or(|pattern| {
                 pattern.as_ref().is_some_and(|pattern| pattern.matches(&queue.name))
             })
     });
-    answer("Detected quorum queues without an elected leader", &found)
+    report("Detected quorum queues without an elected leader", &found)
 }

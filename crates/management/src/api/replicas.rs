@@ -9,37 +9,41 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Inserts the queue's leader and followers, and overrides `state` if the queue is unavailable.
-pub(super) fn put(app: &App, value: &mut Value, queue: &QueueMeta) {
+pub(super) fn insert(app: &App, value: &mut Value, queue: &QueueMeta) {
     match app.cluster.leader(queue.id) {
         LeaderView::Here => {}
         LeaderView::There(node) => value["node"] = json!(&*node),
         LeaderView::Nobody => value["state"] = json!("down"),
     }
-    let Some(view) = app.cluster.copies(queue.id) else { return put_only(value, queue) };
+    let Some(view) = app.cluster.copies(queue.id) else {
+        return insert_single_replica(value, queue);
+    };
     let leader = view.leader.clone();
-    let first = view.copies.first().map(|copy| copy.node.clone());
+    let first = view.copies.first().map(|replica| replica.node.clone());
     if let Some(node) = leader.clone().or(first) {
         value["node"] = json!(&*node);
     }
     let names = |keep: fn(&CopyView) -> bool, with_leader: bool| -> Value {
-        let all = view.copies.iter().filter(|copy| keep(copy));
-        let all = all.filter(|copy| with_leader || Some(&copy.node) != leader.as_ref());
-        all.map(|copy| json!(&*copy.node)).collect()
+        let all = view.copies.iter().filter(|replica| keep(replica));
+        let all = all.filter(|replica| with_leader || Some(&replica.node) != leader.as_ref());
+        all.map(|replica| json!(&*replica.node)).collect()
     };
     match queue.kind {
         QueueKind::Quorum | QueueKind::Stream => {
             value["leader"] = json!(leader.as_deref());
             value["members"] = names(|_| true, true);
-            value["online"] = names(|copy| copy.online, true);
-            let ready = view.copies.iter().filter(|copy| copy.online && copy.in_sync).count();
+            value["online"] = names(|replica| replica.online, true);
+            let ready =
+                view.copies.iter().filter(|replica| replica.online && replica.in_sync).count();
             if leader.is_some() && ready < view.min_in_sync as usize {
                 value["state"] = json!("minority");
             }
         }
         QueueKind::Classic if is_mirrored(queue, view.copies.len()) => {
-            value["slave_nodes"] = names(|copy| copy.online, false);
-            value["synchronised_slave_nodes"] = names(|copy| copy.online && copy.in_sync, false);
-            value["recoverable_slaves"] = names(|copy| copy.in_sync, false);
+            value["slave_nodes"] = names(|replica| replica.online, false);
+            value["synchronised_slave_nodes"] =
+                names(|replica| replica.online && replica.in_sync, false);
+            value["recoverable_slaves"] = names(|replica| replica.in_sync, false);
         }
         QueueKind::Classic => {}
     }
@@ -50,7 +54,7 @@ pub(super) fn put(app: &App, value: &mut Value, queue: &QueueMeta) {
 }
 
 /// Returns the replicas of a queue. On a standalone broker, the only replica is local.
-pub(super) fn of(app: &App, queue: &QueueMeta) -> CopiesView {
+pub(super) fn of_queue(app: &App, queue: &QueueMeta) -> CopiesView {
     app.cluster.copies(queue.id).unwrap_or_else(|| {
         let node: Arc<str> = app.node.name().into();
         let only = CopyView { node: Arc::clone(&node), in_sync: true, online: true };
@@ -59,7 +63,7 @@ pub(super) fn of(app: &App, queue: &QueueMeta) -> CopiesView {
 }
 
 /// Inserts the replica fields of a queue that exists on one node only.
-fn put_only(value: &mut Value, queue: &QueueMeta) {
+fn insert_single_replica(value: &mut Value, queue: &QueueMeta) {
     if matches!(queue.kind, QueueKind::Quorum | QueueKind::Stream) {
         value["leader"] = value["node"].clone();
         value["members"] = json!([value["node"]]);
@@ -69,7 +73,7 @@ fn put_only(value: &mut Value, queue: &QueueMeta) {
 
 pub(super) fn is_mirrored(queue: &QueueMeta, copies: usize) -> bool {
     let policies = [&queue.policy, &queue.operator_policy].into_iter().flatten();
-    let asks =
+    let has_ha_mode =
         policies.flat_map(|policy| policy.definition.iter()).any(|(key, _)| &**key == "ha-mode");
-    asks || copies > 1
+    has_ha_mode || copies > 1
 }
