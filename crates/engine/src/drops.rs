@@ -3,7 +3,7 @@
 //! Only the node that decides on a drop reports it. Applying an op on a follower or during recovery
 //! reports nothing, so a cluster counts each drop once.
 
-use crate::queue::ops::DropReason;
+use crate::queue::storage::ops::DropReason;
 use std::sync::Arc;
 
 /// How many recent entries of a batch are searched for one to merge with.

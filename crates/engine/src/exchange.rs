@@ -11,9 +11,9 @@ pub(crate) mod fanout;
 pub(crate) mod hash;
 pub(crate) mod headers;
 pub(crate) mod history;
-pub(crate) mod kept;
 pub(crate) mod modulus_hash;
 pub(crate) mod random;
+pub(crate) mod retained;
 pub(crate) mod state;
 pub(crate) mod targets;
 pub(crate) mod topic;
@@ -30,7 +30,7 @@ pub use counters::ExchangeCounters;
 pub use deduplication::SeenKeys;
 pub use history::History;
 pub(crate) use index::Index;
-pub use kept::Kept;
+pub use retained::Kept;
 pub use state::{ExchangeState, Passage};
 
 /// The type of an exchange.

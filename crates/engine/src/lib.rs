@@ -71,29 +71,34 @@ mod wire;
 
 pub use block::{BLOCK_TARGET, Block};
 pub use dead_letter::{DeadLetter, DeathReason, Deaths, Republished};
-pub use queue::checkpoint::{Checkpoint, ChunkId, ChunkMeta, StoredChunk};
-pub use queue::consumers::{ConsumerSpec, HandOver};
-pub use queue::credit::ChannelCredit;
+pub use queue::delivery::consumers::{ConsumerSpec, HandOver};
+pub use queue::delivery::credit::ChannelCredit;
+pub use queue::delivery::failover::{ConsumerWait, Resumed};
 pub use queue::effects::{
     Budget, ConfirmRun, DeleteCause, Delivery, Effects, Incoming, Outcome as SettleOutcome, Settled,
 };
-pub use queue::failover::{ConsumerWait, Resumed};
-pub use queue::followed::{Stage, Timed};
-pub use queue::ops::encode::{WholeBlock, decode_ops, encode_ops};
-pub use queue::ops::{
+pub use queue::features::stream::{StreamFilter, StreamOffset, StreamRead};
+pub use queue::latency::{Stage, Timed};
+pub use queue::stats::{Discarded, QueueCounts, QueueResidence, QueueStats};
+pub use queue::storage::checkpoint::{Checkpoint, ChunkId, ChunkMeta, StoredChunk};
+pub use queue::storage::ops::encode::{WholeBlock, decode_ops, encode_ops};
+pub use queue::storage::ops::{
     DropReason, Keep, Log, LoggedOp, Op, OpIndex, ReturnedFrom, Returns, Shown, Trace,
 };
-pub use queue::paging::PagedOut;
-pub use queue::recovery::Recovery;
-pub use queue::stats::{Discarded, QueueCounts, QueueResidence, QueueStats};
-pub use queue::stream::{StreamFilter, StreamOffset, StreamRead};
+pub use queue::storage::paging::PagedOut;
+pub use queue::storage::recovery::Recovery;
 pub use queue::{ConsumerView, Queue, Settle, Settlement};
 pub use record::{BODY_BY_REFERENCE, Body, NewRecord, Record};
 pub use wire::Damaged;
 
 // What management and watchers see.
-pub mod notice;
+pub mod event;
 mod trace_context;
 pub mod view;
 
 pub use trace_context::{TraceContext, TraceShare};
+
+// Old names of renamed items.
+mod renamed;
+
+pub use renamed::root::*;

@@ -1,7 +1,7 @@
 //! A queue: a log of blocks for each priority, and who gets what is in it. Hot path.
 //!
 //! Pure: time is an argument and everything that must happen elsewhere comes back in [`Effects`].
-//! What the queue holds changes only by [`Op`]s that it emits itself (see [`ops`]).
+//! What the queue holds changes only by [`Op`]s that it emits itself (see [`storage::ops`]).
 //!
 //! ```text
 //!  publish ─▶ ready ──assign──▶ assigned ──take──▶ unacked ──settle──▶ done
@@ -16,37 +16,16 @@
 //! answers `false`, and then it has nothing assigned. So whoever calls `take` for every consumer
 //! named in `wake`, and again as long as it answers `true`, never leaves a message behind.
 
-mod assign;
-mod came_back;
-pub mod checkpoint;
-pub mod consumers;
-pub mod credit;
-mod dropping;
+mod backpressure;
+pub mod delivery;
+mod drops;
 pub mod effects;
-mod expiry;
-pub mod failover;
-mod far_credit;
-mod filed;
-pub mod followed;
-mod held;
-mod in_order;
-mod level;
-mod limits;
-mod log;
-mod marks;
-pub mod ops;
-pub mod paging;
-mod passive;
-mod peek;
-mod pressure;
+pub mod features;
+pub mod latency;
 mod publish;
-pub mod recovery;
-pub mod seen;
-mod settle;
-mod slot;
+mod replica;
 pub mod stats;
-pub mod stream;
-mod take;
+pub mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -55,25 +34,26 @@ use crate::error::{BrokerError, ResourceName};
 use crate::ids::{ConsumerId, QueueId, Seq, SeqRange};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
-use consumers::{Consumer, ConsumerSpec, Consumers, HandOver};
-use credit::ChannelCredit;
+use delivery::consumers::{Consumer, ConsumerSpec, Consumers, HandOver};
+use delivery::credit::ChannelCredit;
+use delivery::failover::ConsumerWait;
 use effects::{DeleteCause, Effects, Outcome};
-use failover::ConsumerWait;
-use followed::Followed;
-use held::Held;
-use level::Level;
-use log::LogState;
-use ops::{DropReason, Op, Returns};
-use paging::QueueDisk;
-use seen::SeenKeys;
+use features::deduplication::SeenKeys;
+use features::parked::Held;
+use features::stream::{Segments, StreamOffset};
+use latency::Followed;
 use stats::{Amount, Discarded, QueueCounts, QueueResidence, QueueStats};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
-use stream::{Segments, StreamOffset};
+use storage::level::Level;
+use storage::log::LogState;
+use storage::ops::{DropReason, Op, Returns};
+use storage::paging::QueueDisk;
 
-pub use settle::{Settle, Settlement};
+pub use crate::renamed::queue::*;
+pub use delivery::settle::{Settle, Settlement};
 
 /// A queue of messages.
 #[derive(Debug)]
@@ -365,7 +345,7 @@ impl Queue {
     }
 
     /// Tells the queue that a consumer may have credit again: the limit that it shares with its
-    /// channel's other consumers has room. See [`credit::ChannelCredit`].
+    /// channel's other consumers has room. See [`ChannelCredit`].
     pub fn credit_changed(&mut self, consumer: ConsumerId, now: Timestamp, fx: &mut Effects) {
         if let Some(consumers) = &mut self.consumers
             && let Some(key) = consumers.key(consumer)

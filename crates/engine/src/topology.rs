@@ -7,9 +7,9 @@
 //! lives here as well, but is left out of agreements and snapshots.
 
 mod access;
-mod agreement;
 mod bindings;
-mod copy;
+mod clone;
+mod consensus;
 mod deleting;
 mod exchanges;
 mod parameters;
@@ -71,7 +71,7 @@ pub struct Topology {
     queues: foldhash::HashMap<QueueId, Arc<QueueMeta>>,
     ids: QueueIds,
     n_exchanges: u64,
-    sought: agreement::Sought,
+    sought: consensus::Sought,
     routing_version: Arc<AtomicU64>,
 }
 
@@ -132,7 +132,7 @@ impl Topology {
             owned: HashMap::new(),
             queues: foldhash::HashMap::default(),
             n_exchanges: 0,
-            sought: agreement::Sought::default(),
+            sought: consensus::Sought::default(),
             routing_version: Arc::new(AtomicU64::new(1)),
         }
     }

@@ -1,8 +1,8 @@
 //! What management sees of a broker: traits that the node and the server implement, and the plain
 //! values they answer with. Copies, made when somebody asks; nothing here is on the way of a message.
 
+mod admin;
 mod cluster;
-mod hand;
 mod redrive;
 
 use crate::auth::{LogIn, LoginCounts, User};
@@ -11,18 +11,18 @@ use crate::dead_letter::Deaths;
 use crate::drops::DropTotal;
 use crate::error::{AuthError, BrokerError};
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId};
-use crate::queue::followed::Stage;
+use crate::queue::latency::Stage;
 use crate::queue::stats::{QueueCounts, QueueResidence, QueueStats};
 use crate::settings::QueueKind;
 use crate::time::Timestamp;
 use crate::topology::Topology;
+pub use admin::{
+    HandDelayed, HandGet, HandGot, HandPeek, HandPublish, HandPublished, HandRefused, HandSettle,
+    HandWaiting,
+};
 pub use cluster::{
     Alone, Cluster, CopiesChange, CopiesView, CopyView, LeaderView, MemberState, MemberView,
     NotChanged, Question, Told, Unanswered,
-};
-pub use hand::{
-    HandDelayed, HandGet, HandGot, HandPeek, HandPublish, HandPublished, HandRefused, HandSettle,
-    HandWaiting,
 };
 pub use leveret_codec::{Properties, PropertiesWriter, Table, Value};
 pub use redrive::{

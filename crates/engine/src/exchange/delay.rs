@@ -5,7 +5,7 @@
 
 mod header;
 
-use super::kept::published;
+use super::retained::published;
 use crate::block::Block;
 use crate::ids::{QueueId, Seq};
 use crate::record::Record;

@@ -3,7 +3,7 @@
 //! starts again. RabbitMQ has kept them over a restart since 4.3.
 // rabbitmq: x-recent-history
 
-use super::kept::{Kept, published};
+use super::retained::{Kept, published};
 use crate::block::Block;
 use crate::limits::HISTORY_BYTES_MAX;
 use crate::time::Timestamp;

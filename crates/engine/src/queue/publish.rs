@@ -1,8 +1,8 @@
 //! Messages come in: TTL, limits, priorities, and the answers to publishers. Hot path.
 
 use super::effects::{ConfirmRun, Incoming, answers};
-use super::expiry::{expired_by, first_expiry};
-use super::ops::ReturnedFrom;
+use super::features::expiry::{expired_by, first_expiry};
+use super::storage::ops::ReturnedFrom;
 use super::{DropReason, Effects, Op, Outcome, Queue};
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathReason};

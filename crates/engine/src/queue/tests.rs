@@ -1,18 +1,18 @@
 //! Tests of the queue: single rules here, and any sequence of steps against a model.
 
+mod deduplication;
 mod disk;
-mod followed;
+mod dispatch;
 mod golden;
-mod held;
 mod in_order;
+mod latency;
 mod loads;
 mod model;
+mod parked;
 mod peek;
 mod property;
 mod released;
 mod rules;
-mod seen;
 mod storage;
 mod stream;
 mod support;
-mod turns;

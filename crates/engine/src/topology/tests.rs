@@ -1,7 +1,7 @@
 //! The state machine: commands and what comes of them, rule by rule.
 
 mod access;
-mod agreement;
+mod consensus;
 mod declare;
 mod exchanges;
 mod model;

@@ -4,11 +4,11 @@
 use super::support::{number_of, queue};
 use crate::ids::Seq;
 use crate::queue::Queue;
-use crate::queue::checkpoint::{Checkpoint, ChunkBytes, ChunkId, ChunkMeta, InRecord};
 use crate::queue::effects::Effects;
-use crate::queue::ops::encode::{WholeBlock, decode_ops, encode_ops};
-use crate::queue::ops::{Keep, Log, LoggedOp, OpIndex, Shown};
-use crate::queue::recovery::Recovery;
+use crate::queue::storage::checkpoint::{Checkpoint, ChunkBytes, ChunkId, ChunkMeta, InRecord};
+use crate::queue::storage::ops::encode::{WholeBlock, decode_ops, encode_ops};
+use crate::queue::storage::ops::{Keep, Log, LoggedOp, OpIndex, Shown};
+use crate::queue::storage::recovery::Recovery;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use bytes::Bytes;

@@ -4,8 +4,8 @@
 use crate::dead_letter::DeathReason;
 use crate::ids::ConsumerId;
 use crate::queue::Settlement;
-use crate::queue::consumers::{ASSIGN_WINDOW_BYTES, ASSIGN_WINDOW_RECORDS};
-use crate::queue::ops::Returns;
+use crate::queue::delivery::consumers::{ASSIGN_WINDOW_BYTES, ASSIGN_WINDOW_RECORDS};
+use crate::queue::storage::ops::Returns;
 use crate::settings::{Overflow, QueueSettings};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use super::support::{Bench, Draft, signed_numbers};
 use crate::ids::Seq;
 use crate::queue::Settlement;
 use crate::queue::effects::Budget;
-use crate::queue::ops::{Keep, Log, OpIndex, Shown};
+use crate::queue::storage::ops::{Keep, Log, OpIndex, Shown};
 use crate::settings::QueueSettings;
 
 fn look(bench: &mut Bench, from: Option<Seq>, records: u32) -> (Vec<i64>, Option<Seq>) {

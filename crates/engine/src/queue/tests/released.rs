@@ -6,15 +6,15 @@ use super::support::{Bench, batch, dead_letter, drafts, number_of, spec};
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::Settlement;
-use crate::queue::checkpoint::{ChunkBytes, LevelState, read_state};
-use crate::queue::filed::read_chunk;
-use crate::queue::ops::encode::{
+use crate::queue::features::deduplication::SeenKey;
+use crate::queue::storage::checkpoint::{ChunkBytes, LevelState, read_state};
+use crate::queue::storage::chunk::read_chunk;
+use crate::queue::storage::ops::encode::{
     ReadRecord, WrittenBodies, decode_ops, decode_ops_of, encode_op, encode_ops, encode_ops_to,
 };
-use crate::queue::ops::{
+use crate::queue::storage::ops::{
     DropReason, Keep, Log, LoggedOp, Op, OpIndex, ReturnedFrom, Returns, Shown, Trace,
 };
-use crate::queue::seen::SeenKey;
 use crate::record::{Body, NewRecord};
 use crate::settings::{DeadLetterStrategy, Deduplication, DelayedRetry, QueueSettings, RetryKind};
 use crate::time::Timestamp;

@@ -3,10 +3,10 @@
 use super::support::{Bench, Draft, batch, confirmed, dead_letter, drafts, spec};
 use crate::block::{BLOCK_TARGET, Block};
 use crate::ids::{ConsumerId, Seq, SeqRange};
-use crate::queue::consumers::ConsumerSpec;
-use crate::queue::credit::ChannelCredit;
+use crate::queue::delivery::consumers::ConsumerSpec;
+use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::{Budget, DeleteCause, Effects, Outcome};
-use crate::queue::ops::{Keep, Log, Op, OpIndex, Returns, Shown};
+use crate::queue::storage::ops::{Keep, Log, Op, OpIndex, Returns, Shown};
 use crate::queue::{Settle, Settlement};
 use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;

@@ -4,10 +4,10 @@
 use super::disk::{Disk, contents};
 use super::support::{ALL, Bench, Draft, batch, dead_letter, drafts, queue, signed_numbers, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
-use crate::queue::checkpoint::{ChunkId, ChunkMeta, State, read_state};
 use crate::queue::effects::{Budget, Effects};
-use crate::queue::ops::{DropReason, Keep, Log, Op, OpIndex, Returns, Shown};
-use crate::queue::recovery::Recovery;
+use crate::queue::storage::checkpoint::{ChunkId, ChunkMeta, State, read_state};
+use crate::queue::storage::ops::{DropReason, Keep, Log, Op, OpIndex, Returns, Shown};
+use crate::queue::storage::recovery::Recovery;
 use crate::queue::{Queue, Settle, Settlement};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;

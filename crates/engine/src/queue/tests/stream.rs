@@ -3,10 +3,10 @@
 use super::disk::Disk;
 use super::support::{ALL, Draft, batch, confirmed, drafts, numbers, queue, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
-use crate::queue::consumers::HandOver;
+use crate::queue::delivery::consumers::HandOver;
 use crate::queue::effects::{Budget, Effects, Incoming};
-use crate::queue::ops::{Keep, Log, OpIndex, Shown};
-use crate::queue::stream::{StreamFilter, StreamOffset, StreamRead};
+use crate::queue::features::stream::{StreamFilter, StreamOffset, StreamRead};
+use crate::queue::storage::ops::{Keep, Log, OpIndex, Shown};
 use crate::queue::{Queue, Settle, Settlement};
 use crate::record::{Body, NewRecord};
 use crate::settings::{QueueSettings, StreamSettings};

@@ -3,10 +3,10 @@
 use crate::block::Block;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
 use crate::queue::Queue;
-use crate::queue::consumers::{ConsumerSpec, HandOver};
+use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
+use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Budget, ConfirmRun, Delivery, Effects, Incoming, Outcome};
-use crate::queue::settle::{Settle, Settlement};
-use crate::queue::stream::StreamRead;
+use crate::queue::features::stream::StreamRead;
 use crate::record::{BODY_BY_REFERENCE, Body, NewRecord};
 use crate::settings::{DeadLetterTarget, QueueSettings};
 use crate::time::Timestamp;

@@ -3,9 +3,9 @@
 use super::{Harness, Mode, Step};
 use crate::ids::ConsumerId;
 use crate::queue::Queue;
-use crate::queue::credit::ChannelCredit;
+use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::{Budget, Delivery, Effects};
-use crate::queue::ops::{Keep, OpIndex, Returns};
+use crate::queue::storage::ops::{Keep, OpIndex, Returns};
 use crate::queue::tests::disk::{Disk, contents, load_all};
 use crate::queue::tests::model::{Message, Model, State};
 use crate::settings::QueueSettings;

@@ -1,0 +1,257 @@
+//! What a command changed, as events: queues, exchanges, bindings and vhosts. People and policies are in `records`.
+// rabbitmq: event exchange plugin
+
+use super::{Event, definitions};
+use crate::command::{Applied, BindingSpec, Change, Command, Destination, Outcome};
+use crate::error::term;
+use crate::exchange::Exchange;
+use crate::queue_meta::QueueMeta;
+use crate::settings::QueueKind;
+use crate::topology::{INTERNAL_USER, Topology, Vhost};
+use leveret_codec::{Table, TableWriter};
+use std::sync::Arc;
+
+/// What RabbitMQ sets while it deletes an exchange.
+// rabbitmq: rabbit_exchange:delete
+const DELETING: &str = "exchange-delete-in-progress";
+
+/// A command that was applied, and all that its events tell besides.
+#[derive(Clone, Copy, Debug)]
+pub struct Deed<'a> {
+    /// The command.
+    pub command: &'a Command,
+    /// What came of it.
+    pub applied: &'a Applied,
+    /// How everything is now.
+    pub topology: &'a Topology,
+    /// The node that leads the queue which the command has made; otherwise this one.
+    pub node: &'a str,
+}
+
+impl Deed<'_> {
+    /// The events, in their order.
+    #[must_use]
+    pub fn events(&self) -> Vec<Event> {
+        let command = self.command.deed();
+        let mut events = Vec::new();
+        let deleting = match command {
+            Command::DeleteExchange { vhost, name, .. } if !self.applied.changes.is_empty() => {
+                Some((vhost, name))
+            }
+            _ => None,
+        };
+        if let Some((vhost, name)) = deleting {
+            events.push(self.event("parameter.set", |headers| {
+                definitions::put_parameter_name(headers, DELETING, vhost, name);
+                headers.bool("value", true);
+            }));
+        }
+        self.of_operators(command, &mut events);
+        let mut changes: Vec<&Change> = self.applied.changes.iter().collect();
+        if !matches!(command, Command::DeleteVhost { .. }) {
+            changes.sort_by_key(|change| order(change));
+        }
+        changes.into_iter().for_each(|change| self.of_change(change, &mut events));
+        if let Some((vhost, name)) = deleting {
+            events.push(self.event("parameter.cleared", |headers| {
+                definitions::put_parameter_name(headers, DELETING, vhost, name);
+            }));
+        }
+        self.of_bindings(command, &mut events);
+        self.of_records(command, &mut events);
+        events
+    }
+
+    /// An event of what the user did.
+    pub(super) fn event(
+        &self,
+        key: &'static str,
+        fill: impl FnOnce(&mut TableWriter<'_>),
+    ) -> Event {
+        let actor = self.command.actor().map_or(INTERNAL_USER, |user| user);
+        event_by(actor, key, fill)
+    }
+
+    /// An event of what follows from what the user did: some of that the broker does itself.
+    fn consequence(&self, key: &'static str, fill: impl FnOnce(&mut TableWriter<'_>)) -> Event {
+        match self.command.deed() {
+            Command::DeleteQueue { .. } | Command::DeleteOwned { .. } => {
+                event_by(INTERNAL_USER, key, fill)
+            }
+            _ => self.event(key, fill),
+        }
+    }
+
+    fn of_change(&self, change: &Change, events: &mut Vec<Event>) {
+        let event = match change {
+            Change::QueueAdded(queue) => {
+                self.event("queue.created", |headers| put_queue(headers, queue, self.node))
+            }
+            Change::QueueRemoved(queue) => {
+                let fill = |headers: &mut TableWriter<'_>| {
+                    put_names(headers, &queue.vhost, &queue.name);
+                    headers.string("type", queue.kind.module());
+                };
+                match self.command.deed() {
+                    Command::DeleteOwned { .. } => self.consequence("queue.deleted", fill),
+                    _ => self.event("queue.deleted", fill),
+                }
+            }
+            Change::ExchangeAdded(exchange) => {
+                self.event("exchange.created", |headers| put_exchange(headers, exchange))
+            }
+            Change::ExchangeRemoved(exchange) => self.consequence("exchange.deleted", |headers| {
+                put_names(headers, &exchange.vhost, &exchange.name);
+            }),
+            Change::BindingRemoved(spec) => {
+                self.consequence("binding.deleted", |headers| put_binding(headers, spec))
+            }
+            Change::VhostAdded(name) => return self.vhost_added(name, events),
+            Change::VhostRemoved(name) => {
+                events.push(self.event("vhost.deleted", |h| h.string("name", name.as_bytes())));
+                event_by(INTERNAL_USER, "vhost.down", |headers| {
+                    headers.string("name", name.as_bytes());
+                    headers.string("node", self.node);
+                })
+            }
+            Change::UserAdded(name) => {
+                self.event("user.created", |headers| headers.string("name", name.as_bytes()))
+            }
+            Change::UserRemoved(name) => {
+                self.event("user.deleted", |headers| headers.string("name", name.as_bytes()))
+            }
+            Change::PermissionChanged { user, vhost }
+                if matches!(self.command.deed(), Command::DeleteVhost { .. }) =>
+            {
+                self.event("permission.deleted", |headers| {
+                    definitions::put_user(headers, user, vhost)
+                })
+            }
+            Change::QueueChanged(queue) => match self.of_policy(queue) {
+                Some(event) => event,
+                None => return,
+            },
+            _ => return,
+        };
+        events.push(event);
+    }
+
+    fn vhost_added(&self, name: &str, events: &mut Vec<Event>) {
+        let Some(vhost) = self.topology.vhost(name) else { return };
+        events.extend(vhost.exchanges().map(|exchange| {
+            self.event("exchange.created", |headers| put_exchange(headers, exchange))
+        }));
+        events.push(self.event("vhost.created", |headers| put_vhost(headers, vhost, self.node)));
+    }
+
+    fn of_bindings(&self, command: &Command, events: &mut Vec<Event>) {
+        let (key, spec) = match (command, &self.applied.outcome) {
+            // rabbitmq: a binding that was there is told of as well
+            (Command::Bind(spec), Outcome::Bound { .. }) => ("binding.created", spec),
+            (Command::Unbind(spec), Outcome::Unbound { existed: true }) => {
+                ("binding.deleted", spec)
+            }
+            _ => return,
+        };
+        events.push(self.event(key, |headers| put_binding(headers, spec)));
+    }
+}
+
+/// RabbitMQ's order of what goes together.
+fn order(change: &Change) -> u8 {
+    match change {
+        Change::ExchangeRemoved(_) => 0,
+        Change::BindingRemoved(_) => 1,
+        _ => 2,
+    }
+}
+
+fn event_by(actor: &str, key: &'static str, fill: impl FnOnce(&mut TableWriter<'_>)) -> Event {
+    Event::new(key, |headers| {
+        fill(headers);
+        headers.string("user_who_performed_action", actor);
+    })
+}
+
+/// Arguments as RabbitMQ shows them: a list of terms.
+pub(super) fn put_arguments(headers: &mut TableWriter<'_>, key: &str, arguments: &Table) {
+    headers.array(key, |list| {
+        for (key, value) in arguments.iter() {
+            list.string(term::field(key, value));
+        }
+    });
+}
+
+/// Arguments in the order of their keys.
+fn put_sorted(headers: &mut TableWriter<'_>, mut arguments: Table) {
+    arguments.0.sort_by(|(a, _), (b, _)| a.cmp(b));
+    put_arguments(headers, "arguments", &arguments);
+}
+
+pub(super) fn put_names(headers: &mut TableWriter<'_>, vhost: &Arc<str>, name: &Arc<str>) {
+    headers.string("vhost", vhost.as_bytes());
+    headers.string("name", name.as_bytes());
+}
+
+fn put_queue(headers: &mut TableWriter<'_>, queue: &QueueMeta, node: &str) {
+    put_names(headers, &queue.vhost, &queue.name);
+    headers.string("type", queue.kind.module());
+    headers.bool("durable", queue.durable);
+    headers.bool("auto_delete", queue.auto_delete);
+    put_sorted(headers, queue.shown_arguments());
+    if queue.kind != QueueKind::Stream {
+        headers.bool("exclusive", queue.exclusive_owner.is_some());
+    }
+    if queue.kind == QueueKind::Classic {
+        let owner = queue.exclusive_owner.map(|owner| super::process(node, owner, 0));
+        headers.string("owner_pid", owner.unwrap_or_default());
+        headers.string("leader", node);
+        headers.array("members", |members| members.string(node));
+    }
+}
+
+fn put_exchange(headers: &mut TableWriter<'_>, exchange: &Exchange) {
+    put_names(headers, &exchange.vhost, &exchange.name);
+    headers.string("type", exchange.kind.name());
+    headers.bool("durable", exchange.durable);
+    headers.bool("auto_delete", exchange.auto_delete);
+    headers.bool("internal", exchange.internal);
+    put_arguments(headers, "arguments", &exchange.arguments);
+    let policy = exchange.policy.as_ref().map_or("", |policy| &policy.name);
+    headers.string("policy", policy);
+}
+
+fn put_binding(headers: &mut TableWriter<'_>, spec: &BindingSpec) {
+    headers.string("source_name", spec.source.as_bytes());
+    headers.string("source_kind", "exchange");
+    let (kind, name) = match &spec.destination {
+        Destination::Exchange(name) => ("exchange", name),
+        Destination::Queue(name) => ("queue", name),
+    };
+    headers.string("destination_name", name.as_bytes());
+    headers.string("destination_kind", kind);
+    headers.string("routing_key", &spec.key);
+    put_sorted(headers, spec.arguments.clone());
+    headers.string("vhost", spec.vhost.as_bytes());
+}
+
+pub(super) fn put_vhost(headers: &mut TableWriter<'_>, vhost: &Vhost, node: &str) {
+    let info = vhost.info();
+    headers.string("name", info.name.as_bytes());
+    headers.string("description", info.description.as_bytes());
+    headers.array("tags", |tags| info.tags.iter().for_each(|tag| tags.string(tag.as_bytes())));
+    let queue_type = info.default_queue_type.unwrap_or_default().name();
+    headers.string("default_queue_type", queue_type);
+    headers.string("metadata", {
+        let tags: Vec<_> = info.tags.iter().map(|tag| term::atom(tag)).collect();
+        let description = term::binary(info.description.as_bytes());
+        let queue_type = term::binary(queue_type.as_bytes());
+        let tags = tags.join(",");
+        format!(
+            "#{{description => {description},tags => [{tags}],default_queue_type => {queue_type}}}"
+        )
+    });
+    headers.bool("protected_from_deletion", info.protected);
+    headers.bool("tracing", info.tracing);
+    headers.table("cluster_state", |nodes| nodes.string(node, "running"));
+}

@@ -1,0 +1,267 @@
+//! What clients do, as events: they log in, open channels, consume, and go.
+// rabbitmq: event exchange plugin
+
+use super::changes::put_arguments;
+use super::{Event, process};
+use crate::ids::ConnectionId;
+use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
+use crate::settings::QueueSettings;
+use crate::time::Timestamp;
+use crate::topology::INTERNAL_USER;
+use leveret_codec::{Table, TableWriter, ValueView};
+use std::net::IpAddr;
+
+/// A client, as events show it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientFacts<'a> {
+    /// The connection.
+    pub id: ConnectionId,
+    /// Its address and port.
+    pub peer: &'a str,
+    /// The broker's address and port.
+    pub local: &'a str,
+    /// The user.
+    pub user: &'a str,
+    /// The vhost.
+    pub vhost: &'a str,
+    /// The SASL mechanism.
+    pub mechanism: &'a str,
+    /// Whether it uses TLS.
+    pub tls: bool,
+    /// What it says of itself.
+    pub properties: &'a Table,
+    /// Heartbeat in seconds.
+    pub heartbeat: u16,
+    /// Largest frame.
+    pub frame_max: u32,
+    /// Largest number of channels.
+    pub channel_max: u16,
+    /// When it came.
+    pub connected_at: Timestamp,
+    /// The node's name.
+    pub node: &'a str,
+}
+
+impl ClientFacts<'_> {
+    /// The name of the connection.
+    #[must_use]
+    pub fn name(&self) -> String {
+        format!("{} -> {}", self.peer, self.local)
+    }
+
+    fn put_login(&self, headers: &mut TableWriter<'_>) {
+        headers.string("connection_type", "network");
+        headers.string("name", self.user);
+        headers.string("connection_name", self.name());
+        self.put_ends(headers);
+    }
+
+    fn put_ends(&self, headers: &mut TableWriter<'_>) {
+        let ((peer_host, peer_port), (host, _)) = (ends(self.peer), ends(self.local));
+        headers.string("peer_host", host_term(peer_host));
+        headers.long("peer_port", peer_port);
+        headers.string("host", host_term(host));
+        headers.string("protocol", "{0,9,1}");
+        headers.string("auth_mechanism", self.mechanism);
+        headers.bool("ssl", self.tls);
+    }
+
+    fn put_actor(&self, headers: &mut TableWriter<'_>) {
+        headers.string("user_who_performed_action", self.user);
+    }
+
+    /// It has proved who it is.
+    #[must_use]
+    pub fn logged_in(&self) -> Event {
+        Event::new("user.authentication.success", |headers| self.put_login(headers))
+    }
+
+    /// It was not let in.
+    #[must_use]
+    pub fn login_refused(&self, reason: &str) -> Event {
+        Event::new("user.authentication.failure", |headers| {
+            self.put_login(headers);
+            // rabbitmq: a text of Erlang, which is a list of characters
+            let error = format!("user '{}' - {reason}", self.user);
+            headers.array("error", |list| {
+                error
+                    .chars()
+                    .for_each(|letter| list.value(ValueView::Long(u32::from(letter).into())));
+            });
+        })
+    }
+
+    /// It has opened its vhost.
+    #[must_use]
+    pub fn connected(&self) -> Event {
+        Event::new("connection.created", |headers| {
+            headers.string("type", "network");
+            headers.string("name", self.name());
+            self.put_ends(headers);
+            headers.long("port", ends(self.local).1);
+            headers.string("user", self.user);
+            headers.string("vhost", self.vhost);
+            headers.long("timeout", self.heartbeat.into());
+            headers.long("frame_max", self.frame_max.into());
+            headers.long("channel_max", self.channel_max.into());
+            for unknown in CERTIFICATE_FIELDS {
+                headers.string(unknown, "");
+            }
+            headers.long("connected_at", i64::try_from(self.connected_at.0).unwrap_or(0));
+            self.put_self(headers);
+            self.put_actor(headers);
+        })
+    }
+
+    /// It is gone.
+    #[must_use]
+    pub fn disconnected(&self) -> Event {
+        Event::new("connection.closed", |headers| {
+            headers.string("name", self.name());
+            self.put_self(headers);
+        })
+    }
+
+    fn put_self(&self, headers: &mut TableWriter<'_>) {
+        headers.string("pid", self.process(0));
+        headers.string("node", self.node);
+        put_arguments(headers, "client_properties", self.properties);
+    }
+
+    /// The connection or, with its number, a channel, as RabbitMQ names its processes.
+    fn process(&self, channel: u16) -> String {
+        process(self.node, self.id, channel)
+    }
+
+    /// It has opened a channel.
+    #[must_use]
+    pub fn channel_opened(&self, number: u16) -> Event {
+        Event::new("channel.created", |headers| {
+            headers.string("pid", self.process(number));
+            headers.string("name", format!("{} ({number})", self.name()));
+            headers.string("connection", self.process(0));
+            headers.long("number", number.into());
+            headers.string("user", self.user);
+            headers.string("vhost", self.vhost);
+            self.put_actor(headers);
+        })
+    }
+
+    /// A channel of it is closed.
+    #[must_use]
+    pub fn channel_closed(&self, number: u16, consumers: u32) -> Event {
+        Event::new("channel.closed", |headers| {
+            headers.string("pid", self.process(number));
+            headers.long("consumer_count", consumers.into());
+            self.put_actor(headers);
+        })
+    }
+
+    /// It consumes from a queue.
+    #[must_use]
+    pub fn consumes(&self, queue: &str, spec: &ConsumerSpec) -> Event {
+        Event::new("consumer.created", |headers| {
+            self.consumer(queue, spec).put(headers);
+            self.put_actor(headers);
+            headers.bool("exclusive", spec.exclusive);
+            headers.bool("ack_required", !spec.no_ack);
+            headers.long("prefetch_count", spec.prefetch.into());
+            put_arguments(headers, "arguments", &spec.arguments);
+        })
+    }
+
+    /// It does not consume any more: it said so, or its channel is gone.
+    // rabbitmq: consumers of a channel that is gone as in 3.10, where 4.3 is silent
+    #[must_use]
+    pub fn cancelled(
+        &self,
+        queue: &str,
+        spec: &ConsumerSpec,
+        settings: &QueueSettings,
+        hand_over: HandOver,
+    ) -> Event {
+        let by_client = hand_over == HandOver::AtOnce && !settings.quorum_consumers;
+        let by = if by_client { self.user } else { INTERNAL_USER };
+        self.consumer(queue, spec).deleted(Some(by))
+    }
+
+    /// The broker has cancelled its consumer, as its channel tells of that.
+    #[must_use]
+    pub fn lost_consumer(&self, queue: &str, spec: &ConsumerSpec) -> Event {
+        self.consumer(queue, spec).deleted(None)
+    }
+
+    fn consumer<'c>(&'c self, queue: &'c str, spec: &'c ConsumerSpec) -> ConsumerFacts<'c> {
+        ConsumerFacts { node: self.node, vhost: self.vhost, queue, spec }
+    }
+}
+
+/// A consumer, as events show it.
+#[derive(Clone, Copy, Debug)]
+pub struct ConsumerFacts<'a> {
+    /// The node that its client is connected to.
+    pub node: &'a str,
+    /// The vhost of its queue.
+    pub vhost: &'a str,
+    /// The name of its queue.
+    pub queue: &'a str,
+    /// What its client has asked for.
+    pub spec: &'a ConsumerSpec,
+}
+
+impl ConsumerFacts<'_> {
+    /// What its queue tells when that is deleted by somebody; `None` is the broker itself.
+    // rabbitmq: only a classic queue tells of it, besides the channel
+    #[must_use]
+    pub fn lost_queue(&self, settings: &QueueSettings, by: Option<&str>) -> Option<Event> {
+        (!settings.quorum_consumers && settings.stream.is_none())
+            .then(|| self.deleted(Some(by.unwrap_or(INTERNAL_USER))))
+    }
+
+    fn deleted(&self, by: Option<&str>) -> Event {
+        Event::new("consumer.deleted", |headers| {
+            self.put(headers);
+            if let Some(by) = by {
+                headers.string("user_who_performed_action", by);
+            }
+        })
+    }
+
+    fn put(&self, headers: &mut TableWriter<'_>) {
+        let channel = self.spec.channel;
+        headers.string("consumer_tag", self.spec.tag.as_bytes());
+        headers.string("channel", process(self.node, channel.connection, channel.number));
+        headers.string("queue", self.queue);
+        headers.string("vhost", self.vhost);
+    }
+}
+
+/// What RabbitMQ tells of a client's certificate and cipher, empty without TLS.
+const CERTIFICATE_FIELDS: [&str; 8] = [
+    "ssl_protocol",
+    "ssl_key_exchange",
+    "ssl_cipher",
+    "ssl_hash",
+    "peer_cert_subject",
+    "peer_cert_issuer",
+    "peer_cert_serial_number",
+    "peer_cert_validity",
+];
+
+/// An address as Erlang writes it: `{127,0,0,1}`.
+fn host_term(host: &str) -> String {
+    let parts = |parts: Vec<String>| format!("{{{}}}", parts.join(","));
+    match host.trim_matches(['[', ']']).parse() {
+        Ok(IpAddr::V4(address)) => parts(address.octets().map(|part| part.to_string()).to_vec()),
+        Ok(IpAddr::V6(address)) => parts(address.segments().map(|part| part.to_string()).to_vec()),
+        Err(_) => host.to_owned(),
+    }
+}
+
+/// An address and its port; 0 where there is none.
+fn ends(address: &str) -> (&str, i64) {
+    match address.rsplit_once(':') {
+        Some((host, port)) => (host, port.parse().unwrap_or(0)),
+        None => (address, 0),
+    }
+}

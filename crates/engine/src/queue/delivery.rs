@@ -1,0 +1,15 @@
+//! Delivery: consumers, their credit, and a message's path from ready to settled.
+//!
+//! `assign` reserves ready messages for consumers, `take` hands them to the consumer's connection,
+//! and `settle` processes acks, nacks and rejects.
+
+mod assign;
+pub mod consumers;
+pub mod credit;
+pub mod failover;
+mod in_order;
+mod peek;
+mod remote_credit;
+mod requeued;
+pub(super) mod settle;
+mod take;

@@ -1,0 +1,57 @@
+//! Looking at messages without taking them: nothing is assigned, marked or counted, and for the queue's expiry it is no
+//! use.
+
+use super::take::{cut, delivery};
+use crate::ids::{ConsumerId, Seq};
+use crate::queue::effects::{Budget, Delivery};
+use crate::queue::{Effects, Queue};
+use std::ops::Range;
+
+impl Queue {
+    /// Adds ready messages to `out`, one by one and in the order of their delivery, from position `from` on or from the
+    /// first. Says where to look on, if there may be more: beyond the budget, or at a message that is on disk and was
+    /// asked for.
+    pub fn peek(
+        &mut self,
+        from: Option<Seq>,
+        budget: Budget,
+        out: &mut Vec<Delivery>,
+        fx: &mut Effects,
+    ) -> Option<Seq> {
+        let mut next = self.ready_from(from)?;
+        let mut room = budget.bytes;
+        for _ in 0..budget.records {
+            let (at, position) = next;
+            let level = &self.levels[at];
+            let priority = level.priority;
+            let Some(piece) = level.piece(position..position + 1) else {
+                self.load_from(at, position, fx);
+                return Some(Seq::new(priority, position));
+            };
+            // A hole in a stream is no message.
+            if !piece.block.is_hole(piece.first) {
+                let (piece, before) = cut(level, piece, &Budget { records: 1, bytes: u32::MAX });
+                room = room.saturating_sub(piece.amount().bytes.try_into().unwrap_or(u32::MAX));
+                out.push(delivery(level, &piece, ConsumerId::GET, before));
+            }
+            next = self.ready_from(Some(Seq::new(priority, position + 1)))?;
+            if room == 0 {
+                break;
+            }
+        }
+        Some(Seq::new(self.levels[next.0].priority, next.1))
+    }
+
+    /// The first ready message at a position or behind it: the index of its level, and its position there.
+    fn ready_from(&self, from: Option<Seq>) -> Option<(usize, u64)> {
+        let levels = self.levels.iter().enumerate();
+        let behind = levels.filter(|(_, level)| from.is_none_or(|at| level.priority <= at.level()));
+        let mut ready = behind.filter_map(|(at, level)| {
+            let from = from.filter(|from| from.level() == level.priority).map_or(0, Seq::index);
+            let shown = |range: Range<u64>| range.start.max(from)..range.end.min(level.visible());
+            let range = level.ready_ranges().map(shown).find(|range| !range.is_empty())?;
+            Some((at, range.start))
+        });
+        ready.next()
+    }
+}

@@ -1,0 +1,8 @@
+//! Optional queue behaviour selected by arguments and policies: TTLs, length limits, dead-letter
+//! and retry parking, deduplication and streams.
+
+pub mod deduplication;
+pub(super) mod expiry;
+mod limits;
+pub(super) mod parked;
+pub mod stream;

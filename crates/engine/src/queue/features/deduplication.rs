@@ -1,0 +1,304 @@
+//! Deduplication: a message whose deduplication header a queue has seen is not taken a second time. A header is
+//! remembered while its message is in the queue, or, with a window, for a time or a number of others after it came.
+// rabbitmq: x-message-deduplication (community plugin)
+
+use crate::block::Block;
+use crate::drops::DropCause;
+use crate::exchange::deduplication::{Key, key_of};
+use crate::ids::{Seq, SeqRange};
+use crate::limits::SEEN_KEYS_MAX;
+use crate::queue::effects::answers;
+use crate::queue::effects::{ConfirmRun, Incoming, Outcome};
+use crate::queue::storage::ops::{Op, OpIndex};
+use crate::queue::{Effects, Queue};
+use crate::settings::Deduplication;
+use crate::time::Timestamp;
+use foldhash::{HashMap, HashSet};
+use leveret_codec::Properties;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::ops::{Range, RangeBounds};
+use std::sync::Arc;
+
+/// Headers in one op that repeats the window: about 200 KiB, which fits one replication message.
+const REPEATED_KEYS_MAX: usize = if cfg!(test) { 2 } else { 8192 };
+
+/// A header that is remembered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SeenKey {
+    /// The position of the message that had it.
+    pub at: Seq,
+    /// A digest of its value.
+    pub key: [u8; 16],
+    /// Until when it is remembered; at the end of time while nothing else ends it.
+    pub until: Timestamp,
+}
+
+/// The headers that a queue remembers.
+#[derive(Debug)]
+pub(in crate::queue) struct SeenKeys {
+    window: Deduplication,
+    keys: HashMap<Key, (Seq, Timestamp)>,
+    /// In the order they came, but for priorities.
+    order: BTreeMap<Seq, Key>,
+    /// The op that remembered last.
+    last: OpIndex,
+    /// The ops from this one on contain the whole window; 0 if only all ops do.
+    complete_from: OpIndex,
+    repeating: Option<Repeating>,
+    /// A follower's last applied op, if it is a publish: its position, time and block. The op with its headers comes next.
+    unremembered: Option<(Seq, Timestamp, Arc<Block>)>,
+}
+
+/// Progress of writing the window to the log again.
+#[derive(Debug)]
+struct Repeating {
+    first_op: OpIndex,
+    last_op: OpIndex,
+    /// The positions whose headers are still to be written.
+    left: Range<Seq>,
+}
+
+impl SeenKeys {
+    pub(in crate::queue) fn new(window: Deduplication) -> Self {
+        let (keys, order, last, complete_from, repeating, unremembered) = Default::default();
+        Self { window, keys, order, last, complete_from, repeating, unremembered }
+    }
+
+    /// Applies op `index`, which remembers these headers.
+    pub(in crate::queue) fn remember_all(&mut self, index: OpIndex, keys: &[SeenKey]) {
+        keys.iter().for_each(|key| self.remember(key));
+        self.last = index;
+    }
+
+    /// Notes an op that a follower is about to apply.
+    pub(in crate::queue) fn note_replicated(&mut self, op: &Op) {
+        self.unremembered = match op {
+            Op::Publish { first, at, block } => Some((*first, *at, Arc::clone(block))),
+            _ => None,
+        };
+    }
+
+    /// Whether a follower needs more than the queue's messages to have the same headers.
+    fn has_window(&self) -> bool {
+        self.outlives_messages() && !self.order.is_empty()
+    }
+
+    /// The headers for op `next` in repeating the window after op `after`. Empty when that is done, and while the previous
+    /// step is not `durable`.
+    fn next_repeated(&mut self, after: OpIndex, next: OpIndex, durable: OpIndex) -> Vec<SeenKey> {
+        let Some((end, _)) = self.order.last_key_value().filter(|_| self.complete_from <= after)
+        else {
+            return Vec::new();
+        };
+        let (first_op, left) = match self.repeating.as_ref().filter(|it| it.first_op > after) {
+            Some(it) if it.last_op > durable => return Vec::new(),
+            Some(it) => (it.first_op, it.left.clone()),
+            None => (next, Seq(0)..end.plus(1)),
+        };
+        let mut keys: Vec<_> = self.within(left.clone()).take(REPEATED_KEYS_MAX + 1).collect();
+        let rest = keys.get(REPEATED_KEYS_MAX).map(|key| key.at..left.end);
+        keys.truncate(REPEATED_KEYS_MAX);
+        self.repeating = rest.map(|left| Repeating { first_op, last_op: next, left });
+        if self.repeating.is_none() {
+            self.complete_from = first_op;
+        }
+        keys
+    }
+
+    /// Whether headers are remembered longer than their messages are there.
+    fn outlives_messages(&self) -> bool {
+        self.window.ttl.is_some() || self.window.size.is_some()
+    }
+
+    fn has(&self, key: &Key, now: Timestamp) -> bool {
+        self.keys.get(key).is_some_and(|(_, until)| *until > now)
+    }
+
+    fn remember(&mut self, seen: &SeenKey) {
+        if let Some((before, _)) = self.keys.insert(seen.key, (seen.at, seen.until)) {
+            self.order.remove(&before);
+        }
+        self.order.insert(seen.at, seen.key);
+        let size =
+            self.window.size.map_or(SEEN_KEYS_MAX, |size| size.min(SEEN_KEYS_MAX as u64) as usize);
+        while self.order.len() > size
+            && let Some((_, key)) = self.order.pop_first()
+        {
+            self.keys.remove(&key);
+        }
+    }
+
+    /// Messages are done.
+    pub(in crate::queue) fn finished(&mut self, range: SeqRange) {
+        if self.outlives_messages() {
+            return;
+        }
+        while let Some((at, key)) = self.order.range(range.first..range.end()).next() {
+            let (at, key) = (*at, *key);
+            self.order.remove(&at);
+            self.keys.remove(&key);
+        }
+    }
+
+    /// Forgets from the oldest on what is remembered no longer.
+    fn forget_expired(&mut self, now: Timestamp) {
+        while let Some(first) = self.order.first_entry()
+            && self.keys.get(first.get()).is_none_or(|(_, until)| *until <= now)
+        {
+            self.keys.remove(&first.remove());
+        }
+    }
+
+    /// All that is remembered.
+    pub(in crate::queue) fn all(&self) -> impl Iterator<Item = SeenKey> + '_ {
+        self.within(..)
+    }
+
+    fn within(&self, positions: impl RangeBounds<Seq>) -> impl Iterator<Item = SeenKey> {
+        self.order.range(positions).filter_map(|(at, key)| {
+            let (_, until) = self.keys.get(key)?;
+            Some(SeenKey { at: *at, key: *key, until: *until })
+        })
+    }
+
+    /// How much memory that takes, about.
+    pub(in crate::queue) fn memory(&self) -> usize {
+        self.order.len() * 2 * size_of::<SeenKey>()
+    }
+}
+
+/// What a record is told apart by, if it has a deduplication header.
+fn key_at(block: &Block, at: u32) -> Option<Key> {
+    key_of(Properties::new(block.record(at).properties()).headers()?)
+}
+
+impl Queue {
+    /// Takes the messages of a batch that were not seen before; the others are confirmed as if they were taken.
+    pub(in crate::queue) fn publish_unseen(
+        &mut self,
+        block: &Block,
+        confirms: &[ConfirmRun],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let mut at = 0;
+        while at < block.len() {
+            let n = self.unseen(block, at, now);
+            if n == 0 {
+                self.discarded.get_or_insert_default().duplicates += 1;
+                self.report_drop(DropCause::Duplicate, 1, fx);
+                self.confirm_duplicate(confirms, at, fx);
+                at += 1;
+                continue;
+            }
+            let mut part =
+                Incoming { confirms: part_of(confirms, at..at + n), ..Incoming::default() };
+            part.block.append_from(block, at..at + n);
+            self.publish_taken(part, now, fx);
+            at += n;
+        }
+    }
+
+    /// Tells the publisher of a duplicate that the queue has the message, once it surely has.
+    fn confirm_duplicate(&mut self, confirms: &[ConfirmRun], at: u32, fx: &mut Effects) {
+        let answers = answers(confirms, at..at + 1, Outcome::Accepted);
+        let last = self.seen.as_ref().map(|seen| seen.last).unwrap_or_default();
+        match &mut self.log {
+            Some(log) if self.settings.durable => log.wait_for(last, answers, fx),
+            _ => fx.settled.extend(answers),
+        }
+    }
+
+    /// How many records from `from` on are no duplicates, neither of what was seen nor of each other.
+    fn unseen(&mut self, block: &Block, from: u32, now: Timestamp) -> u32 {
+        let Some(seen) = &mut self.seen else { return block.len() - from };
+        seen.forget_expired(now);
+        let mut fresh = HashSet::default();
+        let is_fresh = |at: &u32| {
+            key_at(block, *at).is_none_or(|key| !seen.has(&key, now) && fresh.insert(key))
+        };
+        (from..block.len()).take_while(is_fresh).count() as u32
+    }
+
+    /// Remembers the headers of a block that was appended.
+    pub(in crate::queue) fn remember(
+        &mut self,
+        first: Seq,
+        keys: Vec<(u32, Key)>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let Some(seen) = &self.seen else { return };
+        let until = seen.window.ttl.map_or(Timestamp(u64::MAX), |ttl| now.plus(ttl));
+        let one = |(at, key): (u32, Key)| SeenKey { at: first.plus(at.into()), key, until };
+        let keys: Box<[SeenKey]> = keys.into_iter().map(one).collect();
+        if !keys.is_empty() {
+            self.emit(Op::Remember(keys), fx);
+        }
+    }
+
+    /// Remembers the headers of a publish with which the previous leader's log ends.
+    pub(in crate::queue) fn remember_last_replicated(&mut self, fx: &mut Effects) {
+        if let Some((first, at, block)) =
+            self.seen.as_mut().and_then(|seen| seen.unremembered.take())
+        {
+            self.remember(first, self.keys_in(&block), at, fx);
+        }
+    }
+
+    /// The ops from this one on contain the whole deduplication window. `None` if no header outlives its message.
+    #[must_use]
+    pub fn window_complete_from(&self) -> Option<OpIndex> {
+        self.seen.as_ref().filter(|seen| seen.has_window()).map(|seen| seen.complete_from)
+    }
+
+    /// Writes the deduplication window to the log again, for a follower that has only the ops after `after`. Each call emits
+    /// at most one op, and none until the previous one is durable. It is done when [`Self::window_complete_from`] exceeds `after`.
+    pub fn repeat_window(&mut self, after: OpIndex, fx: &mut Effects) {
+        let (Some(seen), Some(log), true) = (&mut self.seen, &self.log, self.leads) else { return };
+        if !seen.has_window() {
+            return;
+        }
+        let keys = seen.next_repeated(after, log.next, log.durable);
+        if !keys.is_empty() {
+            self.emit(Op::Remember(keys.into()), fx);
+        }
+    }
+
+    /// The headers of a block, if the queue looks at them.
+    pub(in crate::queue) fn keys_in(&self, block: &Block) -> Vec<(u32, Key)> {
+        if self.seen.is_none() {
+            return Vec::new();
+        }
+        (0..block.len()).filter_map(|at| Some((at, key_at(block, at)?))).collect()
+    }
+
+    /// Takes over what a restart brought back of what was seen.
+    pub(in crate::queue) fn recover_seen(&mut self, all: &[SeenKey]) {
+        let Some(mut seen) = self.seen.take() else { return };
+        for one in all {
+            let level = self.level_index(one.at.level()).map(|at| &self.levels[at]);
+            let is_there = level.is_some_and(|level| level.is_live(one.at.index()));
+            if is_there || seen.outlives_messages() {
+                seen.remember(one);
+            }
+        }
+        self.seen = Some(seen);
+    }
+}
+
+/// The confirms of some records, told as those of a block of their own.
+fn part_of(confirms: &[ConfirmRun], records: Range<u32>) -> SmallVec<[ConfirmRun; 2]> {
+    let part = |run: &ConfirmRun| {
+        let start = run.first_record.max(records.start);
+        let end = (run.first_record + run.n).min(records.end);
+        (start < end).then(|| ConfirmRun {
+            first_record: start - records.start,
+            n: end - start,
+            channel: run.channel,
+            first_tag: run.first_tag + u64::from(start - run.first_record),
+        })
+    };
+    confirms.iter().filter_map(part).collect()
+}

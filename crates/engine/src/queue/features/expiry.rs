@@ -1,0 +1,145 @@
+//! Time in a queue: messages that expire at the head of their priority, and a queue that expires
+//! because nobody uses it.
+
+use crate::block::Block;
+use crate::queue::delivery::failover::ConsumerWait;
+use crate::queue::storage::level::{Level, Piece};
+use crate::queue::{DeleteCause, DropReason, Effects, Queue};
+use crate::time::Timestamp;
+use std::ops::Range;
+
+/// How many records from the start of a piece, at most `n`, fulfil a condition on their expiry.
+/// One without expiry is taken to expire at the end of time.
+pub(in crate::queue) fn run(
+    piece: &Piece<'_>,
+    n: u32,
+    condition: impl Fn(Timestamp) -> bool,
+) -> u32 {
+    let records = piece.first..piece.first + n.min(piece.n);
+    let met =
+        |record: &u32| condition(piece.block.expires_at(*record).unwrap_or(Timestamp(u64::MAX)));
+    records.take_while(met).count() as u32
+}
+
+/// How long messages may be on their way to other nodes and still count as new.
+const ON_ITS_WAY_MS: u64 = 1000;
+
+/// When the first message of a block expires.
+pub(in crate::queue) fn first_expiry(block: &Block) -> Option<Timestamp> {
+    let records = 0..if block.any_expires() { block.len() } else { 0 };
+    records.filter_map(|record| block.expires_at(record)).min()
+}
+
+/// By when a message must have expired not to be handed out any more, given when the first of those expires that have just come: with
+/// a TTL of 0 this is the only time that a message may be.
+pub(in crate::queue) fn expired_by(first_expiry: Option<Timestamp>, now: Timestamp) -> Timestamp {
+    let earliest = now.0.saturating_sub(ON_ITS_WAY_MS);
+    first_expiry.map_or(now, |first| Timestamp(first.0.saturating_sub(1).max(earliest)).min(now))
+}
+
+/// When the head of a level expires.
+fn level_expiry(level: &Level) -> Option<Timestamp> {
+    let head = level.visible_head()?;
+    match level.piece(head.clone()) {
+        Some(piece) => piece.block.expires_at(piece.first),
+        // While it is on its way there is nothing to do but to wait for it.
+        None => level.slot(head.start)?.away_expiry(),
+    }
+}
+
+impl Queue {
+    /// Drops what has expired at the head, which is that of the highest priority that has anything
+    /// ready and visible. A message behind one that lives longer stays, whatever its priority. In a quorum queue
+    /// every priority has a head.
+    // rabbitmq: ttl, per-message
+    pub(in crate::queue) fn expire(&mut self, now: Timestamp, fx: &mut Effects) {
+        if !self.may_deliver || self.is_stream() {
+            return;
+        }
+        if self.settings.quorum_consumers {
+            (0..self.levels.len()).for_each(|at| _ = self.expire_level(at, now, fx));
+            return;
+        }
+        while let Some(at) = self.head_level()
+            && self.expire_level(at, now, fx)
+        {}
+    }
+
+    /// Drops what has expired at the head of a level, and says whether anything has.
+    fn expire_level(&mut self, at: usize, now: Timestamp, fx: &mut Effects) -> bool {
+        let mut any = false;
+        while let Some(range) = self.expired_head(at, now, fx) {
+            self.discard(at, range, DropReason::Expired, fx);
+            any = true;
+        }
+        any
+    }
+
+    /// What has expired at the head of a level, as far as it lies in one block.
+    fn expired_head(&mut self, at: usize, now: Timestamp, fx: &mut Effects) -> Option<Range<u64>> {
+        let level = self.levels.get(at).filter(|level| level.any_expires())?;
+        let head = level.visible_head()?;
+        let Some(piece) = level.piece(head.clone()) else {
+            if level.slot(head.start)?.away_expiry().is_some_and(|expires| expires <= now) {
+                self.load_from(at, head.start, fx);
+            }
+            return None;
+        };
+        if !piece.block.any_expires() {
+            return None;
+        }
+        let n = run(&piece, piece.n, |expires| expires <= now);
+        (n > 0).then_some(piece.start..piece.start + u64::from(n))
+    }
+
+    /// Does what is due: expired messages leave, an unused queue asks to be deleted.
+    pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
+        if !self.leads {
+            return;
+        }
+        self.truncate(now, fx);
+        self.release_due(now, fx);
+        self.expire(now, fx);
+        if self.unused_until().is_some_and(|until| now >= until) {
+            fx.delete = Some(DeleteCause::Expired);
+        }
+    }
+
+    /// When [`Self::tick`] has something to do next, as far as is known now.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Timestamp> {
+        if !self.leads {
+            return None;
+        }
+        if self.is_stream() {
+            return self.truncation_due();
+        }
+        let head = if self.may_deliver { self.head_expiry() } else { None };
+        head.into_iter().chain(self.unused_until()).chain(self.held_due()).min()
+    }
+
+    /// The level of the message that is next.
+    fn head_level(&self) -> Option<usize> {
+        self.levels.iter().position(|level| level.visible_head().is_some())
+    }
+
+    fn head_expiry(&self) -> Option<Timestamp> {
+        if !self.levels.iter().any(Level::any_expires) {
+            return None;
+        }
+        if self.settings.quorum_consumers {
+            return self.levels.iter().filter_map(level_expiry).min();
+        }
+        level_expiry(self.levels.get(self.head_level()?)?)
+    }
+
+    /// When the queue goes if nobody uses it until then.
+    // rabbitmq: ttl, queue ttl
+    fn unused_until(&self) -> Option<Timestamp> {
+        let expires = self.settings.expires?;
+        // A leader without a lease may have been replaced, and its successor may have consumers.
+        let knows_consumers = self.may_deliver && self.consumer_wait == ConsumerWait::None;
+        (knows_consumers && self.counts().consumers == 0 && !self.owes_letters())
+            .then(|| self.last_used.plus(expires))
+    }
+}

@@ -1,0 +1,119 @@
+//! How long a queue may get. Only what is ready counts, and not what consumers would have but for the mirrors.
+
+use crate::block::Block;
+use crate::queue::delivery::consumers::Consumer;
+use crate::queue::stats::Amount;
+use crate::queue::storage::level::Level;
+use crate::queue::{DropReason, Effects, Queue};
+use crate::settings::Overflow;
+
+impl Queue {
+    /// Drops from the head what is too much: the oldest message of the highest priority first. A quorum queue that is to
+    /// refuse notes that it is too long, whatever is taken before the next publish.
+    // rabbitmq: maxlength, drop-head
+    pub(in crate::queue) fn drop_excess(&mut self, fx: &mut Effects) {
+        self.meet_limits(self.settings.overflow, fx);
+    }
+
+    fn meet_limits(&mut self, overflow: Overflow, fx: &mut Effects) {
+        if !self.leads {
+            return;
+        }
+        if overflow != Overflow::DropHead {
+            self.refuses = self.still_refuses();
+            return;
+        }
+        let max_n = self.settings.max_length.unwrap_or(u64::MAX);
+        let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
+        if self.ready.n <= max_n && self.ready.bytes <= max_bytes {
+            return;
+        }
+        let awaited = self.awaited();
+        let (max_n, max_bytes) =
+            (max_n.saturating_add(awaited.n), max_bytes.saturating_add(awaited.bytes));
+        while self.ready.n > max_n || self.ready.bytes > max_bytes {
+            let excess_n = self.ready.n.saturating_sub(max_n);
+            let excess_bytes = self.ready.bytes.saturating_sub(max_bytes);
+            let Some((at, head)) = self.first(Level::ready_head) else { return };
+            if self.is_dead_lettered(DropReason::MaxLength)
+                && self.levels[at].is_missing(head.start)
+            {
+                return self.load_from(at, head.start, fx);
+            }
+            let Some(slot) = self.levels[at].slot(head.start) else { return };
+            let here = head.start..head.end.min(slot.end());
+            let for_bytes = slot.fill(&here, excess_bytes);
+            let n = excess_n.min(here.end - here.start).max(u64::from(for_bytes));
+            self.discard(at, here.start..here.start + n, DropReason::MaxLength, fx);
+        }
+    }
+
+    /// Meets limits that have changed, in the way of `before`: a classic queue that dropped and is to refuse from now on
+    /// drops what is too much already.
+    // rabbitmq: seen with 4.3 and 3.10
+    pub(in crate::queue) fn meet_changed_limits(&mut self, before: Overflow, fx: &mut Effects) {
+        let drops = before == Overflow::DropHead && !self.settings.quorum_consumers;
+        self.meet_limits(if drops { before } else { self.settings.overflow }, fx);
+    }
+
+    /// How many records of a block, from `first` on, the queue takes as things stand; `None` if
+    /// it takes all of them.
+    pub(in crate::queue) fn fitting(&mut self, block: &Block, first: u32) -> Option<u32> {
+        if self.settings.overflow == Overflow::DropHead {
+            return None;
+        }
+        if self.settings.quorum_consumers {
+            self.refuses = self.still_refuses();
+            return self.refuses.then_some(0);
+        }
+        let (n_offered, ready) = (block.len() - first, self.ready - self.awaited());
+        let mut n = self.settings.max_length.map_or(n_offered, |max| {
+            let room = max.saturating_sub(ready.n);
+            room.min(n_offered.into()) as u32
+        });
+        if let Some(max) = self.settings.max_length_bytes {
+            let fits = |at: &u32| ready.bytes + block.body_bytes(first..at + 1) <= max;
+            let offered = first..first + n;
+            if !offered.clone().next_back().is_some_and(|last| fits(&last)) {
+                n = offered.take_while(fits).count() as u32;
+            }
+        }
+        (n < n_offered).then_some(n)
+    }
+
+    /// What consumers have room for and are handed as soon as the other copies have it; the bytes by their average. Room under
+    /// the limit of a whole channel does not count: another queue may take it.
+    fn awaited(&self) -> Amount {
+        let waits = self.may_deliver && self.delivers_at_once();
+        let hidden = if waits { self.n_hidden().min(self.ready.n) } else { 0 };
+        if hidden == 0 {
+            return Amount::default();
+        }
+        let each = self.ready.bytes.div_ceil(self.ready.n).max(1);
+        let is_sure = |it: &&Consumer| {
+            it.spec.channel_credit.as_ref().is_none_or(|credit| credit.limit() == 0)
+        };
+        let mut n = 0;
+        for consumer in self.consumers.iter().flat_map(|all| all.eligible()).filter(is_sure) {
+            n += consumer.byte_room().div_ceil(each).min(consumer.room().into());
+            if n >= hidden {
+                n = hidden;
+                break;
+            }
+        }
+        Amount { n, bytes: self.ready.bytes.min(n * each) }
+    }
+
+    /// Whether a quorum queue refuses what comes: from when it is longer than its limit until it is down to four fifths of
+    /// it. What comes together was sent before its publisher could know, and is taken or refused together.
+    // rabbitmq: seen with 4.3 and 3.10
+    fn still_refuses(&self) -> bool {
+        let held = self.held.as_ref().map_or_else(Amount::default, |held| held.dead + held.delayed);
+        let Amount { n, bytes } = self.ready - self.awaited() + held;
+        let max_n = self.settings.max_length.unwrap_or(u64::MAX);
+        let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
+        let four_fifths = |max: u64| max / 5 * 4 + max % 5 * 4 / 5;
+        let is_above = n > four_fifths(max_n) || bytes > four_fifths(max_bytes);
+        n > max_n || bytes > max_bytes || self.refuses && is_above
+    }
+}

@@ -1,0 +1,532 @@
+//! Messages that are in the queue and are nobody's: neither ready nor unacknowledged. A dead letter waits until its
+//! targets have it (dead-letter strategy at-least-once), a message that came back waits for its next try, one of a
+//! delayed message exchange for its time.
+//!
+//! *Invariant:* which messages are held, and why, is lasting and stands in the marks of their level. What is here
+//! follows from that: what is due when, and which dead letters are on their way.
+
+use crate::block::Block;
+use crate::dead_letter::DeadLetter;
+use crate::drops::DropCause;
+use crate::exchange::delay::{Due, delay_of};
+use crate::ids::{Seq, SeqRange};
+use crate::limits::{
+    DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_BYTES_MAX, DEAD_LETTERS_SENT_MAX, DELAYED_MESSAGES_MAX,
+};
+use crate::queue::stats::Amount;
+use crate::queue::storage::ops::{DropReason, Op};
+use crate::queue::{Effects, Queue, positions, push_seq_ranges, seq_range};
+use crate::record::Record;
+use crate::seq::RangeSet;
+use crate::settings::{DeadLetterStrategy, DeadLetterTarget};
+use crate::time::Timestamp;
+use leveret_codec::Properties;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+
+/// What a queue knows of the messages that it holds.
+#[derive(Debug, Default)]
+pub(in crate::queue) struct Held {
+    /// Dead letters that no target has confirmed.
+    pub(in crate::queue) dead: Amount,
+    /// Messages that wait for their next try.
+    pub(in crate::queue) delayed: Amount,
+    /// When which of them is due.
+    due: BTreeSet<(Timestamp, Seq)>,
+    /// The dead letters by priority.
+    letters: Vec<Letters>,
+    /// Messages of a delayed message exchange whose time has come, in that order.
+    passing: VecDeque<Seq>,
+    /// How many dead letters, or messages whose time has come, are on their way.
+    n_sent: u64,
+    /// The bytes of their bodies.
+    bytes_sent: u64,
+    /// When dead letters are sent again; nothing is sent before.
+    retry_at: Option<Timestamp>,
+}
+
+/// The dead letters of a priority.
+#[derive(Debug)]
+struct Letters {
+    priority: u8,
+    /// Those to be sent.
+    waiting: RangeSet,
+    /// Those on their way.
+    sent: RangeSet,
+    /// Where sending goes on, so that what nobody takes does not keep the rest back.
+    next: u64,
+}
+
+impl Held {
+    /// Whether another dead letter or due message may be sent now.
+    fn may_send(&self) -> bool {
+        self.retry_at.is_none()
+            && self.n_sent < DEAD_LETTERS_SENT_MAX
+            && self.bytes_sent < DEAD_LETTERS_SENT_BYTES_MAX
+    }
+
+    /// Takes `n` messages off those on their way.
+    fn returned(&mut self, n: u64, bytes: u64) {
+        self.n_sent -= n;
+        self.bytes_sent = if self.n_sent == 0 { 0 } else { self.bytes_sent.saturating_sub(bytes) };
+    }
+
+    fn letters(&mut self, priority: u8) -> &mut Letters {
+        let at = self.letters.iter().position(|letters| letters.priority == priority);
+        let at = at.unwrap_or_else(|| {
+            let (waiting, sent) = (RangeSet::new(), RangeSet::new());
+            self.letters.push(Letters { priority, waiting, sent, next: 0 });
+            self.letters.len() - 1
+        });
+        &mut self.letters[at]
+    }
+}
+
+impl Letters {
+    /// The next ones to be sent, at most `n`.
+    fn next(&self, n: u64) -> Option<Range<u64>> {
+        let from = self.waiting.iter().find(|range| range.end > self.next);
+        let first = from.or_else(|| self.waiting.first())?;
+        let start = if first.end > self.next { first.start.max(self.next) } else { first.start };
+        Some(start..first.end.min(start + n))
+    }
+}
+
+impl Queue {
+    /// Keeps messages that are dead until their targets have them.
+    pub(in crate::queue) fn hold_dead(
+        &mut self,
+        at: usize,
+        range: Range<u64>,
+        reason: DropReason,
+        fx: &mut Effects,
+    ) {
+        self.count_deaths(range.end - range.start, reason, fx);
+        let range = seq_range(self.levels[at].priority, &range);
+        self.emit(Op::Die { range, reason }, fx);
+        self.send_letters(fx);
+    }
+
+    /// Carries out that messages are dead and held.
+    pub(in crate::queue) fn carry_out_death(&mut self, range: SeqRange, reason: DropReason) {
+        let Some(at) = self.level_index(range.first.level()) else { return };
+        for (part, amount) in self.take_out(at, positions(range)) {
+            let level = &mut self.levels[at];
+            level.marks.get_or_insert_default().hold_dead(part.clone(), reason);
+            let held = self.held.get_or_insert_default();
+            held.dead += amount;
+            held.letters(level.priority).waiting.insert(part);
+        }
+    }
+
+    /// Carries out that messages wait for their next try.
+    pub(in crate::queue) fn carry_out_delay(&mut self, range: SeqRange, until: Timestamp) {
+        let Some(at) = self.level_index(range.first.level()) else { return };
+        for (part, amount) in self.take_out(at, positions(range)) {
+            let level = &mut self.levels[at];
+            level.marks.get_or_insert_default().hold_until(part.clone(), until);
+            let held = self.held.get_or_insert_default();
+            held.delayed += amount;
+            held.due.extend(part.map(|position| (until, Seq::new(level.priority, position))));
+        }
+    }
+
+    /// Takes what is here of some messages out of what is ready or unacknowledged. On a mirror they may still wait for a try:
+    /// no op says that its time has come.
+    fn take_out(&mut self, at: usize, range: Range<u64>) -> Vec<(Range<u64>, Amount)> {
+        self.forget_due(at, &range);
+        let (level, mut parts) = (&mut self.levels[at], Vec::new());
+        level.live_parts(range, &mut parts);
+        let take = |part: Range<u64>| {
+            let (amount, (_, delayed)) = (level.amount(part.clone()), level.held(&part));
+            let ready = level.unready(&part);
+            self.ready -= ready;
+            self.unacked -= amount - ready - delayed;
+            self.held.get_or_insert_default().delayed -= delayed;
+            (part, amount)
+        };
+        parts.into_iter().map(take).collect()
+    }
+
+    /// Forgets when those of some messages are due that wait.
+    #[inline]
+    pub(in crate::queue) fn forget_due(&mut self, at: usize, range: &Range<u64>) {
+        let level = &self.levels[at];
+        let (Some(held), Some(marks)) = (&mut self.held, &level.marks) else { return };
+        for (position, until) in marks.delayed_in(range) {
+            held.due.remove(&(until, Seq::new(level.priority, position)));
+        }
+    }
+
+    /// Forgets what was held of messages that are done.
+    pub(in crate::queue) fn held_finished(
+        &mut self,
+        range: SeqRange,
+        dead: Amount,
+        delayed: Amount,
+    ) {
+        let Some(held) = &mut self.held else { return };
+        held.dead -= dead;
+        held.delayed -= delayed;
+        let letters = held.letters(range.first.level());
+        letters.waiting.remove(positions(range));
+        let gone = letters.sent.remove(positions(range));
+        held.returned(gone, 0);
+    }
+
+    /// Hands dead letters out to be published, as many as may be on their way.
+    pub(in crate::queue) fn send_letters(&mut self, fx: &mut Effects) {
+        if !self.may_deliver {
+            return;
+        }
+        if self.settings.delays_for.is_some() {
+            return self.send_due(fx);
+        }
+        let Some(mut held) = self.held.take() else { return };
+        let Some(target) = self.settings.dead_letter.clone() else {
+            self.held = Some(held);
+            return self.drop_letters(fx);
+        };
+        let mut at = 0;
+        while held.may_send() && at < held.letters.len() {
+            let letters = &mut held.letters[at];
+            let Some(range) = letters.next(DEAD_LETTERS_SENT_MAX - held.n_sent) else {
+                at += 1;
+                continue;
+            };
+            let Some(index) = self.level_index(letters.priority) else { break };
+            let level = &mut self.levels[index];
+            if level.is_missing(range.start) {
+                level.request(range.start, 1, &mut fx.loads);
+                at += 1;
+                continue;
+            }
+            let Some(mut letter) = self.letter(index, range.clone(), &target) else {
+                letters.waiting.remove(range.start..range.start + 1);
+                continue;
+            };
+            let room = DEAD_LETTERS_SENT_BYTES_MAX - held.bytes_sent;
+            letter.n = letter.block.fill(letter.first..letter.first + letter.n, room);
+            held.bytes_sent += letter.block.body_bytes(letter.first..letter.first + letter.n);
+            let sent = range.start..range.start + u64::from(letter.n);
+            letters.waiting.remove(sent.clone());
+            letters.sent.insert(sent.clone());
+            letters.next = sent.end;
+            held.n_sent += u64::from(letter.n);
+            fx.dead_letters.push(letter);
+        }
+        self.held = Some(held);
+    }
+
+    /// Whether dead letters wait only for their targets to have room or to be reachable.
+    /// At-least-once dead letters also wait for a route, and go with their queue as in RabbitMQ.
+    pub(super) fn owes_letters(&self) -> bool {
+        self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce
+            && self.held.as_ref().is_some_and(|held| held.dead.n > 0)
+    }
+
+    /// Hands out all waiting dead letters that are in memory, since the queue is being deleted.
+    /// Returns how many dead letters are on their way now; the others are lost with the queue.
+    pub fn flush_letters(&self, fx: &mut Effects) -> u64 {
+        let owes = self.leads && self.owes_letters();
+        let Some(target) = self.settings.dead_letter.clone().filter(|_| owes) else { return 0 };
+        let mut n_lost = 0;
+        for letters in self.held.iter().flat_map(|held| &held.letters) {
+            let Some(at) = self.level_index(letters.priority) else { continue };
+            for mut range in letters.waiting.iter() {
+                while !range.is_empty() {
+                    let letter = self.letter(
+                        at,
+                        range.start..range.end.min(range.start + DEAD_LETTERS_SENT_MAX),
+                        &target,
+                    );
+                    range.start += letter.as_ref().map_or(1, |letter| u64::from(letter.n));
+                    match letter {
+                        Some(letter) => {
+                            fx.dead_letters.push(DeadLetter { held_at: None, ..letter })
+                        }
+                        None => n_lost += 1,
+                    }
+                }
+            }
+        }
+        self.counts().dead - n_lost
+    }
+
+    /// What became of a dead letter that was handed out with its position: every target has it, or
+    /// one does not take it or there was none. Then it is sent again later.
+    pub fn letter_answered(
+        &mut self,
+        position: Seq,
+        taken: bool,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let index = position.index();
+        let level = self.level_index(position.level()).map(|at| &self.levels[at]);
+        let Some((held, level)) = self.held.as_mut().zip(level) else { return };
+        let letters = held.letters(position.level());
+        let n = letters.sent.remove(index..index + 1);
+        if n == 0 {
+            return;
+        }
+        held.returned(n, level.amount(index..index + 1).bytes);
+        match (taken, self.why_held(position)) {
+            (true, Some(reason)) => {
+                self.count_arrival(reason, fx);
+                self.emit(Op::Drop { range: SeqRange { first: position, n: 1 }, reason }, fx);
+            }
+            (false, Some(_)) => {
+                let held = self.held.get_or_insert_default();
+                if self.settings.delays_for.is_some() {
+                    held.passing.push_back(position);
+                } else {
+                    held.letters(position.level()).waiting.insert(index..index + 1);
+                }
+                held.retry_at.get_or_insert_with(|| now.plus(DEAD_LETTER_RETRY_MS));
+            }
+            (_, None) => {}
+        }
+        self.send_letters(fx);
+    }
+
+    /// What a message that is held leaves the queue for.
+    fn why_held(&self, position: Seq) -> Option<DropReason> {
+        let level = self.level_index(position.level()).and_then(|at| self.levels.get(at))?;
+        let marks = level.marks.as_ref()?;
+        let passes = self.settings.delays_for.is_some() && marks.due(position.index()).is_some();
+        marks.death(position.index()).or_else(|| passes.then_some(DropReason::Passed))
+    }
+
+    /// The delays of a block's messages, as runs of the same one; nothing unless they wait here.
+    pub(in crate::queue) fn delays_in(&self, block: &Block) -> Vec<(u32, u64)> {
+        let mut runs: Vec<(u32, u64)> = Vec::new();
+        if self.settings.delays_for.is_none() {
+            return runs;
+        }
+        for at in 0..block.len() {
+            let headers = Properties::new(block.record(at).properties()).headers();
+            let delay = delay_of(headers).unwrap_or(0);
+            match runs.last_mut() {
+                Some((n, last)) if *last == delay => *n += 1,
+                _ => runs.push((1, delay)),
+            }
+        }
+        runs
+    }
+
+    /// Lets messages that were appended wait for their time.
+    pub(in crate::queue) fn delay_fresh(
+        &mut self,
+        first: Seq,
+        delays: &[(u32, u64)],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let mut first = first;
+        for (n, delay) in delays {
+            let range = SeqRange { first, n: *n };
+            self.emit(Op::Delay { range, until: now.plus(*delay) }, fx);
+            first = range.end();
+        }
+    }
+
+    /// Whether `n` more messages may not wait here.
+    pub(in crate::queue) fn is_full_of_delayed(&self, n: u32) -> bool {
+        let delayed = self.held.as_ref().map_or(0, |held| held.delayed.n);
+        self.settings.delays_for.is_some() && delayed + u64::from(n) > DELAYED_MESSAGES_MAX
+    }
+
+    /// Hands messages out whose time has come, as many as may be on their way.
+    fn send_due(&mut self, fx: &mut Effects) {
+        let Some(exchange) = self.settings.delays_for.clone() else { return };
+        while let Some((position, at)) = self.next_due() {
+            let (level, index) = (&mut self.levels[at], position.index());
+            if level.is_missing(index) {
+                return level.request(index, 1, &mut fx.loads);
+            }
+            let held = self.held.get_or_insert_default();
+            held.passing.pop_front();
+            // It may have been cancelled.
+            let Some(piece) = level.piece(index..index + 1).filter(|_| level.is_live(index)) else {
+                continue;
+            };
+            let (block, record) = (piece.block.clone(), piece.first);
+            held.letters(position.level()).sent.insert(index..index + 1);
+            held.n_sent += 1;
+            held.bytes_sent += piece.amount().bytes;
+            fx.due.push(Due {
+                block,
+                record,
+                source: self.id,
+                position,
+                vhost: self.vhost.clone(),
+                exchange: exchange.clone(),
+            });
+        }
+    }
+
+    /// The next message whose time has come, and the index of its level, if it may be handed out.
+    fn next_due(&self) -> Option<(Seq, usize)> {
+        let held = self.held.as_ref().filter(|held| held.may_send())?;
+        let position = *held.passing.front()?;
+        Some((position, self.level_index(position.level())?))
+    }
+
+    /// The messages that wait for their time, soonest first: position, time, and the message if it is in memory.
+    pub fn delayed(&self) -> impl Iterator<Item = (Seq, Timestamp, Option<Record<'_>>)> {
+        let due = self.held.iter().flat_map(|held| held.due.iter());
+        due.map(|(at, position)| {
+            let index = position.index();
+            let level = self.level_index(position.level()).map(|at| &self.levels[at]);
+            let piece = level.and_then(|level| level.piece(index..index + 1));
+            (*position, *at, piece.map(|piece| piece.block.record(piece.first)))
+        })
+    }
+
+    /// Takes a message out of the queue that waits for its time. `false` if there is none at this position, if its time
+    /// has come, or if this copy does not lead.
+    pub fn cancel_delayed(&mut self, position: Seq, fx: &mut Effects) -> bool {
+        if !self.leads {
+            return false;
+        }
+        let level = self.level_index(position.level()).and_then(|at| self.levels.get(at));
+        let marks = level.and_then(|level| level.marks.as_ref());
+        let until = marks.and_then(|marks| marks.due(position.index()));
+        let Some(held) = &mut self.held else { return false };
+        if !until.is_some_and(|until| held.due.remove(&(until, position))) {
+            return false;
+        }
+        self.report_drop(DropCause::Purged, 1, fx);
+        self.emit(Op::Purge(Box::new([SeqRange { first: position, n: 1 }])), fx);
+        true
+    }
+
+    /// Takes out all that waits for its time, and says how many messages that was.
+    pub(in crate::queue) fn cancel_all_delayed(&mut self, fx: &mut Effects) -> u64 {
+        let due = self.held.as_mut().map(|held| std::mem::take(&mut held.due)).unwrap_or_default();
+        let n = due.len() as u64;
+        if n > 0 {
+            let ranges = due.into_iter().map(|(_, first)| SeqRange { first, n: 1 });
+            self.report_drop(DropCause::Purged, n, fx);
+            self.emit(Op::Purge(ranges.collect()), fx);
+        }
+        n
+    }
+
+    /// There is nowhere to send dead letters to any more.
+    // rabbitmq: quorum queues, a dead-letter exchange that is taken away
+    fn drop_letters(&mut self, fx: &mut Effects) {
+        let mut gone = Vec::new();
+        for level in &self.levels {
+            for (reason, range) in level.marks.iter().flat_map(|marks| marks.dead()) {
+                let mut ranges = Vec::new();
+                push_seq_ranges(level.priority, range, &mut ranges);
+                gone.extend(ranges.into_iter().map(|range| (reason, range)));
+            }
+        }
+        for (reason, range) in gone {
+            self.report_drop(DropCause::DeadLetterUnroutable, range.n.into(), fx);
+            self.emit(Op::Drop { range, reason }, fx);
+        }
+    }
+
+    /// Lets go of what is due: messages are ready again in their place, dead letters are sent again.
+    pub(in crate::queue) fn release_due(&mut self, now: Timestamp, fx: &mut Effects) {
+        let Some(held) = self.held.as_mut().filter(|_| self.may_deliver) else { return };
+        if held.retry_at.is_some_and(|at| at <= now) {
+            held.retry_at = None;
+            self.send_letters(fx);
+        }
+        let mut released = false;
+        while let Some(held) = &mut self.held
+            && let Some((at, seq)) = held.due.first().copied()
+            && at <= now
+        {
+            held.due.pop_first();
+            if self.settings.delays_for.is_some() {
+                held.passing.push_back(seq);
+            } else {
+                self.release(seq);
+            }
+            released = true;
+        }
+        if released {
+            self.send_due(fx);
+            self.drop_excess(fx);
+            self.expire(now, fx);
+            self.assign(now, fx);
+        }
+    }
+
+    fn release(&mut self, seq: Seq) {
+        let Some(at) = self.level_index(seq.level()) else { return };
+        let range = seq.index()..seq.index() + 1;
+        let level = &mut self.levels[at];
+        let Some(marks) = level.marks.as_mut().filter(|marks| marks.due(range.start).is_some())
+        else {
+            return;
+        };
+        marks.release(range.start);
+        marks.redeliver(range.clone());
+        let amount = level.amount(range.clone());
+        level.give_back(range);
+        self.note_came_back(SeqRange { first: seq, n: 1 });
+        self.ready += amount;
+        if let Some(held) = &mut self.held {
+            held.delayed -= amount;
+        }
+    }
+
+    /// When [`Self::release_due`] has something to do next.
+    pub(super) fn held_due(&self) -> Option<Timestamp> {
+        let held = self.held.as_ref()?;
+        held.due.first().map(|(at, _)| *at).into_iter().chain(held.retry_at).min()
+    }
+
+    /// Finds what is held among what a restart brought back.
+    pub(in crate::queue) fn find_held(&mut self) {
+        let mut held = Held::default();
+        for level in &self.levels {
+            let Some(marks) = &level.marks else { continue };
+            for (_, range) in marks.dead() {
+                held.dead += level.amount(range.clone());
+                held.letters(level.priority).waiting.insert(range);
+            }
+            for (position, until) in marks.delayed() {
+                held.delayed += level.amount(position..position + 1);
+                held.due.insert((until, Seq::new(level.priority, position)));
+            }
+        }
+        let any = !held.due.is_empty() || !held.letters.is_empty();
+        self.held = any.then(|| Box::new(held));
+    }
+
+    /// The dead letters at the start of a stretch that died of the same and lie in one block;
+    /// `None` if the first is gone.
+    fn letter(
+        &self,
+        at: usize,
+        range: Range<u64>,
+        target: &DeadLetterTarget,
+    ) -> Option<DeadLetter> {
+        let level = &self.levels[at];
+        let marks = level.marks.as_ref()?;
+        let reason = marks.death(range.start)?;
+        let (end, failures) = marks.failures(range.clone());
+        let alike = (range.start..end).take_while(|at| marks.death(*at) == Some(reason));
+        let piece = level.piece(range.start..range.start + alike.count() as u64)?;
+        Some(DeadLetter {
+            block: piece.block.clone(),
+            first: piece.first,
+            n: piece.n,
+            reason: reason.death()?,
+            failures,
+            vhost: self.vhost.clone(),
+            source: self.id,
+            queue: self.name.clone(),
+            target: target.clone(),
+            held_at: Some(Seq::new(level.priority, piece.start)),
+        })
+    }
+}

@@ -1,0 +1,345 @@
+//! What a stream has in place of a head. Its log is that of any queue; nobody takes from it. Each consumer reads it
+//! from a position of its own, an ack only makes room for more, and what goes are whole segments, oldest first. Hot path.
+//!
+//! *Invariant:* a reader is shown only what survives a crash of this node: another message never takes the offset of
+//! one that somebody has seen.
+// rabbitmq: streams
+
+mod retention;
+
+use crate::block::Block;
+use crate::ids::{ConsumerId, Seq};
+use crate::limits::STREAM_SCAN_RECORDS;
+use crate::queue::delivery::consumers::Consumer;
+use crate::queue::effects::{Budget, Delivery};
+use crate::queue::storage::level::Piece;
+use crate::queue::storage::ops::Returns;
+use crate::queue::storage::paging::READ_AHEAD;
+use crate::queue::{Effects, Queue, Settle, Settlement};
+use crate::time::Timestamp;
+use leveret_codec::Properties;
+use std::sync::Arc;
+
+pub(in crate::queue) use retention::Segments;
+
+/// The header in which a publisher says by what a message may be filtered.
+const FILTER_VALUE: &str = "x-stream-filter-value";
+
+/// The priority of everything in a stream.
+const LEVEL: u8 = 0;
+
+/// Where a consumer of a stream begins: `x-stream-offset`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StreamOffset {
+    /// The oldest message there is.
+    First,
+    /// The batch that came last.
+    Last,
+    /// What comes from now on.
+    #[default]
+    Next,
+    /// This position, or the oldest message if that is behind it. One that does not exist yet is
+    /// waited for.
+    At(u64),
+    /// What came at this time or later; what comes from now on if there is none.
+    Since(Timestamp),
+    /// The same for so many milliseconds ago.
+    Ago(u64),
+}
+
+/// Which messages of a stream a consumer wants: `x-stream-filter`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamFilter {
+    /// Those with one of these values.
+    pub values: Vec<Vec<u8>>,
+    /// Those without a value as well, or with an empty one, which is the same: `x-stream-match-unfiltered`.
+    pub unfiltered: bool,
+}
+
+impl StreamFilter {
+    fn wants(&self, properties: &[u8]) -> bool {
+        let headers = Properties::new(properties).headers();
+        let value = headers.and_then(|headers| headers.get(FILTER_VALUE)?.as_bytes());
+        // rabbitmq: seen with 4.3
+        let value = value.unwrap_or_default();
+        self.unfiltered && value.is_empty() || self.values.iter().any(|wanted| wanted == value)
+    }
+}
+
+/// How a consumer reads a stream. Queues of other types do not look at it.
+#[derive(Clone, Debug, Default)]
+pub struct StreamRead {
+    /// Where it begins.
+    pub from: StreamOffset,
+    /// What it wants; `None` is everything.
+    pub filter: Option<Arc<StreamFilter>>,
+}
+
+/// How far a consumer has read.
+#[derive(Debug, Default)]
+pub(in crate::queue) struct Reader {
+    /// The next position that it looks at.
+    next: u64,
+    /// What came before this time is left out, up to the position where the stream ended when the
+    /// reader came.
+    since: Option<(Timestamp, u64)>,
+    /// Whether it has ever come to the end: then it follows the stream and does not replay it.
+    follows: bool,
+}
+
+impl Reader {
+    pub(in crate::queue) fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// How many of the first `n` records of a piece are to be left out, and how many behind them
+    /// are to be delivered.
+    fn cut(&mut self, piece: &Piece<'_>, n: u32, filter: Option<&StreamFilter>) -> (u32, u32) {
+        if self.since.is_some_and(|(_, end)| piece.start >= end) {
+            self.since = None;
+        }
+        let block = piece.block;
+        if self.since.is_none() && filter.is_none() && block.holes() == 0 {
+            return (0, n);
+        }
+        let since = self.since;
+        let wanted = |at: &u32| {
+            let position = piece.start + u64::from(at - piece.first);
+            let early = since.is_some_and(|(since, end)| {
+                position < end && block.arrived_at(*at).is_some_and(|came| came < since)
+            });
+            !early
+                && !block.is_hole(*at)
+                && filter.is_none_or(|filter| filter.wants(block.record(*at).properties()))
+        };
+        let all = piece.first..piece.first + piece.n.min(STREAM_SCAN_RECORDS);
+        let skipped = all.clone().take_while(|at| !wanted(at)).count() as u32;
+        let rest = all.start + skipped..all.end;
+        (skipped, rest.take_while(wanted).take(n as usize).count() as u32)
+    }
+}
+
+/// What a reader finds.
+enum Ahead {
+    /// Something to read.
+    Message,
+    /// Something that is on its way from disk.
+    Loading,
+    /// Nothing.
+    End,
+}
+
+impl Queue {
+    /// Whether consumers read it without emptying it.
+    #[must_use]
+    pub fn is_stream(&self) -> bool {
+        self.stream.is_some()
+    }
+
+    /// The offset of the oldest message, and the one that the next message gets.
+    #[must_use]
+    pub fn offsets(&self) -> (u64, u64) {
+        let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
+        let Some(level) = level else { return (0, 0) };
+        let next = level.next();
+        (level.ready_head().map_or(next, |head| head.start), next)
+    }
+
+    /// The offset that a consumer looks at next; `None` if this is no stream.
+    #[must_use]
+    pub fn next_offset_of(&self, consumer: ConsumerId) -> Option<u64> {
+        let consumers = self.consumers.as_ref().filter(|_| self.is_stream())?;
+        let mut all = consumers.all();
+        all.find(|known| known.spec.id == consumer).map(|known| known.reader.next)
+    }
+
+    /// The place where a new consumer begins.
+    pub(in crate::queue) fn reader(&self, from: StreamOffset, now: Timestamp) -> Reader {
+        let (first, _) = self.offsets();
+        let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
+        // What is not durable yet is still to come.
+        let end = level.map_or(0, |level| level.visible());
+        let next = match from {
+            StreamOffset::First => first,
+            StreamOffset::Last => {
+                let last = self.stream.as_ref().map_or(first, |segments| segments.last_batch());
+                last.clamp(first, end.max(first))
+            }
+            StreamOffset::Next => end,
+            StreamOffset::At(offset) => offset.max(first),
+            StreamOffset::Since(since) => return self.reader_since(since, end),
+            StreamOffset::Ago(ms) => {
+                return self.reader_since(Timestamp(now.0.saturating_sub(ms)), end);
+            }
+        };
+        Reader { next, ..Reader::default() }
+    }
+
+    /// Begins with the last block that may hold something of that time.
+    fn reader_since(&self, since: Timestamp, end: u64) -> Reader {
+        let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
+        let next = level.map_or(end, |level| level.before(since));
+        Reader { next, since: Some((since, end)), ..Reader::default() }
+    }
+
+    /// Wakes every reader that has something to read and room for it, and asks for what is not in
+    /// memory.
+    pub(in crate::queue) fn wake_readers(&mut self, fx: &mut Effects) {
+        let Some(mut consumers) = self.consumers.take() else { return };
+        for consumer in consumers.all_mut() {
+            self.wake_reader(consumer, fx);
+        }
+        self.consumers = Some(consumers);
+    }
+
+    fn wake_reader(&mut self, consumer: &mut Consumer, fx: &mut Effects) {
+        let could = self.may_deliver && consumer.could_read();
+        if could && matches!(self.ahead(&mut consumer.reader, fx), Ahead::Message) {
+            consumer.wake(fx);
+        }
+    }
+
+    /// Whether most readers that follow the stream are more than so many records or bytes of bodies behind its end. One
+    /// slow reader, or one that replays what is old, does not count for the others.
+    pub(in crate::queue) fn readers_lag(&self, records: u64, bytes: u64) -> bool {
+        let Some(consumers) = &self.consumers else { return false };
+        let (_, end) = self.offsets();
+        let average = self.ready.bytes / self.ready.n.max(1);
+        let limit = records.min(bytes / average.max(1));
+        let following = consumers.all().map(|consumer| &consumer.reader);
+        let (mut all, mut behind) = (0, 0);
+        for reader in following.filter(|reader| reader.follows) {
+            all += 1;
+            behind += u32::from(end.saturating_sub(reader.next) > limit);
+        }
+        behind * 2 > all
+    }
+
+    /// Moves a reader over what is gone, and says what comes then.
+    fn ahead(&mut self, reader: &mut Reader, fx: &mut Effects) -> Ahead {
+        let found = self.level_index(LEVEL).and_then(|at| {
+            let next = self.levels[at].live_from(reader.next)?;
+            (next < self.levels[at].visible()).then_some((at, next))
+        });
+        let Some((at, next)) = found else {
+            reader.follows = true;
+            return Ahead::End;
+        };
+        let level = &mut self.levels[at];
+        reader.next = next;
+        if level.has_away() {
+            level.request(next, 1 + READ_AHEAD, &mut fx.loads);
+            if level.is_missing(next) {
+                return Ahead::Loading;
+            }
+        }
+        Ahead::Message
+    }
+
+    /// Reads on for a consumer, as far as its credit and the budget go. Says whether there may be
+    /// more: then the caller has to come again.
+    pub(in crate::queue) fn read(
+        &mut self,
+        consumer: ConsumerId,
+        mut left: Budget,
+        out: &mut Vec<Delivery>,
+        fx: &mut Effects,
+    ) -> bool {
+        let Some(mut consumers) = self.consumers.take() else { return false };
+        let key = consumers.key(consumer);
+        let mut more = false;
+        if let Some(consumer) = key.and_then(|key| consumers.get_mut(key)) {
+            more = true;
+            let mut scanned = 0;
+            while more && !left.is_spent() && scanned < STREAM_SCAN_RECORDS {
+                match self.read_piece(consumer, &mut left, out, fx) {
+                    Some(skipped) => scanned += skipped,
+                    None => more = false,
+                }
+            }
+            consumer.set_awake(more);
+        }
+        self.consumers = Some(consumers);
+        more
+    }
+
+    /// Reads a run of one block; says how many records were left out before it, or `None` if there
+    /// is nothing to read now or no room for it.
+    fn read_piece(
+        &mut self,
+        consumer: &mut Consumer,
+        left: &mut Budget,
+        out: &mut Vec<Delivery>,
+        fx: &mut Effects,
+    ) -> Option<u32> {
+        let room = consumer.room();
+        let may = self.may_deliver && room > 0 && !consumer.is_gone();
+        if !may || !matches!(self.ahead(&mut consumer.reader, fx), Ahead::Message) {
+            return None;
+        }
+        let level = &self.levels[self.level_index(LEVEL)?];
+        let piece = level.piece(consumer.reader.next..level.visible())?;
+        let wanted = piece.n.min(room).min(left.records);
+        let filter = consumer.spec.read.filter.as_deref();
+        let (skipped, n) = consumer.reader.cut(&piece, wanted, filter);
+        let first = piece.first + skipped;
+        let n = piece.block.fill(first..first + n, u64::from(left.bytes));
+        let n = consumer.take_credit(n);
+        let start = piece.start + u64::from(skipped);
+        consumer.reader.next = start + u64::from(n);
+        if n == 0 {
+            return (skipped > 0).then_some(skipped);
+        }
+        left.spend(n, piece.block.body_bytes(first..first + n));
+        out.push(delivery(piece.block, first, n, start, consumer.spec.id));
+        consumer.has_read(n);
+        self.stats.delivered += u64::from(n);
+        Some(skipped)
+    }
+
+    /// Takes acks, which make room for more. To give a message back does the same: it is still there.
+    // rabbitmq: streams, basic.ack and basic.nack
+    pub(in crate::queue) fn settle_read(&mut self, settles: &[Settle], fx: &mut Effects) {
+        let Some(mut consumers) = self.consumers.take() else { return };
+        let mut shares_credit = false;
+        for settle in settles {
+            if settle.how == Settlement::Ack {
+                self.stats.acked += u64::from(settle.range.n);
+            }
+            let Some(key) = settle.consumer.and_then(|id| consumers.key(id)) else { continue };
+            consumers.settled(key, settle.range.n);
+            if let Some(consumer) = consumers.get_mut(key) {
+                shares_credit |= consumer.spec.channel_credit.is_some();
+                self.wake_reader(consumer, fx);
+            }
+        }
+        self.keep_consumers(consumers);
+        if shares_credit {
+            self.wake_readers(fx);
+        }
+    }
+
+    /// The blocks that some reader is at or is about to come to: `n` for each.
+    pub(in crate::queue) fn near_readers(&self, n: usize) -> Vec<(usize, u64)> {
+        let Some(at) = self.level_index(LEVEL) else { return Vec::new() };
+        let readers = self.consumers.iter().flat_map(|consumers| consumers.all());
+        let slots = readers.flat_map(|consumer| {
+            let slots = self.levels[at].slots_from(consumer.reader.next);
+            slots.take(n).map(move |slot| (at, slot.first()))
+        });
+        slots.collect()
+    }
+}
+
+fn delivery(block: &Arc<Block>, first: u32, n: u32, start: u64, to: ConsumerId) -> Delivery {
+    Delivery {
+        consumer: to,
+        block: block.clone(),
+        first,
+        n,
+        first_seq: Seq::new(LEVEL, start),
+        redelivered: false,
+        returns: Returns::default(),
+        from_stream: true,
+    }
+}

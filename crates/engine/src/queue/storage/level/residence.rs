@@ -1,0 +1,48 @@
+//! Where the messages of a level are: in memory, and safe from a restart. For those who look; nothing is kept up for it.
+
+use super::Level;
+use crate::queue::stats::{Amount, QueueResidence};
+use crate::queue::storage::slot::{Kind, Slot};
+use std::ops::Range;
+
+impl Level {
+    /// Adds what this level has of each.
+    pub(in crate::queue) fn add_residence(&self, sum: &mut QueueResidence) {
+        let mut parts = Vec::new();
+        for slot in self.slots.iter().filter(|slot| slot.is_live()) {
+            slot.live_parts(&slot.positions(), &mut parts);
+            for part in parts.drain(..) {
+                let persistent = persistent(slot, &part);
+                sum.persistent += persistent.n;
+                sum.persistent_bytes += persistent.bytes;
+                if slot.block.is_some() {
+                    let resident = slot.amount(&part);
+                    sum.resident += resident.n;
+                    sum.resident_bytes += resident.bytes;
+                }
+            }
+        }
+        let ready = self.ready_ranges().flat_map(|range| self.pieces(range));
+        sum.ready_resident += ready.map(|piece| u64::from(piece.n)).sum::<u64>();
+    }
+
+    /// The time that the publisher gave the first ready message, if it is in memory and has one.
+    pub(in crate::queue) fn head_timestamp(&self) -> Option<u64> {
+        let piece = self.piece(self.ready_head()?)?;
+        let record = piece.block.record(piece.first);
+        leveret_codec::Properties::new(record.properties()).timestamp()
+    }
+}
+
+/// How much of a stretch of live records survives a restart. Of a block that is away only such records are kept.
+fn persistent(slot: &Slot, part: &Range<u64>) -> Amount {
+    match (slot.kind, &slot.block) {
+        (Kind::Transient, _) => Amount::default(),
+        (Kind::Persistent, _) | (Kind::Mixed, None) => slot.amount(part),
+        (Kind::Mixed, Some(block)) => slot
+            .records(part)
+            .filter(|record| block.is_persistent(*record))
+            .map(|record| Amount { n: 1, bytes: block.body_bytes(record..record + 1) })
+            .fold(Amount::default(), |sum, one| sum + one),
+    }
+}

@@ -1,0 +1,212 @@
+//! Ops from their bytes.
+
+use super::{
+    ACK, DELAY, DIE, DROP, PUBLISH, PUBLISH_CHUNK, PUBLISH_CHUNK_APART, PURGE, REMEMBER, REQUEUE,
+    RETURN, RETURN_ELSEWHERE, ReadRecord, VERSION, WholeBlock,
+};
+use crate::block::Block;
+use crate::ids::{Seq, SeqRange};
+use crate::queue::features::deduplication::SeenKey;
+use crate::queue::storage::chunk::{read_chunk, read_chunk_head};
+use crate::queue::storage::ops::{DropReason, Op, OpIndex, ReturnedFrom};
+use crate::time::Timestamp;
+use crate::wire::{Damaged, Reader};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The ops that [`encode_ops`](super::encode_ops) wrote, in their order. One op may come in several parts of the same
+/// number, and with holes where messages were left out. Ends after the first error.
+pub fn decode_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, Op), Damaged>> + '_ {
+    let (mut ops, mut none) = (Ops::new(bytes), ReadRecord::default());
+    std::iter::from_fn(move || ops.read(&mut none))
+}
+
+/// The ops that [`encode_ops_to`](super::encode_ops_to) wrote to this place of a record, like [`decode_ops`].
+pub fn decode_ops_of(
+    record: &mut ReadRecord<'_>,
+    place: Range<usize>,
+) -> impl Iterator<Item = Result<(OpIndex, Op), Damaged>> {
+    let mut ops = Ops::new(record.begin(place));
+    std::iter::from_fn(move || ops.read(record))
+}
+
+/// The chunk in the bytes of an op that [`encode_op`](super::encode_op) wrote, if it is one that publishes a block as a chunk.
+#[must_use]
+pub fn chunk_of(op: &[u8]) -> Option<WholeBlock> {
+    let mut reader = Reader::new(op);
+    reader.version(VERSION).ok()?;
+    if reader.byte().ok()? != PUBLISH_CHUNK {
+        return None;
+    }
+    let (_number, _time) = (reader.varint().ok()?, reader.varint().ok()?);
+    let start = reader.position();
+    let (first, n) = read_chunk_head(&mut reader).ok()?;
+    Some(WholeBlock { first, n, bytes: start..op.len(), bodies: None })
+}
+
+struct Ops<'a> {
+    reader: Reader<'a>,
+    /// The number of the op before.
+    before: Option<u64>,
+    failed: bool,
+}
+
+impl<'a> Ops<'a> {
+    fn new(bytes: &'a [u8]) -> Self {
+        Self { reader: Reader::new(bytes), before: None, failed: false }
+    }
+
+    fn read(&mut self, record: &mut ReadRecord<'_>) -> Option<Result<(OpIndex, Op), Damaged>> {
+        if self.failed || self.reader.is_at_end() {
+            return None;
+        }
+        let op = read_op(&mut self.reader, &mut self.before, record);
+        self.failed = op.is_err();
+        Some(op)
+    }
+}
+
+fn read_op(
+    reader: &mut Reader<'_>,
+    before: &mut Option<u64>,
+    record: &mut ReadRecord<'_>,
+) -> Result<(OpIndex, Op), Damaged> {
+    let last = match before {
+        Some(last) => *last,
+        None => {
+            reader.version(VERSION)?;
+            0
+        }
+    };
+    let kind = reader.byte()?;
+    let index = last.checked_add(reader.varint()?);
+    let index = index.ok_or_else(|| reader.damaged("the number of an op is too large"))?;
+    *before = Some(index);
+    let op = match kind {
+        PUBLISH => read_publish(reader)?,
+        PUBLISH_CHUNK => {
+            let at = Timestamp(reader.varint()?);
+            let start = reader.position();
+            let (first, block) = read_chunk(reader, None)?;
+            record.note(start..reader.position(), first, &block, None);
+            published(first, at, block, reader)?
+        }
+        PUBLISH_CHUNK_APART => read_chunk_apart(reader, record)?,
+        ACK => Op::Ack(read_ranges(reader)?.collect::<Result<_, _>>()?),
+        DROP => {
+            let range = read_range(reader)?;
+            Op::Drop { range, reason: read_reason(reader)? }
+        }
+        DIE => Op::Die { range: read_range(reader)?, reason: read_death(reader)? },
+        REMEMBER => Op::Remember(read_seen(reader)?.into_boxed_slice()),
+        DELAY => Op::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
+        RETURN => returned(reader, ReturnedFrom::Failure)?,
+        REQUEUE => returned(reader, ReturnedFrom::Consumer)?,
+        RETURN_ELSEWHERE => returned(reader, ReturnedFrom::OtherQueue)?,
+        PURGE => Op::Purge(read_ranges(reader)?.collect::<Result<_, _>>()?),
+        _ => return Err(reader.damaged("the kind of an op is unknown")),
+    };
+    Ok((OpIndex(index), op))
+}
+
+fn returned(reader: &mut Reader<'_>, from: ReturnedFrom) -> Result<Op, Damaged> {
+    Ok(Op::Return { range: read_range(reader)?, from })
+}
+
+/// Reads what [`write_seen`](super::write_seen) wrote.
+pub(in crate::queue) fn read_seen(reader: &mut Reader<'_>) -> Result<Vec<SeenKey>, Damaged> {
+    let n = reader.count(19)?;
+    let mut keys = Vec::with_capacity(n);
+    for _ in 0..n {
+        let (level, first) = (reader.byte()?, reader.varint()?);
+        let at = checked_range(reader, level, first, 1)?.first;
+        let mut key = [0; 16];
+        for byte in &mut key {
+            *byte = reader.byte()?;
+        }
+        keys.push(SeenKey { at, key, until: Timestamp(reader.varint()?) });
+    }
+    Ok(keys)
+}
+
+fn reason_from_u8(reason: u8) -> Option<DropReason> {
+    Some(match reason {
+        0 => DropReason::DeliveryLimit,
+        1 => DropReason::Expired,
+        2 => DropReason::Lost,
+        3 => DropReason::MaxLength,
+        4 => DropReason::Rejected,
+        5 => DropReason::Truncated,
+        6 => DropReason::Passed,
+        _ => return None,
+    })
+}
+
+fn read_reason(reader: &mut Reader<'_>) -> Result<DropReason, Damaged> {
+    reason_from_u8(reader.byte()?).ok_or_else(|| reader.damaged("a reason is unknown"))
+}
+
+/// The reason of a dead letter.
+pub(in crate::queue) fn read_death(reader: &mut Reader<'_>) -> Result<DropReason, Damaged> {
+    let reason = read_reason(reader)?;
+    if reason.death().is_some() { Ok(reason) } else { Err(reader.damaged("nothing dies of that")) }
+}
+
+fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Damaged> {
+    let level = reader.byte()?;
+    let first = reader.varint()?;
+    let at = Timestamp(reader.varint()?);
+    let block = Block::read_run(reader)?;
+    let first = checked_range(reader, level, first, block.len())?.first;
+    published(first, at, block, reader)
+}
+
+fn read_chunk_apart(reader: &mut Reader<'_>, record: &mut ReadRecord<'_>) -> Result<Op, Damaged> {
+    let at = Timestamp(reader.varint()?);
+    let found = record.bodies(reader.varint()?, reader.varint()?);
+    let found = found.ok_or_else(|| reader.damaged("the record does not have the bodies"))?;
+    let (place, mut bodies) = (found.0, Reader::sharing(&found.1));
+    let start = reader.position();
+    let (first, block) = read_chunk(reader, Some(&mut bodies))?;
+    if !bodies.is_at_end() {
+        return Err(reader.damaged("there are more bodies than messages"));
+    }
+    record.note(start..reader.position(), first, &block, Some(place));
+    published(first, at, block, reader)
+}
+
+fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Result<Op, Damaged> {
+    if block.holes() == block.len() {
+        return Err(reader.damaged("nothing is published"));
+    }
+    Ok(Op::Publish { first, at, block: Arc::new(block) })
+}
+
+fn read_ranges<'a, 'b>(
+    reader: &'a mut Reader<'b>,
+) -> Result<impl Iterator<Item = Result<SeqRange, Damaged>> + use<'a, 'b>, Damaged> {
+    let n = reader.count(3)?;
+    if n == 0 {
+        return Err(reader.damaged("an op is about nothing"));
+    }
+    Ok((0..n).map(move |_| read_range(reader)))
+}
+
+fn read_range(reader: &mut Reader<'_>) -> Result<SeqRange, Damaged> {
+    let level = reader.byte()?;
+    let (first, n) = (reader.varint()?, reader.varint_u32()?);
+    let range = checked_range(reader, level, first, n)?;
+    if range.n > 0 { Ok(range) } else { Err(reader.damaged("a range is empty")) }
+}
+
+/// The range, if its positions are possible.
+pub(in crate::queue) fn checked_range(
+    reader: &Reader<'_>,
+    level: u8,
+    first: u64,
+    n: u32,
+) -> Result<SeqRange, Damaged> {
+    let end = first.checked_add(u64::from(n)).filter(|end| *end < 1 << Seq::INDEX_BITS);
+    end.ok_or_else(|| reader.damaged("a position is too large"))?;
+    Ok(SeqRange { first: Seq::new(level, first), n })
+}

@@ -1,0 +1,98 @@
+//! What need not be written of the ops of one group commit, because a later one of them ends it.
+
+use crate::block::Block;
+use crate::ids::{Seq, SeqRange};
+use crate::queue::storage::ops::{LoggedOp, Op};
+use crate::seq::RangeSet;
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// What need not be written of some ops.
+#[derive(Debug, Default)]
+pub(super) struct Over {
+    levels: SmallVec<[OverLevel; 1]>,
+}
+
+#[derive(Debug)]
+struct OverLevel {
+    priority: u8,
+    /// Everything from here on was published by these ops.
+    from: u64,
+    /// What of that is done.
+    done: RangeSet,
+}
+
+impl Over {
+    pub(super) fn find(ops: &[LoggedOp]) -> Self {
+        let mut over = Self::default();
+        for logged in ops {
+            match &logged.op {
+                Op::Publish { first, .. } => over.published(*first),
+                Op::Ack(ranges) => ranges.iter().for_each(|range| over.done(*range)),
+                Op::Purge(ranges) => ranges.iter().for_each(|range| over.done(*range)),
+                Op::Drop { range, .. } => over.done(*range),
+                Op::Return { .. } | Op::Die { .. } | Op::Delay { .. } | Op::Remember(_) => {}
+            }
+        }
+        over
+    }
+
+    fn published(&mut self, first: Seq) {
+        if self.level(first.level()).is_none() {
+            let (priority, from) = (first.level(), first.index());
+            self.levels.push(OverLevel { priority, from, done: RangeSet::new() });
+        }
+    }
+
+    fn done(&mut self, range: SeqRange) {
+        let positions = crate::queue::positions(range);
+        let level = self.levels.iter_mut().find(|level| level.priority == range.first.level());
+        if let Some(level) = level {
+            level.done.insert(positions.start.max(level.from)..positions.end);
+        }
+    }
+
+    fn level(&self, priority: u8) -> Option<&OverLevel> {
+        self.levels.iter().find(|level| level.priority == priority)
+    }
+
+    /// The part of a range whose publishing the disk knows.
+    pub(super) fn known(&self, range: SeqRange) -> Option<SeqRange> {
+        let from = self.level(range.first.level()).map_or(u64::MAX, |level| level.from);
+        let n = from.saturating_sub(range.first.index()).min(u64::from(range.n)) as u32;
+        (n > 0).then_some(SeqRange { first: range.first, n })
+    }
+
+    /// The records of a published block that have to be written.
+    pub(super) fn left(&self, first: Seq, block: &Block, parts: &mut Vec<Range<u32>>) {
+        let start = first.index();
+        let end = start + u64::from(block.len());
+        let mut at = start;
+        while at < end {
+            let done = self.level(first.level()).map(|level| level.done.stretch(at..end));
+            let (stop, done) = done.unwrap_or((end, false));
+            if !done {
+                persistent_parts(block, (at - start) as u32..(stop - start) as u32, parts);
+            }
+            at = stop;
+        }
+    }
+}
+
+/// Adds the stretches of persistent records.
+fn persistent_parts(block: &Block, records: Range<u32>, parts: &mut Vec<Range<u32>>) {
+    if block.all_persistent() && block.holes() == 0 {
+        return push_part(parts, records);
+    }
+    for at in records.filter(|at| block.is_persistent(*at)) {
+        push_part(parts, at..at + 1);
+    }
+}
+
+pub(super) fn push_part(parts: &mut Vec<Range<u32>>, part: Range<u32>) {
+    match parts.last_mut() {
+        Some(last) if last.end == part.start => last.end = part.end,
+        _ if part.is_empty() => {}
+        _ => parts.push(part),
+    }
+}
