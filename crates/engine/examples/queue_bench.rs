@@ -6,8 +6,8 @@
 
 use leveret_engine::{
     Block, Body, Budget, ChannelKey, ConnectionId, ConsumerId, ConsumerSpec, Delivery, Effects,
-    Incoming, Keep, Log, NewRecord, OpIndex, Queue, QueueId, QueueSettings, SeqRange, Settle,
-    Settlement, Shown, Timestamp, encode_ops,
+    LogMode, NewRecord, OpIndex, Persistence, PublishBatch, Queue, QueueId, QueueSettings,
+    SeqRange, Settle, Settlement, Timestamp, Visibility, encode_ops,
 };
 use std::hint::black_box;
 use std::sync::Arc;
@@ -90,8 +90,8 @@ impl Case {
     }
 
     /// Keeps the ops, all messages being persistent or none.
-    fn logged(mut self, keep: Keep) -> Self {
-        let log = Log::Kept { next: OpIndex(1), keep, shown: Shown::AtOnce };
+    fn logged(mut self, keep: Persistence) -> Self {
+        let log = LogMode::Kept { next: OpIndex(1), keep, shown: Visibility::AtOnce };
         self.queue.set_log(log, Timestamp(1), &mut self.fx);
         self.written = Some(Vec::new());
         self
@@ -111,7 +111,7 @@ impl Case {
     fn round_in_two_groups(&mut self) {
         let now = Timestamp(1000);
         let block = self.batch.clone();
-        self.queue.publish(Incoming { block, ..Incoming::default() }, now, &mut self.fx);
+        self.queue.publish(PublishBatch { block, ..PublishBatch::default() }, now, &mut self.fx);
         self.write();
         self.queue.purge(&mut self.fx);
         self.write();
@@ -122,7 +122,7 @@ impl Case {
     fn round(&mut self) {
         let now = Timestamp(1000);
         let block = self.spare.pop().unwrap_or_else(|| self.batch.clone());
-        self.queue.publish(Incoming { block, ..Incoming::default() }, now, &mut self.fx);
+        self.queue.publish(PublishBatch { block, ..PublishBatch::default() }, now, &mut self.fx);
         let mut left = BATCH;
         while left > 0 {
             let before = left;
@@ -233,7 +233,7 @@ fn main() {
     measure("5 priorities, one consumer, no ack", time, Case::new(priorities, 1, 0, None));
     measure("message TTL, one consumer, no ack", time, Case::new(ttl, 1, 0, None));
     measure("max-length, one consumer, no ack", time, Case::new(limited, 1, 0, None));
-    for (name, keep) in [("transient", Keep::Persistent), ("persistent", Keep::All)] {
+    for (name, keep) in [("transient", Persistence::Persistent), ("persistent", Persistence::All)] {
         let case = Case::new(plain(), 1, 1000, Some(1)).logged(keep);
         measure(&format!("log, {name}, ack each 1 in the same group"), time, case);
         let mut case = Case::new(plain(), 0, 0, None).logged(keep);

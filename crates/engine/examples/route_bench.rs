@@ -6,7 +6,7 @@
 use leveret_codec::{Table, TableView, Value};
 use leveret_engine::command::VhostSpec;
 use leveret_engine::{
-    BindingSpec, Command, ConnectionId, Destination, Passage, QueueDeclare, Routable, Routed,
+    BindingSpec, Command, ConnectionId, Destination, QueueDeclare, Routable, RouteDecision, Routed,
     Timestamp, Topology, TopologyConfig,
 };
 use std::hint::black_box;
@@ -87,8 +87,8 @@ fn time_routes(topology: &Topology, name: &str, exchange: &str, messages: &[(Str
         let Some((key, headers)) = messages.get(i) else { return };
         let headers = Some(TableView::new(headers));
         let keys: &[&[u8]] = &[key.as_bytes()];
-        let message = Routable { headers, ..Routable::by_keys(keys) };
-        vhost.route(exchange, &message, |_| Passage::Route, &mut out);
+        let message = Routable { headers, ..Routable::from_keys(keys) };
+        vhost.route(exchange, &message, |_| RouteDecision::Route, &mut out);
         reached += black_box(&out).queues().len();
         calls += 1;
     });

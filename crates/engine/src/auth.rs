@@ -8,10 +8,11 @@ mod permission;
 mod token;
 mod user;
 
+pub use crate::renamed::auth::*;
 pub use grant::Grant;
-pub use login::{LogIn, LoginCounts, LoginProof, LoginProtocol};
+pub use login::{Credentials, LoginCounts, LoginProtocol, LoginRequest};
 pub use password::{HashAlgorithm, PasswordError, PasswordHash, SALT_BYTES};
 pub use pattern::Pattern;
 pub use permission::{Permissions, Resource, TopicPermissions};
-pub use token::{TokenError, Tokens};
+pub use token::{TokenError, TokenValidator};
 pub use user::{PeerAddress, User};

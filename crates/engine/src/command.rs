@@ -222,9 +222,9 @@ impl Command {
 
     /// What is to be done, whoever says so.
     #[must_use]
-    pub fn deed(&self) -> &Self {
+    pub fn inner(&self) -> &Self {
         match self {
-            Self::By { command, .. } | Self::InEpoch { command, .. } => command.deed(),
+            Self::By { command, .. } | Self::InEpoch { command, .. } => command.inner(),
             deed => deed,
         }
     }

@@ -11,6 +11,7 @@ use crate::ids::{QueueId, Seq};
 use crate::settings::{DeadLetterStrategy, DeadLetterTarget, QueueKind};
 use std::sync::Arc;
 
+pub use crate::renamed::dead_letter::*;
 pub use origin::{Death, first_death};
 pub use republish::Republished;
 
@@ -36,13 +37,13 @@ pub struct DeadLetter {
     /// Where they go.
     pub target: DeadLetterTarget,
     /// The position of the first, the others follow, if their queue keeps them until it is told by
-    /// [`Queue::letter_answered`](crate::queue::Queue::letter_answered) what became of each.
+    /// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter) what became of each.
     pub held_at: Option<Seq>,
 }
 
 /// Messages that died, or dead letters that have arrived, to be counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Deaths {
+pub struct DeathCount {
     /// The type of the queue they left.
     pub kind: QueueKind,
     /// Why they died; `None` if they are letters that every target has confirmed.

@@ -12,6 +12,8 @@ use crate::record::{Body, NewRecord};
 use crate::time::Timestamp;
 use leveret_codec::{PropertiesWriter, TableWriter};
 
+pub use crate::renamed::event::*;
+
 /// The exchange that events go to.
 // rabbitmq: event exchange plugin
 pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
@@ -21,7 +23,7 @@ pub const EVENT_VHOST: &str = "/";
 
 /// A message to be published.
 #[derive(Debug)]
-pub struct Notice {
+pub struct EventMessage {
     /// To which exchange.
     pub exchange: &'static str,
     /// With which key.
@@ -30,7 +32,7 @@ pub struct Notice {
     pub block: Block,
 }
 
-impl Notice {
+impl EventMessage {
     /// `None` if the key is too long for one.
     fn new(
         exchange: &'static str,
@@ -73,7 +75,7 @@ impl Event {
 
     /// The message that tells of it.
     #[must_use]
-    pub fn notice(mut self, now: Timestamp) -> Option<Notice> {
+    pub fn into_message(mut self, now: Timestamp) -> Option<EventMessage> {
         let ms = i64::try_from(now.0).unwrap_or(i64::MAX);
         TableWriter::new(&mut self.headers).long("timestamp_in_ms", ms);
         let properties = PropertiesWriter {
@@ -82,7 +84,7 @@ impl Event {
             timestamp: Some(now.seconds()),
             ..PropertiesWriter::default()
         };
-        Notice::new(EVENT_EXCHANGE, self.key.as_bytes().to_vec(), &properties, &[])
+        EventMessage::new(EVENT_EXCHANGE, self.key.as_bytes().to_vec(), &properties, &[])
     }
 }
 

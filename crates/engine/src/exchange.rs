@@ -26,12 +26,13 @@ use leveret_codec::Table;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+pub use crate::renamed::exchange::*;
 pub use counters::ExchangeCounters;
 pub use deduplication::SeenKeys;
 pub use history::History;
 pub(crate) use index::Index;
-pub use retained::Kept;
-pub use state::{ExchangeState, Passage};
+pub use retained::RetainedMessage;
+pub use state::{ExchangeState, RouteDecision};
 
 /// The type of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -149,7 +150,7 @@ impl Exchange {
     /// The name of the queue in which it keeps messages of its own: what waits for its time, or the recent messages that a
     /// restart is to leave.
     #[must_use]
-    pub fn own_queue(&self) -> Option<String> {
+    pub fn backing_queue(&self) -> Option<String> {
         match self.kind {
             ExchangeKind::DelayedMessage => Some(delay::queue_name(&self.name)),
             ExchangeKind::RecentHistory if self.durable => Some(history::queue_name(&self.name)),

@@ -9,12 +9,14 @@ use leveret_codec::{
 use crate::block::Block;
 use crate::record::{NewRecord, Record};
 
+pub use crate::renamed::firehose::*;
+
 /// The exchange that the copies are published to. What is in it already is not copied again.
 pub const EXCHANGE: &str = "amq.rabbitmq.trace";
 
 /// What is known of a message that is seen.
 #[derive(Clone, Copy, Debug)]
-pub struct Sighting<'a> {
+pub struct Observation<'a> {
     /// The node where it is seen.
     pub node: &'a str,
     /// The vhost.
@@ -45,17 +47,17 @@ pub enum Event<'a> {
 
 /// A copy of a message and the key that it is to be routed by.
 #[derive(Debug)]
-pub struct Copy {
+pub struct TraceMessage {
     /// `publish.` and the exchange, or `deliver.` and the queue.
     pub routing_key: Vec<u8>,
     /// Its one record: the body as it was, and in the headers what is known.
     pub block: Block,
 }
 
-impl Copy {
+impl TraceMessage {
     /// The copy of a message; none of what is a copy itself, and where a name is so long that there is no such key.
     #[must_use]
-    pub fn of(record: &Record<'_>, seen: &Sighting<'_>) -> Option<Self> {
+    pub fn new(record: &Record<'_>, seen: &Observation<'_>) -> Option<Self> {
         let (way, place) = match seen.event {
             Event::Published(_) => (&b"publish."[..], record.exchange()),
             Event::Delivered { queue, .. } => (&b"deliver."[..], queue.as_bytes()),
@@ -87,7 +89,7 @@ impl Copy {
 }
 
 /// In the order of their names, as RabbitMQ has them.
-fn write_headers(table: &mut TableWriter<'_>, record: &Record<'_>, seen: &Sighting<'_>) {
+fn write_headers(table: &mut TableWriter<'_>, record: &Record<'_>, seen: &Observation<'_>) {
     table.value("channel", ValueView::Int(seen.channel.into()));
     table.string("connection", seen.connection);
     table.string("exchange_name", record.exchange());
@@ -144,7 +146,7 @@ mod tests {
     use super::*;
     use crate::record::Body;
 
-    fn seen(exchange: &str, event: Event<'_>) -> Option<Copy> {
+    fn seen(exchange: &str, event: Event<'_>) -> Option<TraceMessage> {
         let address = [&[exchange.len() as u8], exchange.as_bytes(), b"\x03key"].concat();
         let mut block = Block::new();
         block.push(&NewRecord {
@@ -156,7 +158,10 @@ mod tests {
             body: Body::Inline(b"body"),
         });
         let (node, vhost, connection, user) = ("n@h", "/", "a -> b", "guest");
-        Copy::of(&block.record(0), &Sighting { node, vhost, connection, channel: 7, user, event })
+        TraceMessage::new(
+            &block.record(0),
+            &Observation { node, vhost, connection, channel: 7, user, event },
+        )
     }
 
     #[test]

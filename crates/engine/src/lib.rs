@@ -50,7 +50,7 @@ pub use auth::{PeerAddress, Resource, User};
 pub use command::{
     Applied, BindingSpec, Change, Command, Destination, ExchangeDeclare, Outcome, QueueDeclare,
 };
-pub use exchange::{Exchange, ExchangeKind, ExchangeState, Passage};
+pub use exchange::{Exchange, ExchangeKind, ExchangeState, RouteDecision};
 /// The arguments of commands, as they came over the wire.
 pub use leveret_codec::{Table, Value};
 pub use parameter::ParameterValue;
@@ -70,33 +70,34 @@ pub mod seq;
 mod wire;
 
 pub use block::{BLOCK_TARGET, Block};
-pub use dead_letter::{DeadLetter, DeathReason, Deaths, Republished};
+pub use dead_letter::{DeadLetter, DeathCount, DeathReason, Republished};
 pub use queue::delivery::consumers::{ConsumerSpec, HandOver};
 pub use queue::delivery::credit::ChannelCredit;
 pub use queue::delivery::failover::{ConsumerWait, Resumed};
 pub use queue::effects::{
-    Budget, ConfirmRun, DeleteCause, Delivery, Effects, Incoming, Outcome as SettleOutcome, Settled,
+    Budget, Confirm, ConfirmOutcome, ConfirmRun, DeleteCause, Delivery, Effects, PublishBatch,
 };
 pub use queue::features::stream::{StreamFilter, StreamOffset, StreamRead};
-pub use queue::latency::{Stage, Timed};
+pub use queue::latency::{LatencySample, Stage};
 pub use queue::stats::{Discarded, QueueCounts, QueueResidence, QueueStats};
 pub use queue::storage::checkpoint::{Checkpoint, ChunkId, ChunkMeta, StoredChunk};
-pub use queue::storage::ops::encode::{WholeBlock, decode_ops, encode_ops};
+pub use queue::storage::ops::encode::{LoggedChunk, decode_ops, encode_ops};
 pub use queue::storage::ops::{
-    DropReason, Keep, Log, LoggedOp, Op, OpIndex, ReturnedFrom, Returns, Shown, Trace,
+    DiskFootprint, DropReason, LogMode, LoggedOp, Op, OpIndex, Persistence, ReturnCause,
+    ReturnCounts, Visibility,
 };
 pub use queue::storage::paging::PagedOut;
 pub use queue::storage::recovery::Recovery;
 pub use queue::{ConsumerView, Queue, Settle, Settlement};
 pub use record::{BODY_BY_REFERENCE, Body, NewRecord, Record};
-pub use wire::Damaged;
+pub use wire::Corrupt;
 
 // What management and watchers see.
 pub mod event;
 mod trace_context;
 pub mod view;
 
-pub use trace_context::{TraceContext, TraceShare};
+pub use trace_context::{TraceContext, TraceSampler};
 
 // Old names of renamed items.
 mod renamed;

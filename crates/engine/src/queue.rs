@@ -37,7 +37,7 @@ use crate::time::Timestamp;
 use delivery::consumers::{Consumer, ConsumerSpec, Consumers, HandOver};
 use delivery::credit::ChannelCredit;
 use delivery::failover::ConsumerWait;
-use effects::{DeleteCause, Effects, Outcome};
+use effects::{ConfirmOutcome, DeleteCause, Effects};
 use features::deduplication::SeenKeys;
 use features::parked::Held;
 use features::stream::{Segments, StreamOffset};
@@ -49,7 +49,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use storage::level::Level;
 use storage::log::LogState;
-use storage::ops::{DropReason, Op, Returns};
+use storage::ops::{DropReason, Op, ReturnCounts};
 use storage::paging::QueueDisk;
 
 pub use crate::renamed::queue::*;
@@ -83,7 +83,7 @@ pub struct Queue {
     /// `None` until there is something.
     discarded: Option<Box<Discarded>>,
     followed: Followed,
-    /// How much was finished when [`Queue::is_pressed`] last saw it change, and when that was.
+    /// How much was finished when [`Queue::needs_backpressure`] last saw it change, and when that was.
     progress: (u64, Timestamp),
     /// `None` while there is no consumer.
     consumers: Option<Box<Consumers>>,
@@ -287,9 +287,9 @@ impl Queue {
 
     /// Ends all consumers without telling them: the queue is led elsewhere from now on, where they consume on, a stream
     /// where they have come to. What they have is not given back here.
-    pub fn dismiss(&mut self) -> Vec<ConsumerSpec> {
+    pub fn detach_consumers(&mut self) -> Vec<ConsumerSpec> {
         (self.consumer_wait, self.consumer_left) = (ConsumerWait::None, false);
-        self.take_all_back();
+        self.unassign_all();
         let is_stream = self.is_stream();
         let Some(consumers) = self.consumers.take() else { return Vec::new() };
         let elsewhere = |consumer: &Consumer| {
@@ -305,8 +305,8 @@ impl Queue {
     }
 
     /// What was taken and is not settled, but for what consumers have been assigned and did not take: that is made ready.
-    pub fn taken(&mut self) -> Vec<SeqRange> {
-        self.take_all_back();
+    pub fn unacked_ranges(&mut self) -> Vec<SeqRange> {
+        self.unassign_all();
         let mut ranges = Vec::new();
         for level in self.levels.iter().filter(|_| self.stream.is_none()) {
             for range in level.taken() {
@@ -409,7 +409,7 @@ impl Queue {
     }
 
     /// Lets dead letters stay until their targets have them, whatever the strategy: targets may be on other nodes.
-    pub fn let_letters_stay(&mut self) {
+    pub fn always_park_dead_letters(&mut self) {
         self.letters_stay = true;
     }
 
@@ -423,7 +423,7 @@ impl Queue {
 
     /// Allows or forbids that anything is handed to consumers or expires: a replica that does not
     /// lead, or is not sure that it does, must not.
-    pub fn may_deliver(&mut self, may: bool, now: Timestamp, fx: &mut Effects) {
+    pub fn set_delivery_enabled(&mut self, may: bool, now: Timestamp, fx: &mut Effects) {
         self.may_deliver = may && self.leads;
         self.send_letters(fx);
         self.release_due(now, fx);
@@ -516,7 +516,7 @@ impl Queue {
 
     /// Whether a message that came now would be handed to a consumer at once.
     #[must_use]
-    pub fn delivers_at_once(&self) -> bool {
+    pub fn has_ready_consumer(&self) -> bool {
         self.consumers.as_ref().is_some_and(|consumers| consumers.eligible().next().is_some())
     }
 
@@ -529,7 +529,7 @@ impl Queue {
 
     /// All that the queue holds, ready or not, for a checkpoint: the ranges of each priority and
     /// the position that its next message gets.
-    pub fn live(&self) -> impl Iterator<Item = (u8, Vec<SeqRange>, Seq)> {
+    pub fn live_ranges(&self) -> impl Iterator<Item = (u8, Vec<SeqRange>, Seq)> {
         self.levels.iter().map(|level| {
             let mut ranges = Vec::new();
             for range in level.live_ranges().iter() {
@@ -540,7 +540,7 @@ impl Queue {
     }
 
     /// How often each message came back, where it ever did; of a queue that counts deliveries.
-    pub fn delivery_counts(&self) -> impl Iterator<Item = (Seq, Returns)> {
+    pub fn delivery_counts(&self) -> impl Iterator<Item = (Seq, ReturnCounts)> {
         self.levels.iter().flat_map(|level| {
             let marks = level.marks.iter().flat_map(|marks| marks.all_returns());
             marks.map(|(at, n)| (Seq::new(level.priority, at), n))

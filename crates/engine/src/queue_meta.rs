@@ -5,7 +5,7 @@ use crate::exchange::{delay, history};
 use crate::ids::{ConnectionId, QueueId};
 use crate::policy::Policy;
 use crate::settings::{QueueKind, QueueSettings};
-use crate::view::DeleteOnly;
+use crate::view::DeleteConditions;
 use leveret_codec::{Table, Value};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl QueueMeta {
 
     /// Whether it is an exchange's own queue, made and deleted with it.
     #[must_use]
-    pub fn is_of_exchange(&self) -> bool {
+    pub fn is_backing_queue(&self) -> bool {
         delay::exchange_of(&self.name).is_some() || history::is_queue(&self.name)
     }
 
@@ -69,7 +69,7 @@ impl QueueMeta {
     /// # Errors
     /// [`BrokerError::DeleteFlag`].
     // rabbitmq: queue.delete
-    pub fn check_delete(&self, only: DeleteOnly) -> Result<DeleteOnly, BrokerError> {
+    pub fn check_delete(&self, only: DeleteConditions) -> Result<DeleteConditions, BrokerError> {
         let refused = |flag: &str| {
             let (queue, kind) = (self.resource(), self.kind);
             Err(BrokerError::DeleteFlag { queue, flag: flag.into(), kind })
@@ -78,13 +78,13 @@ impl QueueMeta {
             QueueKind::Classic => Ok(only),
             QueueKind::Quorum if only.if_unused => refused("if-unused"),
             QueueKind::Quorum if only.if_empty => refused("if-empty"),
-            QueueKind::Quorum | QueueKind::Stream => Ok(DeleteOnly::default()),
+            QueueKind::Quorum | QueueKind::Stream => Ok(DeleteConditions::default()),
         }
     }
 
     /// The arguments with `x-queue-type`, which RabbitMQ 4 shows for every queue.
     #[must_use]
-    pub fn shown_arguments(&self) -> Table {
+    pub fn display_arguments(&self) -> Table {
         let mut table = self.arguments.clone();
         if !table.contains_key(crate::arguments::QUEUE_TYPE) {
             let name = Value::LongString(self.kind.name().as_bytes().to_vec());

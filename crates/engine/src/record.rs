@@ -201,7 +201,7 @@ impl<'a> Record<'a> {
     /// Whether it has the same address, properties, priority and marks as another.
     #[must_use]
     #[inline]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub fn has_same_metadata(&self, other: &Self) -> bool {
         self.head[LIKE] == other.head[LIKE]
             && self.rest.get(..self.body_start()) == other.rest.get(..other.body_start())
     }

@@ -2,8 +2,64 @@
 //!
 //! Each inner module is glob-exported by the module that had the old names.
 
+#![expect(missing_docs, reason = "the deprecation note names the documented item")]
+
+use crate::auth::{Grant, User};
+use crate::block::Block;
+use crate::command::{Applied, BindingSpec, Change, Command};
+use crate::error::BrokerError;
+use crate::event::clients::{ClientInfo, ConsumerInfo};
+use crate::event::cluster::ClusterEvent;
+use crate::event::{Event, EventMessage};
+use crate::exchange::{Exchange, ExchangeState, RetainedMessage, RouteDecision};
+use crate::firehose::{Observation, TraceMessage};
+use crate::ids::{ChannelKey, ConsumerId, QueueId, Seq, SeqRange};
+use crate::queue::delivery::consumers::ConsumerSpec;
+use crate::queue::delivery::credit::ChannelCredit;
+use crate::queue::effects::{Delivery, Effects};
+use crate::queue::storage::checkpoint::{ChunkId, ChunkMeta};
+use crate::queue::storage::ops::encode::{CommitRecordReader, LoggedChunk};
+use crate::queue::storage::ops::{LogMode, OpIndex};
+use crate::queue::storage::recovery::Recovery;
+use crate::queue::{Queue, Settle};
+use crate::queue_meta::QueueMeta;
+use crate::record::Record;
+use crate::router::{Routable, Routed};
+use crate::seq::RangeSet;
+use crate::settings::{DelayedRetry, QueueSettings};
+use crate::time::Timestamp;
+use crate::topology::Topology;
+use crate::view::{Redrive, RedriveView};
+use crate::wire::Corrupt;
+use bytes::Bytes;
+use leveret_codec::Table;
+use std::ops::Range;
+use std::sync::Arc;
+
 pub(crate) mod root {
+    pub use crate::TraceSampler as TraceShare;
     pub use crate::event as notice;
+    pub use crate::exchange::RouteDecision as Passage;
+    pub use crate::queue::effects::ConfirmOutcome as SettleOutcome;
+    pub use crate::queue::storage::ops::DiskFootprint as Trace;
+    pub use crate::queue::storage::ops::LogMode as Log;
+    pub use crate::queue::storage::ops::Persistence as Keep;
+    pub use crate::queue::storage::ops::ReturnCause as ReturnedFrom;
+    pub use crate::queue::storage::ops::Visibility as Shown;
+    #[deprecated(note = "renamed to `Corrupt`")]
+    pub type Damaged = crate::Corrupt;
+    #[deprecated(note = "renamed to `Confirm`")]
+    pub type Settled = crate::queue::effects::Confirm;
+    #[deprecated(note = "renamed to `PublishBatch`")]
+    pub type Incoming = crate::queue::effects::PublishBatch;
+    #[deprecated(note = "renamed to `LatencySample`")]
+    pub type Timed = crate::queue::latency::LatencySample;
+    #[deprecated(note = "renamed to `ReturnCounts`")]
+    pub type Returns = crate::queue::storage::ops::ReturnCounts;
+    #[deprecated(note = "renamed to `LoggedChunk`")]
+    pub type WholeBlock = crate::queue::storage::ops::encode::LoggedChunk;
+    #[deprecated(note = "renamed to `DeathCount`")]
+    pub type Deaths = crate::dead_letter::DeathCount;
 }
 
 pub(crate) mod queue {
@@ -11,4 +67,654 @@ pub(crate) mod queue {
     pub use crate::queue::features::{deduplication as seen, stream};
     pub use crate::queue::latency as followed;
     pub use crate::queue::storage::{checkpoint, ops, paging, recovery};
+}
+
+pub(crate) mod effects {
+    pub use crate::queue::effects::ConfirmOutcome as Outcome;
+    pub use crate::queue::effects::confirms_for as answers;
+    #[deprecated(note = "renamed to `Confirm`")]
+    pub type Settled = crate::queue::effects::Confirm;
+    #[deprecated(note = "renamed to `PublishBatch`")]
+    pub type Incoming = crate::queue::effects::PublishBatch;
+}
+
+pub(crate) mod latency {
+    #[deprecated(note = "renamed to `LatencySample`")]
+    pub type Timed = crate::queue::latency::LatencySample;
+}
+
+pub(crate) mod ops {
+    pub use crate::queue::storage::ops::DiskFootprint as Trace;
+    pub use crate::queue::storage::ops::LogMode as Log;
+    pub use crate::queue::storage::ops::Persistence as Keep;
+    pub use crate::queue::storage::ops::ReturnCause as ReturnedFrom;
+    pub use crate::queue::storage::ops::Visibility as Shown;
+    #[deprecated(note = "renamed to `ReturnCounts`")]
+    pub type Returns = crate::queue::storage::ops::ReturnCounts;
+}
+
+pub(crate) mod encode {
+    pub use crate::queue::storage::ops::encode::decode_ops_from as decode_ops_of;
+    pub use crate::queue::storage::ops::encode::find_chunk as chunk_of;
+    #[deprecated(note = "renamed to `LoggedChunk`")]
+    pub type WholeBlock = crate::queue::storage::ops::encode::LoggedChunk;
+    #[deprecated(note = "renamed to `CommitRecordReader`")]
+    pub type ReadRecord<'a> = crate::queue::storage::ops::encode::CommitRecordReader<'a>;
+}
+
+pub(crate) mod checkpoint {
+    #[deprecated(note = "renamed to `ChunkLocation`")]
+    pub type InRecord = crate::queue::storage::checkpoint::ChunkLocation;
+}
+
+pub(crate) mod dead_letter {
+    #[deprecated(note = "renamed to `DeathCount`")]
+    pub type Deaths = crate::dead_letter::DeathCount;
+}
+
+pub(crate) mod firehose {
+    #[deprecated(note = "renamed to `TraceMessage`")]
+    pub type Copy = crate::firehose::TraceMessage;
+    #[deprecated(note = "renamed to `Observation`")]
+    pub type Sighting<'a> = crate::firehose::Observation<'a>;
+}
+
+pub(crate) mod exchange {
+    pub use crate::exchange::RouteDecision as Passage;
+    #[deprecated(note = "renamed to `RetainedMessage`")]
+    pub type Kept = crate::exchange::RetainedMessage;
+}
+
+pub(crate) mod delay {
+    #[deprecated(note = "renamed to `DueMessage`")]
+    pub type Due = crate::exchange::delay::DueMessage;
+}
+
+pub(crate) mod event {
+    #[deprecated(note = "renamed to `EventMessage`")]
+    pub type Notice = crate::event::EventMessage;
+}
+
+pub(crate) mod cluster {
+    #[deprecated(note = "renamed to `ClusterEventInfo`")]
+    pub type ClusterNotice = crate::event::cluster::ClusterEventInfo;
+}
+
+pub(crate) mod changes {
+    #[deprecated(note = "renamed to `AppliedCommand`")]
+    pub type Deed<'a> = crate::event::changes::AppliedCommand<'a>;
+}
+
+pub(crate) mod clients {
+    #[deprecated(note = "renamed to `ClientInfo`")]
+    pub type ClientFacts<'a> = crate::event::clients::ClientInfo<'a>;
+    #[deprecated(note = "renamed to `ConsumerInfo`")]
+    pub type ConsumerFacts<'a> = crate::event::clients::ConsumerInfo<'a>;
+}
+
+pub(crate) mod auth {
+    pub use crate::auth::Credentials as LoginProof;
+    pub use crate::auth::TokenValidator as Tokens;
+    #[deprecated(note = "renamed to `LoginRequest`")]
+    pub type LogIn<'a> = crate::auth::LoginRequest<'a>;
+}
+
+pub(crate) mod view {
+    pub use crate::view::AdminAckMode as HandSettle;
+    pub use crate::view::AdminPublishOutcome as HandPublished;
+    pub use crate::view::PeerRequestError as Unanswered;
+    pub use crate::view::Proposer as Propose;
+    pub use crate::view::ReplicaChange as CopiesChange;
+    pub use crate::view::ReplicaChangeError as NotChanged;
+    pub use crate::view::Standalone as Alone;
+    #[deprecated(note = "renamed to `ReplicaSetView`")]
+    pub type CopiesView = crate::view::ReplicaSetView;
+    #[deprecated(note = "renamed to `ReplicaView`")]
+    pub type CopyView = crate::view::ReplicaView;
+    #[deprecated(note = "renamed to `PeerRequest`")]
+    pub type Question = crate::view::PeerRequest;
+    #[deprecated(note = "renamed to `PeerResponse`")]
+    pub type Told = crate::view::PeerResponse;
+    #[deprecated(note = "renamed to `AdminPublish`")]
+    pub type HandPublish = crate::view::AdminPublish;
+    #[deprecated(note = "renamed to `AdminGet`")]
+    pub type HandGet = crate::view::AdminGet;
+    #[deprecated(note = "renamed to `AdminPeek`")]
+    pub type HandPeek = crate::view::AdminPeek;
+    #[deprecated(note = "renamed to `AdminMessage`")]
+    pub type HandGot = crate::view::AdminMessage;
+    #[deprecated(note = "renamed to `DelayedMessageView`")]
+    pub type HandDelayed = crate::view::DelayedMessageView;
+    #[deprecated(note = "renamed to `MessageSummary`")]
+    pub type HandWaiting = crate::view::MessageSummary;
+    #[deprecated(note = "renamed to `AdminError`")]
+    pub type HandRefused = crate::view::AdminError;
+    #[deprecated(note = "renamed to `QueueMetrics`")]
+    pub type QueueFigures = crate::view::QueueMetrics;
+    #[deprecated(note = "renamed to `RaftView`")]
+    pub type AgreementView = crate::view::RaftView;
+    #[deprecated(note = "renamed to `DeleteConditions`")]
+    pub type DeleteOnly = crate::view::DeleteConditions;
+}
+
+impl Queue {
+    #[deprecated(note = "renamed to `detach_consumers`")]
+    pub fn dismiss(&mut self) -> Vec<ConsumerSpec> {
+        self.detach_consumers()
+    }
+
+    #[deprecated(note = "renamed to `unacked_ranges`")]
+    pub fn taken(&mut self) -> Vec<SeqRange> {
+        self.unacked_ranges()
+    }
+
+    #[deprecated(note = "renamed to `always_park_dead_letters`")]
+    pub fn let_letters_stay(&mut self) {
+        self.always_park_dead_letters()
+    }
+
+    #[deprecated(note = "renamed to `set_delivery_enabled`")]
+    pub fn may_deliver(&mut self, may: bool, now: Timestamp, fx: &mut Effects) {
+        self.set_delivery_enabled(may, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `is_delivery_enabled`")]
+    pub fn delivers(&self) -> bool {
+        self.is_delivery_enabled()
+    }
+
+    #[deprecated(note = "renamed to `has_ready_consumer`")]
+    pub fn delivers_at_once(&self) -> bool {
+        self.has_ready_consumer()
+    }
+
+    #[deprecated(note = "renamed to `live_ranges`")]
+    pub fn live(&self) -> impl Iterator<Item = (u8, Vec<SeqRange>, Seq)> {
+        self.live_ranges()
+    }
+
+    #[deprecated(note = "renamed to `note_logged_chunk`")]
+    pub fn logged(&mut self, block: &LoggedChunk, gcn: u64) {
+        self.note_logged_chunk(block, gcn)
+    }
+
+    #[deprecated(note = "renamed to `snapshot_state`")]
+    pub fn state_for_copy(&self) -> Vec<u8> {
+        self.snapshot_state()
+    }
+
+    #[deprecated(note = "renamed to `next_positions`")]
+    pub fn ends(&self) -> Vec<(u8, u64)> {
+        self.next_positions()
+    }
+
+    #[deprecated(note = "renamed to `needs_no_chunks`")]
+    pub fn is_settled(&self, upto: OpIndex) -> bool {
+        self.needs_no_chunks(upto)
+    }
+
+    #[deprecated(note = "renamed to `n_obsolete_chunks`")]
+    pub fn garbage(&self) -> usize {
+        self.n_obsolete_chunks()
+    }
+
+    #[deprecated(note = "renamed to `remote_credit`")]
+    pub fn far_credit(&self, channel: ChannelKey, limit: u32) -> Arc<ChannelCredit> {
+        self.remote_credit(channel, limit)
+    }
+
+    #[deprecated(note = "renamed to `remote_credit_changed`")]
+    pub fn far_credit_changed(
+        &mut self,
+        consumer: ConsumerId,
+        limit: u32,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.remote_credit_changed(consumer, limit, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `is_wanted_by_other_channel`")]
+    pub fn is_wanted_elsewhere(&self, consumer: ConsumerId) -> bool {
+        self.is_wanted_by_other_channel(consumer)
+    }
+
+    #[deprecated(note = "renamed to `return_undelivered`")]
+    pub fn put_back(
+        &mut self,
+        consumer: ConsumerId,
+        ranges: &[SeqRange],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.return_undelivered(consumer, ranges, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `confirm_dead_letter`")]
+    pub fn letter_answered(
+        &mut self,
+        position: Seq,
+        taken: bool,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        self.confirm_dead_letter(position, taken, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `take_remaining`")]
+    pub fn take_last(
+        &mut self,
+        consumer: ConsumerId,
+        now: Timestamp,
+        out: &mut Vec<Delivery>,
+        fx: &mut Effects,
+    ) {
+        self.take_remaining(consumer, now, out, fx)
+    }
+
+    #[deprecated(note = "renamed to `has_hidden_messages`")]
+    pub fn is_hiding(&self, upto: OpIndex) -> bool {
+        self.has_hidden_messages(upto)
+    }
+
+    #[deprecated(note = "renamed to `may_hide_higher_priority`")]
+    pub fn may_hide_urgent(&self, upto: OpIndex) -> bool {
+        self.may_hide_higher_priority(upto)
+    }
+
+    #[deprecated(note = "renamed to `mark_visible`")]
+    pub fn visible(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
+        self.mark_visible(upto, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `mark_durable`")]
+    pub fn durable(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
+        self.mark_durable(upto, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `chunk_loaded`")]
+    pub fn loaded(
+        &mut self,
+        id: ChunkId,
+        data: Option<&Bytes>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> bool {
+        self.chunk_loaded(id, data, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `is_leader`")]
+    pub fn leads(&self) -> bool {
+        self.is_leader()
+    }
+
+    #[deprecated(note = "renamed to `step_down`")]
+    pub fn stand_down(&mut self, fx: &mut Effects) {
+        self.step_down(fx)
+    }
+
+    #[deprecated(note = "renamed to `pause`")]
+    pub fn rest(&mut self) {
+        self.pause()
+    }
+
+    #[deprecated(note = "renamed to `reset`")]
+    pub fn begin_again(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
+        self.reset(log, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `become_leader`")]
+    pub fn lead(&mut self, last: OpIndex, now: Timestamp, fx: &mut Effects) {
+        self.become_leader(last, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `skip_earlier_epochs`")]
+    pub fn leads_after(&mut self, n: u64) {
+        self.skip_earlier_epochs(n)
+    }
+
+    #[deprecated(note = "renamed to `unassign_all`")]
+    pub fn take_all_back(&mut self) {
+        self.unassign_all()
+    }
+
+    #[deprecated(note = "renamed to `set_replicated`")]
+    pub fn set_copied(&mut self, copied: bool, now: Timestamp, fx: &mut Effects) {
+        self.set_replicated(copied, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `needs_backpressure`")]
+    pub fn is_pressed(&mut self, now: Timestamp) -> bool {
+        self.needs_backpressure(now)
+    }
+
+    #[deprecated(note = "renamed to `settle_from_earlier_leader`")]
+    pub fn settle_earlier(&mut self, settle: &Settle, fx: &mut Effects) {
+        self.settle_from_earlier_leader(settle, fx)
+    }
+
+    #[deprecated(note = "renamed to `settle_from_any_leader`")]
+    pub fn settle_either(&mut self, settle: &Settle, now: Timestamp, fx: &mut Effects) {
+        self.settle_from_any_leader(settle, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `discount_duplicates`")]
+    pub fn count_once(&mut self, consumer: ConsumerId, n: u32, now: Timestamp, fx: &mut Effects) {
+        self.discount_duplicates(consumer, n, now, fx)
+    }
+
+    #[deprecated(note = "renamed to `should_retry_get`")]
+    pub fn is_get_early(&self) -> bool {
+        self.should_retry_get()
+    }
+
+    #[deprecated(note = "renamed to `delivered_ranges`")]
+    pub fn delivered_before(&self) -> Option<Vec<SeqRange>> {
+        self.delivered_ranges()
+    }
+}
+
+impl Recovery {
+    #[deprecated(note = "renamed to `add_checkpoint`")]
+    pub fn checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
+        self.add_checkpoint(state)
+    }
+
+    #[deprecated(note = "renamed to `add_chunk`")]
+    pub fn chunk(&mut self, id: ChunkId, meta: &ChunkMeta) {
+        self.add_chunk(id, meta)
+    }
+
+    #[deprecated(note = "renamed to `note_op_index`")]
+    pub fn saw(&mut self, index: OpIndex) {
+        self.note_op_index(index)
+    }
+
+    #[deprecated(note = "renamed to `unpark_all`")]
+    pub fn hold_nothing(&mut self) {
+        self.unpark_all()
+    }
+
+    #[deprecated(note = "renamed to `checkpoint_op`")]
+    pub fn included(&self) -> OpIndex {
+        self.checkpoint_op()
+    }
+
+    #[deprecated(note = "renamed to `set_delivered`")]
+    pub fn delivered(&mut self, ranges: Vec<SeqRange>) {
+        self.set_delivered(ranges)
+    }
+}
+
+impl ChannelCredit {
+    #[deprecated(note = "renamed to `reserve_for`")]
+    pub fn keep_for(&self, consumer: Option<ConsumerId>) {
+        self.reserve_for(consumer)
+    }
+
+    #[deprecated(note = "renamed to `reserved_for`")]
+    pub fn kept_for(&self) -> Option<ConsumerId> {
+        self.reserved_for()
+    }
+
+    #[deprecated(note = "renamed to `force_take`")]
+    pub fn take_beyond(&self, n: u32) {
+        self.force_take(n)
+    }
+}
+
+impl CommitRecordReader<'_> {
+    #[deprecated(note = "renamed to `take_chunks`")]
+    pub fn take_whole(&mut self) -> Vec<LoggedChunk> {
+        self.take_chunks()
+    }
+}
+
+impl Record<'_> {
+    #[deprecated(note = "renamed to `has_same_metadata`")]
+    pub fn is_like(&self, other: &Self) -> bool {
+        self.has_same_metadata(other)
+    }
+}
+
+impl RangeSet {
+    #[deprecated(note = "renamed to `leading_run`")]
+    pub fn stretch(&self, range: Range<u64>) -> (u64, bool) {
+        self.leading_run(range)
+    }
+}
+
+impl TraceMessage {
+    #[deprecated(note = "renamed to `new`")]
+    pub fn of(record: &Record<'_>, seen: &Observation<'_>) -> Option<Self> {
+        Self::new(record, seen)
+    }
+}
+
+impl Command {
+    #[deprecated(note = "renamed to `inner`")]
+    pub fn deed(&self) -> &Self {
+        self.inner()
+    }
+}
+
+impl Applied {
+    #[deprecated(note = "renamed to `peer_commands`")]
+    pub fn to_tell(&self, command: &Command, own: impl Fn(&QueueMeta) -> bool) -> Vec<Command> {
+        self.peer_commands(command, own)
+    }
+
+    #[deprecated(note = "renamed to `prematurely_deleted_exchange`")]
+    pub fn collected_too_early(&self, command: &Command) -> Option<(Command, Vec<BindingSpec>)> {
+        self.prematurely_deleted_exchange(command)
+    }
+}
+
+impl Change {
+    #[deprecated(note = "renamed to `follow_up_command`")]
+    pub fn consequence(&self) -> Option<Command> {
+        self.follow_up_command()
+    }
+}
+
+impl Topology {
+    #[deprecated(note = "renamed to `apply_committed`")]
+    pub fn apply_agreed(
+        &mut self,
+        command: &Command,
+        now: Timestamp,
+    ) -> Result<Applied, BrokerError> {
+        self.apply_committed(command, now)
+    }
+
+    #[deprecated(note = "renamed to `submit`")]
+    pub fn offer(
+        &mut self,
+        command: &Command,
+        now: Timestamp,
+    ) -> Result<Option<Applied>, BrokerError> {
+        self.submit(command, now)
+    }
+
+    #[deprecated(note = "renamed to `apply_from_peer`")]
+    pub fn follow(&mut self, command: &Command, now: Timestamp) -> Result<Applied, BrokerError> {
+        self.apply_from_peer(command, now)
+    }
+
+    #[deprecated(note = "renamed to `init_transient_ids`")]
+    pub fn number_transient(&mut self, boot: u32) {
+        self.init_transient_ids(boot)
+    }
+
+    #[deprecated(note = "renamed to `binding_prerequisite`")]
+    pub fn before_binding(&self, spec: &BindingSpec) -> Option<Command> {
+        self.binding_prerequisite(spec)
+    }
+
+    #[deprecated(note = "renamed to `deferred_clone`")]
+    pub fn copier(&self) -> impl FnOnce() -> Self + Send + use<> {
+        self.deferred_clone()
+    }
+
+    #[deprecated(note = "renamed to `is_future_queue_id`")]
+    pub fn is_to_come(&self, queue: QueueId) -> bool {
+        self.is_future_queue_id(queue)
+    }
+}
+
+impl Grant {
+    #[deprecated(note = "renamed to `from_scopes`")]
+    pub fn of<'a>(
+        scopes: impl IntoIterator<Item = &'a str>,
+        expires_at: Option<Timestamp>,
+    ) -> (Self, Vec<Arc<str>>) {
+        Self::from_scopes(scopes, expires_at)
+    }
+
+    #[deprecated(note = "renamed to `allows_vhost`")]
+    pub fn enters(&self, vhost: &str) -> bool {
+        self.allows_vhost(vhost)
+    }
+}
+
+impl User {
+    #[deprecated(note = "renamed to `from_token`")]
+    pub fn of_token(name: Arc<str>, tags: Vec<Arc<str>>, grant: Grant) -> Self {
+        Self::from_token(name, tags, grant)
+    }
+}
+
+impl<'a> Routable<'a> {
+    #[deprecated(note = "renamed to `from_record`")]
+    pub fn of_record(record: &Record<'a>, routing_keys: &'a [&'a [u8]]) -> Self {
+        Self::from_record(record, routing_keys)
+    }
+
+    #[deprecated(note = "renamed to `from_keys`")]
+    pub fn by_keys(routing_keys: &'a [&'a [u8]]) -> Self {
+        Self::from_keys(routing_keys)
+    }
+}
+
+impl Routed {
+    #[deprecated(note = "renamed to `depends_only_on_keys`")]
+    pub fn by_key_alone(&self) -> bool {
+        self.depends_only_on_keys()
+    }
+
+    #[deprecated(note = "renamed to `is_only_delayed`")]
+    pub fn only_waits(&self) -> bool {
+        self.is_only_delayed()
+    }
+}
+
+impl QueueMeta {
+    #[deprecated(note = "renamed to `is_backing_queue`")]
+    pub fn is_of_exchange(&self) -> bool {
+        self.is_backing_queue()
+    }
+
+    #[deprecated(note = "renamed to `display_arguments`")]
+    pub fn shown_arguments(&self) -> Table {
+        self.display_arguments()
+    }
+}
+
+impl Exchange {
+    #[deprecated(note = "renamed to `backing_queue`")]
+    pub fn own_queue(&self) -> Option<String> {
+        self.backing_queue()
+    }
+}
+
+impl ExchangeState {
+    #[deprecated(note = "renamed to `admit`")]
+    pub fn pass(
+        &mut self,
+        properties: &[u8],
+        now: Timestamp,
+        keep: impl FnOnce() -> Block,
+    ) -> RouteDecision {
+        self.admit(properties, now, keep)
+    }
+}
+
+impl RetainedMessage {
+    #[deprecated(note = "renamed to `to_replay_block`")]
+    pub fn renewed(&self, now: Timestamp) -> Block {
+        self.to_replay_block(now)
+    }
+}
+
+impl DelayedRetry {
+    #[deprecated(note = "renamed to `applies_to`")]
+    pub fn is_for(&self, failed: bool) -> bool {
+        self.applies_to(failed)
+    }
+}
+
+impl Event {
+    #[deprecated(note = "renamed to `into_message`")]
+    pub fn notice(self, now: Timestamp) -> Option<EventMessage> {
+        self.into_message(now)
+    }
+}
+
+impl ClusterEvent {
+    #[deprecated(note = "renamed to `is_warning`")]
+    pub fn is_trouble(self) -> bool {
+        self.is_warning()
+    }
+}
+
+impl ClientInfo<'_> {
+    #[deprecated(note = "renamed to `consumer_created`")]
+    pub fn consumes(&self, queue: &str, spec: &ConsumerSpec) -> Event {
+        self.consumer_created(queue, spec)
+    }
+
+    #[deprecated(note = "renamed to `cancelled_by_broker`")]
+    pub fn lost_consumer(&self, queue: &str, spec: &ConsumerSpec) -> Event {
+        self.cancelled_by_broker(queue, spec)
+    }
+}
+
+impl ConsumerInfo<'_> {
+    #[deprecated(note = "renamed to `queue_deleted`")]
+    pub fn lost_queue(&self, settings: &QueueSettings, by: Option<&str>) -> Option<Event> {
+        self.queue_deleted(settings, by)
+    }
+}
+
+impl RedriveView {
+    #[deprecated(note = "renamed to `new`")]
+    pub fn begun(id: u64, wanted: Redrive, started: Timestamp) -> Self {
+        Self::new(id, wanted, started)
+    }
+}
+
+// Unreleased
+
+impl Queue {
+    #[deprecated(note = "renamed to `forget_commit_records`")]
+    pub fn forget_records(&mut self) {
+        self.forget_commit_records()
+    }
+
+    #[deprecated(note = "renamed to `flush_dead_letters`")]
+    pub fn flush_letters(&self, fx: &mut Effects) -> u64 {
+        self.flush_dead_letters(fx)
+    }
+}
+
+impl Topology {
+    #[deprecated(note = "renamed to `mark_queue_deleting`")]
+    pub fn doom_queue(&mut self, queue: QueueId, deletion: Command) -> bool {
+        self.mark_queue_deleting(queue, deletion)
+    }
+
+    #[deprecated(note = "renamed to `unmark_deleting_queues`")]
+    pub fn spare_queues(&mut self, is_void: impl Fn(QueueId, &Command) -> bool) -> Vec<QueueId> {
+        self.unmark_deleting_queues(is_void)
+    }
 }

@@ -25,13 +25,13 @@ pub struct Routable<'a> {
 impl<'a> Routable<'a> {
     /// A message without properties.
     #[must_use]
-    pub fn by_keys(routing_keys: &'a [&'a [u8]]) -> Self {
+    pub fn from_keys(routing_keys: &'a [&'a [u8]]) -> Self {
         Self { routing_keys, headers: None, properties: &[] }
     }
 
     /// A message that is in a block.
     #[must_use]
-    pub fn of_record(record: &Record<'a>, routing_keys: &'a [&'a [u8]]) -> Self {
+    pub fn from_record(record: &Record<'a>, routing_keys: &'a [&'a [u8]]) -> Self {
         let properties = record.properties();
         Self { routing_keys, headers: Properties::new(properties).headers(), properties }
     }
@@ -92,7 +92,7 @@ impl Routed {
     /// Whether another message to the same exchange with the same keys goes to the same queues, as
     /// long as the routing version stays the same.
     #[must_use]
-    pub fn by_key_alone(&self) -> bool {
+    pub fn depends_only_on_keys(&self) -> bool {
         self.by_key_alone
     }
 
@@ -104,7 +104,7 @@ impl Routed {
 
     /// Whether the message only waits, for an exchange to route it later: it has reached no queue yet.
     #[must_use]
-    pub fn only_waits(&self) -> bool {
+    pub fn is_only_delayed(&self) -> bool {
         self.n_held > 0 && self.n_held == self.queues.len()
     }
 

@@ -111,7 +111,7 @@ impl RangeSet {
     /// The longest stretch from the start of `range` that is wholly in the set or wholly outside
     /// it: its end, and whether it is inside.
     #[must_use]
-    pub fn stretch(&self, range: Range<u64>) -> (u64, bool) {
+    pub fn leading_run(&self, range: Range<u64>) -> (u64, bool) {
         if self.is_empty() {
             return (range.end, false);
         }
@@ -156,7 +156,7 @@ mod tests {
                 prop_assert!(ranges.windows(2).all(|pair| pair[0].end < pair[1].start));
                 for at in 0..75 {
                     prop_assert_eq!(set.contains(at), model.contains(&at));
-                    let (end, inside) = set.stretch(at..75);
+                    let (end, inside) = set.leading_run(at..75);
                     prop_assert!((at..end).all(|x| model.contains(&x) == inside));
                     prop_assert!(end == 75 || model.contains(&end) != inside);
                 }

@@ -146,7 +146,7 @@ impl DelayedRetry {
 
     /// Whether a message that came back waits.
     #[must_use]
-    pub fn is_for(&self, failed: bool) -> bool {
+    pub fn applies_to(&self, failed: bool) -> bool {
         match self.kind {
             RetryKind::All => true,
             RetryKind::Failed => failed,

@@ -1,6 +1,6 @@
 //! Everything durable that is not a message, and its transient part: vhosts, users, permissions,
 //! policies, limits, parameters, exchanges, queues, bindings. A deterministic state machine: it
-//! changes by commands alone ([`Topology::offer`], [`Topology::apply_agreed`]), and the same commands
+//! changes by commands alone ([`Topology::submit`], [`Topology::apply_committed`]), and the same commands
 //! give the same state.
 //!
 //! What is not durable (exclusive and non-durable queues, non-durable exchanges, their bindings)
@@ -164,7 +164,7 @@ impl Topology {
 
     /// Whether an id is one that a durable queue will have which is not declared here yet.
     #[must_use]
-    pub fn is_to_come(&self, queue: QueueId) -> bool {
+    pub fn is_future_queue_id(&self, queue: QueueId) -> bool {
         !queue.is_transient() && queue.0 >= self.ids.durable
     }
 

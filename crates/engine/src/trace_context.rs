@@ -38,9 +38,9 @@ fn hex(text: &str, digits: usize) -> Option<u128> {
 
 /// Which traces are followed: a share of them. It goes by the number of a trace, so that all nodes follow the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TraceShare(u64);
+pub struct TraceSampler(u64);
 
-impl TraceShare {
+impl TraceSampler {
     /// A part of all traces, from 0 to 1.
     #[must_use]
     pub fn new(part: f64) -> Self {
@@ -96,8 +96,10 @@ mod tests {
         let text = format!("00-{:032x}-{:016x}-01", u64::MAX / 4, 7);
         leveret_codec::TableWriter::new(&mut bytes).string(HEADER, text);
         let headers = Some(TableView::new(&bytes));
-        let taken = |part| TraceShare::new(part).context(headers).is_some();
+        let taken = |part| TraceSampler::new(part).context(headers).is_some();
         assert_eq!([0.0, 0.2, 0.3, 1.0].map(taken), [false, false, true, true]);
-        assert!(TraceShare::default().is_none() && TraceShare::new(1.0).context(None).is_none());
+        assert!(
+            TraceSampler::default().is_none() && TraceSampler::new(1.0).context(None).is_none()
+        );
     }
 }

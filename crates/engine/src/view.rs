@@ -5,24 +5,25 @@ mod admin;
 mod cluster;
 mod redrive;
 
-use crate::auth::{LogIn, LoginCounts, User};
+use crate::auth::{LoginCounts, LoginRequest, User};
 use crate::command::{Command, Outcome};
-use crate::dead_letter::Deaths;
+use crate::dead_letter::DeathCount;
 use crate::drops::DropTotal;
 use crate::error::{AuthError, BrokerError};
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId};
 use crate::queue::latency::Stage;
 use crate::queue::stats::{QueueCounts, QueueResidence, QueueStats};
+pub use crate::renamed::view::*;
 use crate::settings::QueueKind;
 use crate::time::Timestamp;
 use crate::topology::Topology;
 pub use admin::{
-    HandDelayed, HandGet, HandGot, HandPeek, HandPublish, HandPublished, HandRefused, HandSettle,
-    HandWaiting,
+    AdminAckMode, AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome,
+    DelayedMessageView, MessageSummary,
 };
 pub use cluster::{
-    Alone, Cluster, CopiesChange, CopiesView, CopyView, LeaderView, MemberState, MemberView,
-    NotChanged, Question, Told, Unanswered,
+    Cluster, LeaderView, MemberState, MemberView, PeerRequest, PeerRequestError, PeerResponse,
+    ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView, Standalone,
 };
 pub use leveret_codec::{Properties, PropertiesWriter, Table, Value};
 pub use redrive::{
@@ -41,12 +42,12 @@ pub trait Registry: Send + Sync {
     /// call the registry: publishers may wait for it.
     fn with_topology(&self, f: &mut dyn FnMut(&Topology));
     /// What a queue holds and counted; `None` if it is not led here or is gone.
-    fn queue_figures(&self, id: QueueId) -> Option<QueueFigures>;
+    fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics>;
     /// Where the messages of a queue are; `None` if it is not led here or is gone. Looks at all that the queue has in
     /// memory.
     fn queue_residence(&self, id: QueueId) -> Option<QueueResidence>;
     /// The messages that wait for their time in the queue of a delayed message exchange, soonest first, at most `n`.
-    fn delayed(&self, id: QueueId, n: usize) -> Vec<HandDelayed>;
+    fn delayed(&self, id: QueueId, n: usize) -> Vec<DelayedMessageView>;
     /// How many logins there were by each protocol, since the start or the last time they were forgotten.
     fn login_counts(&self) -> Vec<LoginCounts>;
     /// Client connections of this node, in no order.
@@ -67,7 +68,7 @@ pub trait Registry: Send + Sync {
     fn flows(&self) -> Vec<ChannelFlows>;
     /// How many messages died in the queues that this node leads, by type of queue, reason and strategy; and how many dead
     /// letters have arrived where that is waited for. Every case that there can be, those that never were as 0.
-    fn deaths(&self) -> Vec<Deaths>;
+    fn deaths(&self) -> Vec<DeathCount>;
     /// How many messages this node has dropped for good, for every cause.
     fn drops(&self) -> Vec<DropTotal> {
         Vec::new()
@@ -113,7 +114,7 @@ pub trait NodeView: Send + Sync {
         Vec::new()
     }
     /// How far this node has agreed on its topology; `None` where nothing is kept.
-    fn agreement(&self) -> Option<AgreementView> {
+    fn agreement(&self) -> Option<RaftView> {
         None
     }
     /// What the message store tells about itself; `None` where messages are in memory only.
@@ -124,7 +125,7 @@ pub trait NodeView: Send + Sync {
 
 /// How far a node has agreed on its topology: positions in the log of commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct AgreementView {
+pub struct RaftView {
     /// The term.
     pub term: u64,
     /// The last entry in the log.
@@ -176,12 +177,12 @@ pub struct Distribution {
 }
 
 /// Changes the broker on behalf of a person, whose rights the caller has checked.
-pub trait Propose: Send + Sync {
+pub trait Proposer: Send + Sync {
     /// Lets somebody in.
     ///
     /// # Errors
     /// Why not.
-    fn log_in(&self, login: &LogIn<'_>) -> Result<Arc<User>, AuthError>;
+    fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError>;
     /// Begins to count logins anew.
     fn forget_login_counts(&self);
     /// Applies a command; the answer comes when it holds.
@@ -191,7 +192,7 @@ pub trait Propose: Send + Sync {
         &'a self,
         vhost: &'a str,
         name: &'a str,
-        only: DeleteOnly,
+        only: DeleteConditions,
         user: &'a Arc<str>,
     ) -> BoxFuture<'a, Result<u64, BrokerError>>;
     /// Removes what is ready in a queue and returns how much that was.
@@ -204,12 +205,15 @@ pub trait Propose: Send + Sync {
     /// come or it is not there.
     fn cancel_delayed(&self, queue: QueueId, id: u64) -> bool;
     /// Publishes a message with a user's rights, and waits until queues have it.
-    fn publish(&self, message: HandPublish) -> BoxFuture<'_, Result<HandPublished, HandRefused>>;
+    fn publish(
+        &self,
+        message: AdminPublish,
+    ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>>;
     /// Gets messages with a user's rights.
-    fn get(&self, wanted: HandGet) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>>;
+    fn get(&self, wanted: AdminGet) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>>;
     /// Looks at messages of a queue that this node leads, and leaves them as they are. The caller has made sure that the
     /// person may do that.
-    fn peek(&self, wanted: HandPeek) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>>;
+    fn peek(&self, wanted: AdminPeek) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>>;
     /// Puts messages into a queue past every exchange, and waits until it has them all. The caller has made sure that
     /// the person may do that.
     fn put<'a>(
@@ -217,7 +221,7 @@ pub trait Propose: Send + Sync {
         vhost: &'a str,
         queue: &'a str,
         messages: Vec<PutMessage>,
-    ) -> BoxFuture<'a, Result<(), HandRefused>>;
+    ) -> BoxFuture<'a, Result<(), AdminError>>;
     /// Bytes of the largest message body that the broker accepts; 0 if that is not known.
     fn message_bytes_max(&self) -> usize {
         0
@@ -236,7 +240,7 @@ pub trait Propose: Send + Sync {
 
 /// Conditions of a delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DeleteOnly {
+pub struct DeleteConditions {
     /// Only without consumers.
     pub if_unused: bool,
     /// Only without ready messages.
@@ -245,7 +249,7 @@ pub struct DeleteOnly {
 
 /// What a queue holds and counted.
 #[derive(Clone, Debug, Default)]
-pub struct QueueFigures {
+pub struct QueueMetrics {
     /// What it holds now.
     pub counts: QueueCounts,
     /// What happened in it.

@@ -1,5 +1,5 @@
 //! Numbers and byte strings as the disk keeps them: written compactly, read strictly. Whatever the
-//! bytes are, reading ends with a value or a [`Damaged`], never with a panic or a large allocation.
+//! bytes are, reading ends with a value or a [`Corrupt`], never with a panic or a large allocation.
 
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -8,7 +8,7 @@ use thiserror::Error;
 /// Stored bytes that cannot have been written by this program: the disk's fault, or ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("stored bytes are damaged at offset {at}: {what}")]
-pub struct Damaged {
+pub struct Corrupt {
     /// What is wrong with them.
     pub what: &'static str,
     /// Where, in bytes from the start.
@@ -53,11 +53,11 @@ impl<'a> Reader<'a> {
     }
 
     /// The error that something is wrong here.
-    pub(crate) fn damaged(&self, what: &'static str) -> Damaged {
-        Damaged { what, at: self.position() }
+    pub(crate) fn damaged(&self, what: &'static str) -> Corrupt {
+        Corrupt { what, at: self.position() }
     }
 
-    pub(crate) fn byte(&mut self) -> Result<u8, Damaged> {
+    pub(crate) fn byte(&mut self) -> Result<u8, Corrupt> {
         let (first, rest) =
             self.rest.split_first().ok_or_else(|| self.damaged("a byte is missing"))?;
         self.rest = rest;
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A number as [`put_varint`] writes it, and only so: not longer than it has to be.
-    pub(crate) fn varint(&mut self) -> Result<u64, Damaged> {
+    pub(crate) fn varint(&mut self) -> Result<u64, Corrupt> {
         let mut value = 0;
         for shift in (0..u64::BITS).step_by(7) {
             let byte = self.byte()?;
@@ -82,19 +82,19 @@ impl<'a> Reader<'a> {
     }
 
     /// A number that fits 32 bits.
-    pub(crate) fn varint_u32(&mut self) -> Result<u32, Damaged> {
+    pub(crate) fn varint_u32(&mut self) -> Result<u32, Corrupt> {
         let value = self.varint()?;
         u32::try_from(value).map_err(|_| self.damaged("a number is too large"))
     }
 
     /// How many items follow, each of at least `item` bytes.
-    pub(crate) fn count(&mut self, item: usize) -> Result<usize, Damaged> {
+    pub(crate) fn count(&mut self, item: usize) -> Result<usize, Corrupt> {
         let n = usize::try_from(self.varint()?).ok();
         n.filter(|n| n.saturating_mul(item) <= self.rest.len())
             .ok_or_else(|| self.damaged("more items are announced than there can be"))
     }
 
-    pub(crate) fn take(&mut self, n: usize) -> Result<&'a [u8], Damaged> {
+    pub(crate) fn take(&mut self, n: usize) -> Result<&'a [u8], Corrupt> {
         let (front, rest) = self
             .rest
             .split_at_checked(n)
@@ -104,19 +104,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Like [`Self::take`], to be kept.
-    pub(crate) fn take_bytes(&mut self, n: usize) -> Result<Bytes, Damaged> {
+    pub(crate) fn take_bytes(&mut self, n: usize) -> Result<Bytes, Corrupt> {
         let whole = self.whole;
         let bytes = self.take(n)?;
         Ok(whole.map_or_else(|| Bytes::copy_from_slice(bytes), |whole| whole.slice_ref(bytes)))
     }
 
     /// Whether the bytes begin with a version that this program knows.
-    pub(crate) fn version(&mut self, known: u8) -> Result<(), Damaged> {
+    pub(crate) fn version(&mut self, known: u8) -> Result<(), Corrupt> {
         self.version_of(known..=known).map(|_| ())
     }
 
     /// The version with which the bytes begin, one of several that this program knows.
-    pub(crate) fn version_of(&mut self, known: RangeInclusive<u8>) -> Result<u8, Damaged> {
+    pub(crate) fn version_of(&mut self, known: RangeInclusive<u8>) -> Result<u8, Corrupt> {
         let version = self.byte()?;
         let is_known = known.contains(&version);
         is_known.then_some(version).ok_or_else(|| self.damaged("the format version is unknown"))

@@ -28,7 +28,7 @@ struct Scope {
 
 impl Grant {
     /// What these scopes allow, and the tags they give. Those that mean nothing here are left out.
-    pub fn of<'a>(
+    pub fn from_scopes<'a>(
         scopes: impl IntoIterator<Item = &'a str>,
         expires_at: Option<Timestamp>,
     ) -> (Self, Vec<Arc<str>>) {
@@ -45,7 +45,7 @@ impl Grant {
         (grant, tags)
     }
 
-    /// Its scopes and those that gave tags, with spaces between them. [`Grant::of`] makes the same of them.
+    /// Its scopes and those that gave tags, with spaces between them. [`Grant::from_scopes`] makes the same of them.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
@@ -53,7 +53,7 @@ impl Grant {
 
     /// Whether it opens the vhost: any scope for it does.
     #[must_use]
-    pub fn enters(&self, vhost: &str) -> bool {
+    pub fn allows_vhost(&self, vhost: &str) -> bool {
         self.scopes.iter().any(|scope| scope.vhost.matches(vhost))
     }
 
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     fn grant(scopes: &[&str]) -> Grant {
-        Grant::of(scopes.iter().copied(), None).0
+        Grant::from_scopes(scopes.iter().copied(), None).0
     }
 
     #[test]
@@ -151,7 +151,7 @@ mod tests {
                 "{permission} {vhost} {name}"
             );
         }
-        assert!(grant.enters("anything"), "by the second scope");
+        assert!(grant.allows_vhost("anything"), "by the second scope");
     }
 
     #[test]
@@ -167,11 +167,14 @@ mod tests {
     fn tags_are_scopes_too_and_what_means_nothing_is_left_out() {
         let scopes =
             ["tag:administrator", "openid", "read:novhost", "delete:a/b", "tag:monitoring"];
-        let (grant, tags) = Grant::of(scopes, Some(Timestamp(5)));
+        let (grant, tags) = Grant::from_scopes(scopes, Some(Timestamp(5)));
         assert_eq!(tags, ["administrator".into(), "monitoring".into()]);
-        assert!(!grant.enters("/"));
+        assert!(!grant.allows_vhost("/"));
         assert_eq!(grant.expires_at, Some(Timestamp(5)));
-        assert_eq!(Grant::of(grant.text().split_whitespace(), grant.expires_at), (grant, tags));
+        assert_eq!(
+            Grant::from_scopes(grant.text().split_whitespace(), grant.expires_at),
+            (grant, tags)
+        );
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub enum LoginProtocol {
 
 /// What proves a name.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum LoginProof<'a> {
+pub enum Credentials<'a> {
     /// A password.
     Password(&'a [u8]),
     /// A certificate that was verified before.
@@ -21,7 +21,7 @@ pub enum LoginProof<'a> {
 }
 
 /// Passwords are never shown, whoever prints a login.
-impl fmt::Debug for LoginProof<'_> {
+impl fmt::Debug for Credentials<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Password(_) => "Password(***)",
@@ -32,13 +32,13 @@ impl fmt::Debug for LoginProof<'_> {
 
 /// Somebody who says a name and proves it.
 #[derive(Clone, Copy, Debug)]
-pub struct LogIn<'a> {
+pub struct LoginRequest<'a> {
     /// By which protocol.
     pub protocol: LoginProtocol,
     /// The name.
     pub user: &'a str,
     /// What proves it.
-    pub proof: LoginProof<'a>,
+    pub proof: Credentials<'a>,
     /// The address that it comes from, without a port.
     pub address: &'a str,
     /// Whether that is this machine.

@@ -4,7 +4,7 @@ use super::User;
 use crate::time::Timestamp;
 
 /// Reads bearer tokens. Whoever implements it has the keys.
-pub trait Tokens: Send + Sync {
+pub trait TokenValidator: Send + Sync {
     /// The user that a token stands for.
     ///
     /// # Errors

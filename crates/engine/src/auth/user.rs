@@ -52,7 +52,7 @@ impl User {
 
     /// Somebody who logged in with a token.
     #[must_use]
-    pub fn of_token(name: Arc<str>, tags: Vec<Arc<str>>, grant: Grant) -> Self {
+    pub fn from_token(name: Arc<str>, tags: Vec<Arc<str>>, grant: Grant) -> Self {
         let (max_connections, max_channels) = (None, None);
         let (operator, grant) = (false, Some(Arc::new(grant)));
         Self { name, password: None, tags, max_connections, max_channels, operator, grant }

@@ -9,7 +9,7 @@
 
 use super::{Block, IndexEntry};
 use crate::record::{HEAD, Record};
-use crate::wire::{Damaged, Reader, put_varint};
+use crate::wire::{Corrupt, Reader, put_varint};
 use std::ops::Range;
 
 /// How many positions without a message a stored run may have. They cost memory when it is read.
@@ -27,8 +27,8 @@ impl Block {
     /// The block that [`Self::pack`] made bytes of.
     ///
     /// # Errors
-    /// [`Damaged`] when they are no bytes of a block.
-    pub fn unpack(bytes: &[u8]) -> Result<Self, Damaged> {
+    /// [`Corrupt`] when they are no bytes of a block.
+    pub fn unpack(bytes: &[u8]) -> Result<Self, Corrupt> {
         let mut reader = Reader::new(bytes);
         let block = Self::read_run(&mut reader)?;
         if block.is_empty() || block.holes() > 0 {
@@ -72,7 +72,7 @@ impl Block {
     }
 
     /// Reads what [`Self::write_run`] wrote. A position without a message becomes a hole.
-    pub(crate) fn read_run(reader: &mut Reader<'_>) -> Result<Self, Damaged> {
+    pub(crate) fn read_run(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
         Self::read_records(reader, None)
     }
 
@@ -80,7 +80,7 @@ impl Block {
     pub(crate) fn read_records(
         reader: &mut Reader<'_>,
         mut bodies: Option<&mut Reader<'_>>,
-    ) -> Result<Self, Damaged> {
+    ) -> Result<Self, Corrupt> {
         let n = reader.varint()?;
         let n_parts = reader.count(2)?;
         let mut parts = Vec::with_capacity(n_parts);
@@ -131,7 +131,7 @@ impl Block {
         records: &'a [u8],
         n: u64,
         bodies: &mut Reader<'_>,
-    ) -> Result<&'a [u8], Damaged> {
+    ) -> Result<&'a [u8], Corrupt> {
         let base = self.bytes.len();
         let mut at = 0;
         let mut shared = Vec::new();

@@ -95,6 +95,6 @@ pub enum Change {
     ExchangeRemoved(Arc<Exchange>),
     /// An exchange that another policy applies to now.
     ExchangeChanged(Arc<Exchange>),
-    /// A durable auto-delete exchange that has lost its last binding: [`Change::consequence`].
+    /// A durable auto-delete exchange that has lost its last binding: [`Change::follow_up_command`].
     ExchangeUnused(Arc<Exchange>),
 }

@@ -11,13 +11,15 @@ use crate::topology::{INTERNAL_USER, Topology, Vhost};
 use leveret_codec::{Table, TableWriter};
 use std::sync::Arc;
 
+pub use crate::renamed::changes::*;
+
 /// What RabbitMQ sets while it deletes an exchange.
 // rabbitmq: rabbit_exchange:delete
 const DELETING: &str = "exchange-delete-in-progress";
 
 /// A command that was applied, and all that its events tell besides.
 #[derive(Clone, Copy, Debug)]
-pub struct Deed<'a> {
+pub struct AppliedCommand<'a> {
     /// The command.
     pub command: &'a Command,
     /// What came of it.
@@ -28,11 +30,11 @@ pub struct Deed<'a> {
     pub node: &'a str,
 }
 
-impl Deed<'_> {
+impl AppliedCommand<'_> {
     /// The events, in their order.
     #[must_use]
     pub fn events(&self) -> Vec<Event> {
-        let command = self.command.deed();
+        let command = self.command.inner();
         let mut events = Vec::new();
         let deleting = match command {
             Command::DeleteExchange { vhost, name, .. } if !self.applied.changes.is_empty() => {
@@ -74,7 +76,7 @@ impl Deed<'_> {
 
     /// An event of what follows from what the user did: some of that the broker does itself.
     fn consequence(&self, key: &'static str, fill: impl FnOnce(&mut TableWriter<'_>)) -> Event {
-        match self.command.deed() {
+        match self.command.inner() {
             Command::DeleteQueue { .. } | Command::DeleteOwned { .. } => {
                 event_by(INTERNAL_USER, key, fill)
             }
@@ -92,7 +94,7 @@ impl Deed<'_> {
                     put_names(headers, &queue.vhost, &queue.name);
                     headers.string("type", queue.kind.module());
                 };
-                match self.command.deed() {
+                match self.command.inner() {
                     Command::DeleteOwned { .. } => self.consequence("queue.deleted", fill),
                     _ => self.event("queue.deleted", fill),
                 }
@@ -121,7 +123,7 @@ impl Deed<'_> {
                 self.event("user.deleted", |headers| headers.string("name", name.as_bytes()))
             }
             Change::PermissionChanged { user, vhost }
-                if matches!(self.command.deed(), Command::DeleteVhost { .. }) =>
+                if matches!(self.command.inner(), Command::DeleteVhost { .. }) =>
             {
                 self.event("permission.deleted", |headers| {
                     definitions::put_user(headers, user, vhost)
@@ -198,7 +200,7 @@ fn put_queue(headers: &mut TableWriter<'_>, queue: &QueueMeta, node: &str) {
     headers.string("type", queue.kind.module());
     headers.bool("durable", queue.durable);
     headers.bool("auto_delete", queue.auto_delete);
-    put_sorted(headers, queue.shown_arguments());
+    put_sorted(headers, queue.display_arguments());
     if queue.kind != QueueKind::Stream {
         headers.bool("exclusive", queue.exclusive_owner.is_some());
     }

@@ -11,9 +11,11 @@ use crate::topology::INTERNAL_USER;
 use leveret_codec::{Table, TableWriter, ValueView};
 use std::net::IpAddr;
 
+pub use crate::renamed::clients::*;
+
 /// A client, as events show it.
 #[derive(Clone, Copy, Debug)]
-pub struct ClientFacts<'a> {
+pub struct ClientInfo<'a> {
     /// The connection.
     pub id: ConnectionId,
     /// Its address and port.
@@ -42,7 +44,7 @@ pub struct ClientFacts<'a> {
     pub node: &'a str,
 }
 
-impl ClientFacts<'_> {
+impl ClientInfo<'_> {
     /// The name of the connection.
     #[must_use]
     pub fn name(&self) -> String {
@@ -159,7 +161,7 @@ impl ClientFacts<'_> {
 
     /// It consumes from a queue.
     #[must_use]
-    pub fn consumes(&self, queue: &str, spec: &ConsumerSpec) -> Event {
+    pub fn consumer_created(&self, queue: &str, spec: &ConsumerSpec) -> Event {
         Event::new("consumer.created", |headers| {
             self.consumer(queue, spec).put(headers);
             self.put_actor(headers);
@@ -187,18 +189,18 @@ impl ClientFacts<'_> {
 
     /// The broker has cancelled its consumer, as its channel tells of that.
     #[must_use]
-    pub fn lost_consumer(&self, queue: &str, spec: &ConsumerSpec) -> Event {
+    pub fn cancelled_by_broker(&self, queue: &str, spec: &ConsumerSpec) -> Event {
         self.consumer(queue, spec).deleted(None)
     }
 
-    fn consumer<'c>(&'c self, queue: &'c str, spec: &'c ConsumerSpec) -> ConsumerFacts<'c> {
-        ConsumerFacts { node: self.node, vhost: self.vhost, queue, spec }
+    fn consumer<'c>(&'c self, queue: &'c str, spec: &'c ConsumerSpec) -> ConsumerInfo<'c> {
+        ConsumerInfo { node: self.node, vhost: self.vhost, queue, spec }
     }
 }
 
 /// A consumer, as events show it.
 #[derive(Clone, Copy, Debug)]
-pub struct ConsumerFacts<'a> {
+pub struct ConsumerInfo<'a> {
     /// The node that its client is connected to.
     pub node: &'a str,
     /// The vhost of its queue.
@@ -209,11 +211,11 @@ pub struct ConsumerFacts<'a> {
     pub spec: &'a ConsumerSpec,
 }
 
-impl ConsumerFacts<'_> {
+impl ConsumerInfo<'_> {
     /// What its queue tells when that is deleted by somebody; `None` is the broker itself.
     // rabbitmq: only a classic queue tells of it, besides the channel
     #[must_use]
-    pub fn lost_queue(&self, settings: &QueueSettings, by: Option<&str>) -> Option<Event> {
+    pub fn queue_deleted(&self, settings: &QueueSettings, by: Option<&str>) -> Option<Event> {
         (!settings.quorum_consumers && settings.stream.is_none())
             .then(|| self.deleted(Some(by.unwrap_or(INTERNAL_USER))))
     }

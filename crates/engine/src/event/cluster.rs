@@ -3,9 +3,11 @@
 use super::Event;
 use std::sync::Arc;
 
+pub use crate::renamed::cluster::*;
+
 /// One thing that happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterNotice {
+pub struct ClusterEventInfo {
     /// What.
     pub event: ClusterEvent,
     /// The node it is about.
@@ -87,7 +89,7 @@ impl ClusterEvent {
 
     /// Whether somebody should look.
     #[must_use]
-    pub fn is_trouble(self) -> bool {
+    pub fn is_warning(self) -> bool {
         matches!(
             self,
             Self::NodeDown
@@ -101,7 +103,7 @@ impl ClusterEvent {
     }
 }
 
-impl ClusterNotice {
+impl ClusterEventInfo {
     /// The message that tells of it.
     #[must_use]
     pub fn event(&self) -> Event {

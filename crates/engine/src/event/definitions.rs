@@ -2,14 +2,14 @@
 // rabbitmq: event exchange plugin
 
 use super::Event;
-use super::changes::{Deed, put_names, put_vhost};
+use super::changes::{AppliedCommand, put_names, put_vhost};
 use crate::command::{Command, Outcome, PolicySpec, UserLimit};
 use crate::parameter::ParameterValue;
 use crate::queue_meta::QueueMeta;
 use leveret_codec::{TableWriter, ValueView};
 use std::sync::Arc;
 
-impl Deed<'_> {
+impl AppliedCommand<'_> {
     /// Told by the command, since there is little to act on.
     pub(super) fn of_records(&self, command: &Command, events: &mut Vec<Event>) {
         match command {
@@ -145,7 +145,7 @@ impl Deed<'_> {
             put_names(headers, &queue.vhost, &queue.name);
             headers.string("type", queue.kind.module());
         };
-        match self.command.deed() {
+        match self.command.inner() {
             Command::PutPolicy(spec) | Command::PutOperatorPolicy(spec) => {
                 Some(self.event("queue.policy.updated", |headers| {
                     fill(headers);

@@ -1,12 +1,12 @@
 //! What notices say.
 
-use super::changes::Deed;
+use super::changes::AppliedCommand;
 use super::*;
 use crate::command::{BindingSpec, Command, Destination, QueueDeclare, VhostSpec};
 use crate::topology::{Topology, TopologyConfig};
 use leveret_codec::{Properties, Table, TableView, ValueView};
 
-fn headers(notice: &Notice) -> Vec<(String, String)> {
+fn headers(notice: &EventMessage) -> Vec<(String, String)> {
     let record = notice.block.record(0);
     let headers = Properties::new(record.properties()).headers().unwrap();
     headers
@@ -42,8 +42,9 @@ fn show(value: ValueView<'_>) -> String {
 
 fn told(topology: &mut Topology, command: &Command) -> Vec<(String, Vec<(String, String)>)> {
     let applied = topology.apply(command, Timestamp(0)).unwrap();
-    let deed = Deed { command, applied: &applied, topology, node: "rabbit@a" };
-    let notices = deed.events().into_iter().filter_map(|event| event.notice(Timestamp(5_500)));
+    let deed = AppliedCommand { command, applied: &applied, topology, node: "rabbit@a" };
+    let notices =
+        deed.events().into_iter().filter_map(|event| event.into_message(Timestamp(5_500)));
     notices.map(|notice| (text(&notice.key), headers(&notice))).collect()
 }
 
@@ -63,9 +64,10 @@ fn events_have_a_time_and_no_body() {
     let mut topology = with_vhost();
     let command = Command::DeleteVhost { name: "v".into() };
     let applied = topology.apply(&command, Timestamp(0)).unwrap();
-    let deed = Deed { command: &command, applied: &applied, topology: &topology, node: "n" };
+    let deed =
+        AppliedCommand { command: &command, applied: &applied, topology: &topology, node: "n" };
     let event = deed.events().into_iter().nth_back(1).unwrap();
-    let notice = event.notice(Timestamp(5_500)).unwrap();
+    let notice = event.into_message(Timestamp(5_500)).unwrap();
     assert_eq!(notice.key, b"vhost.deleted");
     let expected =
         [("name", "v"), ("user_who_performed_action", "rmq-internal"), ("timestamp_in_ms", "5500")];

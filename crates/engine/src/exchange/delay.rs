@@ -14,6 +14,8 @@ use leveret_codec::Properties;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
+pub use crate::renamed::delay::*;
+
 pub(crate) use header::delay_of;
 
 /// What the name of such a queue begins with; the name of its exchange follows.
@@ -31,9 +33,9 @@ pub(crate) fn exchange_of(queue: &str) -> Option<&str> {
 }
 
 /// A message whose time has come. Its queue keeps it until it is told by
-/// [`Queue::letter_answered`](crate::queue::Queue::letter_answered) that its targets have it.
+/// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter) that its targets have it.
 #[derive(Clone, Debug)]
-pub struct Due {
+pub struct DueMessage {
     /// Where it is.
     pub block: Arc<Block>,
     /// Its record.
@@ -48,7 +50,7 @@ pub struct Due {
     pub exchange: Arc<str>,
 }
 
-impl Due {
+impl DueMessage {
     fn record(&self) -> Record<'_> {
         self.block.record(self.record)
     }

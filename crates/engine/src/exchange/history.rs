@@ -3,7 +3,7 @@
 //! starts again. RabbitMQ has kept them over a restart since 4.3.
 // rabbitmq: x-recent-history
 
-use super::retained::{Kept, published};
+use super::retained::{RetainedMessage, published};
 use crate::block::Block;
 use crate::limits::HISTORY_BYTES_MAX;
 use crate::time::Timestamp;
@@ -46,7 +46,7 @@ fn length(arguments: &Table) -> usize {
 pub struct History {
     length: usize,
     /// Oldest first.
-    messages: VecDeque<Kept>,
+    messages: VecDeque<RetainedMessage>,
     bytes: usize,
 }
 
@@ -62,7 +62,7 @@ impl History {
 
     /// Keeps a message; the oldest go where there are too many or too large ones.
     pub(super) fn keep(&mut self, block: Block, now: Timestamp) {
-        let Some(kept) = Kept::new(block, now) else { return };
+        let Some(kept) = RetainedMessage::new(block, now) else { return };
         self.bytes += kept.memory();
         self.messages.push_back(kept);
         while (self.messages.len() > self.length || self.bytes > HISTORY_BYTES_MAX)
@@ -80,7 +80,7 @@ impl History {
     }
 
     /// The messages, oldest first.
-    pub fn messages(&self) -> impl Iterator<Item = &Kept> {
+    pub fn messages(&self) -> impl Iterator<Item = &RetainedMessage> {
         self.messages.iter()
     }
 
@@ -121,7 +121,7 @@ mod tests {
             history.keep(block(&[n]), Timestamp(1000));
         }
         assert_eq!(bodies(&history), [[7], [8], [9]]);
-        let bytes: usize = history.messages().map(Kept::memory).sum();
+        let bytes: usize = history.messages().map(RetainedMessage::memory).sum();
         assert_eq!(history.bytes(), bytes);
         let mut usual = History::new(&Table::new());
         (0..30).for_each(|n| usual.keep(block(&[n]), Timestamp(1000)));
@@ -146,7 +146,7 @@ mod tests {
         let mut history = History::new(&Table::new());
         history.keep(block(b"a"), Timestamp(1000));
         let kept = history.messages().next().unwrap();
-        assert_eq!(kept.renewed(Timestamp(9000)).expires_at(0), Some(Timestamp(9500)));
+        assert_eq!(kept.to_replay_block(Timestamp(9000)).expires_at(0), Some(Timestamp(9500)));
         assert_eq!(kept.routing_keys().as_slice(), [b"k"]);
     }
 

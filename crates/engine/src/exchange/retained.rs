@@ -25,13 +25,13 @@ pub(super) fn published(message: &Record<'_>, properties: &[u8], now: Timestamp)
 
 /// A message and when it was published.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct RetainedMessage {
     /// One record.
     block: Arc<Block>,
     at: Timestamp,
 }
 
-impl Kept {
+impl RetainedMessage {
     /// Keeps the one record of `block`; `None` if there is none.
     pub(super) fn new(block: Block, at: Timestamp) -> Option<Self> {
         (!block.is_empty()).then(|| Self { block: Arc::new(block), at })
@@ -69,7 +69,7 @@ impl Kept {
 
     /// The record to be published now.
     #[must_use]
-    pub fn renewed(&self, now: Timestamp) -> Block {
+    pub fn to_replay_block(&self, now: Timestamp) -> Block {
         let mut block = Block::clone(&self.block);
         let expires_at = self.expires_at(now);
         if expires_at.is_some() {

@@ -12,7 +12,7 @@ use leveret_codec::{Properties, Table};
 
 /// What such an exchange says to a message that is being routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Passage {
+pub enum RouteDecision {
     /// It goes to the exchange's destinations.
     Route,
     /// It goes to the exchange's destinations, and into the exchange's own queue.
@@ -62,7 +62,7 @@ impl ExchangeState {
     }
 
     /// The deduplication key that decides whether a message passes now, if there is one. A node
-    /// claims it through [`Self::seen_mut`] and does not call [`Self::pass`].
+    /// claims it through [`Self::seen_mut`] and does not call [`Self::admit`].
     #[must_use]
     pub fn candidate(&self, properties: &[u8], now: Timestamp) -> Option<Candidate> {
         let (seen, headers) = (self.seen.as_ref()?, Properties::new(properties).headers());
@@ -72,30 +72,30 @@ impl ExchangeState {
 
     /// Lets a message pass, or not. `keep` makes the one record of the message, should it be kept.
     /// A deduplication key is remembered at once, whatever becomes of the message.
-    pub fn pass(
+    pub fn admit(
         &mut self,
         properties: &[u8],
         now: Timestamp,
         keep: impl FnOnce() -> Block,
-    ) -> Passage {
+    ) -> RouteDecision {
         let headers = Properties::new(properties).headers();
         if self.delays && delay_of(headers).is_some() {
-            return Passage::Held;
+            return RouteDecision::Held;
         }
         if let Some(seen) = &mut self.seen
             && seen.is_duplicate(headers, now)
         {
-            return Passage::Duplicate;
+            return RouteDecision::Duplicate;
         }
         if let Some(history) = &mut self.history
             && History::wants(headers)
         {
             history.keep(keep(), now);
             if self.stored {
-                return Passage::Kept;
+                return RouteDecision::Kept;
             }
         }
-        Passage::Route
+        RouteDecision::Route
     }
 
     /// The last messages, where the exchange has a history.

@@ -17,7 +17,7 @@ impl Queue {
     /// Whether messages come faster than consumers finish them, while they do finish some. A queue that nobody takes
     /// from is not pressed: it is there to hold messages.
     #[must_use]
-    pub fn is_pressed(&mut self, now: Timestamp) -> bool {
+    pub fn needs_backpressure(&mut self, now: Timestamp) -> bool {
         let (is_long, finished) = if self.is_stream() {
             (self.readers_lag(PRESSED_RECORDS, PRESSED_BYTES), self.stats.delivered)
         } else {

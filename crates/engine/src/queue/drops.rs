@@ -1,6 +1,6 @@
 //! Reports the messages that a queue drops for good, through [`Effects::dropped`].
 
-use super::effects::{ConfirmRun, Outcome, answers, n_unconfirmed};
+use super::effects::{ConfirmOutcome, ConfirmRun, confirms_for, n_unconfirmed};
 use super::storage::ops::DropReason;
 use super::{Effects, Queue};
 use crate::drops::{DropCause, Dropped};
@@ -40,6 +40,6 @@ impl Queue {
         fx: &mut Effects,
     ) {
         self.report_drop(DropCause::Refused, n_unconfirmed(confirms, records.clone()), fx);
-        fx.settled.extend(answers(confirms, records, Outcome::Rejected));
+        fx.settled.extend(confirms_for(confirms, records, ConfirmOutcome::Rejected));
     }
 }

@@ -2,20 +2,22 @@
 //! deliveries, wake-ups. Plain values; nothing here decides anything.
 
 use crate::block::Block;
-use crate::dead_letter::{DeadLetter, Deaths};
+use crate::dead_letter::{DeadLetter, DeathCount};
 use crate::drops::Dropped;
-use crate::exchange::delay::Due;
+use crate::exchange::delay::DueMessage;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, Seq};
-use crate::queue::latency::Timed;
+use crate::queue::latency::LatencySample;
 use crate::queue::storage::checkpoint::ChunkId;
-use crate::queue::storage::ops::{LoggedOp, Returns};
+use crate::queue::storage::ops::{LoggedOp, ReturnCounts};
 use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use crate::renamed::effects::*;
+
 /// A batch of messages for one queue, in the order of their publishing.
 #[derive(Debug, Default)]
-pub struct Incoming {
+pub struct PublishBatch {
     /// The messages.
     pub block: Block,
     /// Which of them are to be confirmed.
@@ -38,7 +40,7 @@ pub struct ConfirmRun {
 
 /// The queue's answer for `n` messages of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settled {
+pub struct Confirm {
     /// Whose messages.
     pub channel: ChannelKey,
     /// The publish sequence number of the first.
@@ -46,12 +48,12 @@ pub struct Settled {
     /// How many.
     pub n: u32,
     /// What became of them.
-    pub outcome: Outcome,
+    pub outcome: ConfirmOutcome,
 }
 
 /// Whether a queue took a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ConfirmOutcome {
     /// The queue holds it as safely as it promises to.
     Accepted,
     /// The queue refused it.
@@ -59,15 +61,15 @@ pub enum Outcome {
 }
 
 /// The answer to whoever wants one for a range of records.
-pub fn answers(
+pub fn confirms_for(
     confirms: &[ConfirmRun],
     records: Range<u32>,
-    outcome: Outcome,
-) -> impl Iterator<Item = Settled> + '_ {
+    outcome: ConfirmOutcome,
+) -> impl Iterator<Item = Confirm> + '_ {
     confirms.iter().filter_map(move |run| {
         let start = run.first_record.max(records.start);
         let end = (run.first_record + run.n).min(records.end);
-        (start < end).then(|| Settled {
+        (start < end).then(|| Confirm {
             channel: run.channel,
             first_tag: run.first_tag + u64::from(start - run.first_record),
             n: end - start,
@@ -80,7 +82,8 @@ pub fn answers(
 #[must_use]
 pub fn n_unconfirmed(confirms: &[ConfirmRun], records: Range<u32>) -> u64 {
     let n_records = records.len() as u64;
-    let answered = answers(confirms, records, Outcome::Rejected).map(|it| u64::from(it.n));
+    let answered =
+        confirms_for(confirms, records, ConfirmOutcome::Rejected).map(|it| u64::from(it.n));
     n_records.saturating_sub(answered.sum())
 }
 
@@ -101,7 +104,7 @@ pub struct Delivery {
     /// [`crate::record::Record::redelivered`].
     pub redelivered: bool,
     /// How often each of them came back, if the queue counts that.
-    pub returns: Returns,
+    pub returns: ReturnCounts,
     /// Whether they stay where they are, and each is told its offset: the index of its position.
     pub from_stream: bool,
 }
@@ -152,25 +155,25 @@ pub struct Effects {
     /// Consumers that have something to take and do not know it yet.
     pub wake: SmallVec<[(ConnectionId, ConsumerId); 4]>,
     /// Answers to publishers.
-    pub settled: Vec<Settled>,
+    pub settled: Vec<Confirm>,
     /// Messages to publish to a dead-letter exchange, in this order.
     pub dead_letters: Vec<DeadLetter>,
     /// Messages that waited for their time, to be routed by their exchange, in this order.
-    pub due: Vec<Due>,
+    pub due: Vec<DueMessage>,
     /// Consumers that the queue cancelled.
     pub cancelled: Vec<(ConnectionId, ChannelKey, ConsumerId)>,
     /// Ops to store and to replicate, if the queue keeps a log.
     pub ops: Vec<LoggedOp>,
-    /// Chunks to read, for [`Queue::loaded`](crate::queue::Queue::loaded). None is asked for twice.
+    /// Chunks to read, for [`Queue::chunk_loaded`](crate::queue::Queue::chunk_loaded). None is asked for twice.
     pub loads: Vec<ChunkId>,
     /// The queue is to be deleted. Said again on every tick until it is.
     pub delete: Option<DeleteCause>,
     /// An empty block whose memory is free to be used for the next batch.
     pub spare: Option<Block>,
     /// How long a message took, to be counted.
-    pub timed: Option<Timed>,
+    pub timed: Option<LatencySample>,
     /// Who died, to be counted.
-    pub deaths: SmallVec<[Deaths; 1]>,
+    pub deaths: SmallVec<[DeathCount; 1]>,
     /// Messages dropped for good, to be counted and logged.
     pub dropped: Vec<Dropped>,
 }

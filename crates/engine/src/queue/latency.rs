@@ -6,6 +6,8 @@ use super::Effects;
 use crate::ids::{Seq, SeqRange};
 use crate::time::Timestamp;
 
+pub use crate::renamed::latency::*;
+
 /// A part of the way of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
@@ -17,7 +19,7 @@ pub enum Stage {
 
 /// How long messages took for a stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timed {
+pub struct LatencySample {
     /// Which.
     pub stage: Stage,
     /// Milliseconds.
@@ -59,14 +61,15 @@ impl Followed {
         if let Some((seq, Stage::Queue, since)) = self.among(range) {
             self.n = handed_out - std::mem::replace(&mut self.handed_out, handed_out);
             self.at = Some((seq, Stage::Consumer, now));
-            fx.timed = Some(Timed { stage: Stage::Queue, ms: now.since(since), n: self.n });
+            fx.timed = Some(LatencySample { stage: Stage::Queue, ms: now.since(since), n: self.n });
         }
     }
 
     /// Messages were acknowledged.
     pub(super) fn acked(&self, range: SeqRange, now: Timestamp, fx: &mut Effects) {
         if let Some((_, Stage::Consumer, since)) = self.among(range) {
-            fx.timed = Some(Timed { stage: Stage::Consumer, ms: now.since(since), n: self.n });
+            fx.timed =
+                Some(LatencySample { stage: Stage::Consumer, ms: now.since(since), n: self.n });
         }
     }
 

@@ -1,9 +1,9 @@
 //! Messages come in: TTL, limits, priorities, and the answers to publishers. Hot path.
 
-use super::effects::{ConfirmRun, Incoming, answers};
+use super::effects::{ConfirmRun, PublishBatch, confirms_for};
 use super::features::expiry::{expired_by, first_expiry};
-use super::storage::ops::ReturnedFrom;
-use super::{DropReason, Effects, Op, Outcome, Queue};
+use super::storage::ops::ReturnCause;
+use super::{ConfirmOutcome, DropReason, Effects, Op, Queue};
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathReason};
 use crate::drops::DropCause;
@@ -36,25 +36,34 @@ fn level_of(block: &Block, at: u32, default: u8) -> u8 {
 
 impl Queue {
     /// Takes a batch. What can be handed to a consumer at once never counts as ready.
-    pub fn publish(&mut self, incoming: Incoming, now: Timestamp, fx: &mut Effects) {
+    pub fn publish(&mut self, incoming: PublishBatch, now: Timestamp, fx: &mut Effects) {
         if !self.leads {
             return self.refuse_records(&incoming.confirms, 0..incoming.block.len(), fx);
         }
         if self.closed {
             let n = incoming.block.len();
             self.report_drop(DropCause::QueueDeleted, n.into(), fx);
-            return fx.settled.extend(answers(&incoming.confirms, 0..n, Outcome::Accepted));
+            return fx.settled.extend(confirms_for(
+                &incoming.confirms,
+                0..n,
+                ConfirmOutcome::Accepted,
+            ));
         }
         if self.seen.is_some() {
-            let Incoming { block, confirms } = incoming;
+            let PublishBatch { block, confirms } = incoming;
             return self.publish_unseen(&block, &confirms, now, fx);
         }
         self.publish_taken(incoming, now, fx);
     }
 
     /// Takes a batch without duplicates.
-    pub(super) fn publish_taken(&mut self, incoming: Incoming, now: Timestamp, fx: &mut Effects) {
-        let Incoming { mut block, confirms } = incoming;
+    pub(super) fn publish_taken(
+        &mut self,
+        incoming: PublishBatch,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let PublishBatch { mut block, confirms } = incoming;
         if block.is_empty() {
             return;
         }
@@ -79,7 +88,7 @@ impl Queue {
             self.discarded.get_or_insert_default().refused += u64::from(block.len());
             return;
         }
-        let before = self.drops_untaken().then(|| self.ends());
+        let before = self.drops_untaken().then(|| self.next_positions());
         let one_by_one = self.hands_out_one_by_one(&block);
         if one_by_one || self.fitting(&block, 0).is_some() {
             self.publish_what_fits(&block, one_by_one, &confirms, now, fx);
@@ -129,7 +138,7 @@ impl Queue {
 
     /// Whether the next message goes to a consumer at once.
     fn is_waited_for(&self) -> bool {
-        self.ready.n == 0 && self.delivers_at_once()
+        self.ready.n == 0 && self.has_ready_consumer()
     }
 
     /// Whether a few messages of several priorities came while consumers wait: they take them in the order in which they
@@ -175,7 +184,7 @@ impl Queue {
     fn refuse(&mut self, block: &Block, at: u32, confirms: &[ConfirmRun], fx: &mut Effects) {
         self.discarded.get_or_insert_default().refused += 1;
         if self.settings.dead_letters_refused() {
-            fx.settled.extend(answers(confirms, at..at + 1, Outcome::Rejected));
+            fx.settled.extend(confirms_for(confirms, at..at + 1, ConfirmOutcome::Rejected));
         } else {
             self.refuse_records(confirms, at..at + 1, fx);
         }
@@ -243,7 +252,7 @@ impl Queue {
             self.remember(first, keys, now, fx);
         }
         for _ in 0..failures.min(FAILURES_COUNTED_MAX) {
-            let from = ReturnedFrom::OtherQueue;
+            let from = ReturnCause::OtherQueue;
             self.emit(Op::Return { range: SeqRange { first, n: 1 }, from }, fx);
         }
         self.delay_fresh(first, &delays, now, fx);
@@ -260,7 +269,7 @@ impl Queue {
         if confirms.is_empty() {
             return;
         }
-        let answers = answers(confirms, records, Outcome::Accepted);
+        let answers = confirms_for(confirms, records, ConfirmOutcome::Accepted);
         match &mut self.log {
             None => fx.settled.extend(answers),
             Some(log) => log.wait(answers, self.settings.durable && any_persistent, fx),

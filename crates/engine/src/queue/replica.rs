@@ -2,7 +2,7 @@
 //! expires, no limit is enforced, no op is emitted; [`Queue::apply`] is the one way in which it changes.
 
 use super::storage::level::Level;
-use super::storage::ops::{Log, OpIndex, Shown};
+use super::storage::ops::{LogMode, OpIndex, Visibility};
 use super::{Effects, Queue};
 use crate::ids::Seq;
 use crate::queue::stats::Amount;
@@ -17,19 +17,19 @@ const LEADER_MAX: u64 = (1 << (Seq::INDEX_BITS - MESSAGE_BITS)) - 1;
 impl Queue {
     /// Whether this copy leads: it takes publishes, serves consumers and emits ops. A queue with one copy always does.
     #[must_use]
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.leads
     }
 
-    /// What [`Queue::may_deliver`] has said, unless it has rested or stood down since.
+    /// What [`Queue::set_delivery_enabled`] has said, unless it has rested or stood down since.
     #[must_use]
-    pub fn delivers(&self) -> bool {
+    pub fn is_delivery_enabled(&self) -> bool {
         self.may_deliver
     }
 
     /// Stops leading. What consumers have is ready again, and they are served no more until they are taken elsewhere;
     /// publishers that still wait for an answer are told no: what they published may be there or not.
-    pub fn stand_down(&mut self, fx: &mut Effects) {
+    pub fn step_down(&mut self, fx: &mut Effects) {
         self.leads = false;
         self.may_deliver = false;
         if let Some(log) = &mut self.log {
@@ -39,8 +39,8 @@ impl Queue {
     }
 
     /// Nobody leads for a while, and no other copy could: what consumers have is ready again, and nothing is delivered until
-    /// [`Queue::may_deliver`] says so. Publishers are answered as before.
-    pub fn rest(&mut self) {
+    /// [`Queue::set_delivery_enabled`] says so. Publishers are answered as before.
+    pub fn pause(&mut self) {
         self.may_deliver = false;
         self.bring_all_back();
     }
@@ -48,7 +48,7 @@ impl Queue {
     /// Makes everything ready again that anybody has.
     fn bring_all_back(&mut self) {
         self.rested = true;
-        self.take_all_back();
+        self.unassign_all();
         if let Some(mut consumers) = self.consumers.take() {
             // Or one that is handed a message again would have it twice, and settle it once.
             consumers.forget_taken();
@@ -64,7 +64,7 @@ impl Queue {
     }
 
     /// Holds nothing any more, and does not lead. Its consumers stay until they are taken elsewhere.
-    pub fn begin_again(&mut self, log: Log, now: Timestamp, fx: &mut Effects) {
+    pub fn reset(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         let (vhost, name) = (self.vhost.clone(), self.name.clone());
         let empty = Self::new(self.id, vhost, name, self.settings.clone(), now);
         let before = std::mem::replace(self, empty);
@@ -72,12 +72,12 @@ impl Queue {
         (self.last_used, self.letters_stay) = (before.last_used, before.letters_stay);
         (self.consumer_wait, self.consumer_left) = (before.consumer_wait, before.consumer_left);
         self.set_log(log, now, fx);
-        self.stand_down(fx);
+        self.step_down(fx);
     }
 
     /// Begins to lead, with the op after `last` as its next one. All that is here is taken for delivered before. Nothing is
-    /// delivered until [`Queue::may_deliver`] says so.
-    pub fn lead(&mut self, last: OpIndex, now: Timestamp, fx: &mut Effects) {
+    /// delivered until [`Queue::set_delivery_enabled`] says so.
+    pub fn become_leader(&mut self, last: OpIndex, now: Timestamp, fx: &mut Effects) {
         self.skip_op(last);
         if self.leads {
             return;
@@ -94,14 +94,14 @@ impl Queue {
 
     /// Leads after `n` others, who may have delivered what was lost with them. Clients still settle that, so what is published
     /// from now on gets positions that nothing has had.
-    pub fn leads_after(&mut self, n: u64) {
+    pub fn skip_earlier_epochs(&mut self, n: u64) {
         if !self.is_stream() {
             self.begins_at = n.min(LEADER_MAX) << MESSAGE_BITS;
         }
     }
 
     /// Takes back what consumers have assigned and did not take yet: it must not be delivered any more.
-    pub fn take_all_back(&mut self) {
+    pub fn unassign_all(&mut self) {
         let Some(mut consumers) = self.consumers.take() else { return };
         let ids: Vec<_> = consumers.iter().map(|(consumer, _)| consumer.spec.id).collect();
         let keys: Vec<_> = ids.into_iter().filter_map(|id| consumers.key(id)).collect();
@@ -112,18 +112,19 @@ impl Queue {
 
     /// Whether there are other copies: they have to know a message before it is delivered, and a chunk that is written stays
     /// as it is, since it may be on its way to one of them.
-    pub fn set_copied(&mut self, copied: bool, now: Timestamp, fx: &mut Effects) {
+    pub fn set_replicated(&mut self, copied: bool, now: Timestamp, fx: &mut Effects) {
         self.copied = copied;
         if copied {
             // The records of a copy are another matter.
-            self.forget_records();
+            self.forget_commit_records();
             self.levels.iter_mut().for_each(Level::make_persistent);
         }
-        let shown = if copied || self.is_stream() { Shown::WhenVisible } else { Shown::AtOnce };
+        let shown =
+            if copied || self.is_stream() { Visibility::WhenVisible } else { Visibility::AtOnce };
         let Some(log) = &mut self.log else { return };
         log.set_shown(shown);
-        if shown == Shown::AtOnce {
-            self.visible(OpIndex(u64::MAX), now, fx);
+        if shown == Visibility::AtOnce {
+            self.mark_visible(OpIndex(u64::MAX), now, fx);
         }
     }
 

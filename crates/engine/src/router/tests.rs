@@ -20,7 +20,7 @@ fn a_scratch_forgets_the_last_message() {
         routed.finish(&ids);
         assert_eq!(routed.queues(), [QueueId(5), QueueId(199)]);
         assert_eq!(routed.visited(3), Some(9));
-        assert!(routed.by_key_alone());
+        assert!(routed.depends_only_on_keys());
         routed.depends_on_more_than_keys();
     }
     routed.nothing();

@@ -97,7 +97,7 @@ impl Topology {
             return Err(BrokerError::VhostNotFound(vhost.into()));
         };
         let enters = match &user.grant {
-            Some(grant) => grant.enters(vhost),
+            Some(grant) => grant.allows_vhost(vhost),
             None => user.operator || found.permissions_of(&user.name).is_some(),
         };
         if enters {

@@ -6,7 +6,7 @@ use crate::time::Timestamp;
 impl Topology {
     /// What makes a copy of everything as it is now. It is made by whoever calls this, at which time nobody has to wait
     /// for the original any more.
-    pub fn copier(&self) -> impl FnOnce() -> Self + Send + use<> {
+    pub fn deferred_clone(&self) -> impl FnOnce() -> Self + Send + use<> {
         let config = self.config.clone();
         let mut commands = self.snapshot_commands();
         commands.extend(self.transient_commands(|_| true));
@@ -56,7 +56,7 @@ mod tests {
         for command in &commands {
             topology.apply(command, Timestamp(0)).unwrap();
         }
-        let mut copy = topology.copier()();
+        let mut copy = topology.deferred_clone()();
         assert_eq!(copy.snapshot_commands(), topology.snapshot_commands());
         assert_eq!(copy.transient_commands(|_| true), topology.transient_commands(|_| true));
         copy.apply(&Command::DeleteVhost { name: "/".into() }, Timestamp(0)).unwrap();

@@ -7,7 +7,7 @@
 //!
 //! *Invariant:* what an agreed command does to the durable part depends on the durable part alone,
 //! never on what is transient, on the configuration or on a limit. So everything that may be refused
-//! for such a reason is refused by [`Topology::offer`], before there is anything to agree on.
+//! for such a reason is refused by [`Topology::submit`], before there is anything to agree on.
 
 use super::vhost::Vhost;
 use super::{Changes, Topology};
@@ -104,18 +104,18 @@ impl Claim {
 
 impl Topology {
     /// Takes a command from somebody on this node. `Some`: it concerned this node alone, or changed
-    /// nothing, and has been applied. `None`: it changes what is kept, and [`Topology::apply_agreed`]
+    /// nothing, and has been applied. `None`: it changes what is kept, and [`Topology::apply_committed`]
     /// follows once it is agreed on.
     ///
     /// # Errors
     /// Whatever RabbitMQ would refuse, but for the permissions of the user behind the command: those
     /// are the caller's to check ([`Topology::check`]). Nothing has changed then.
-    pub fn offer(
+    pub fn submit(
         &mut self,
         command: &Command,
         now: Timestamp,
     ) -> Result<Option<Applied>, BrokerError> {
-        let command = command.deed();
+        let command = command.inner();
         let answered = if self.is_kept(command) {
             self.admit(command)?
         } else {
@@ -136,12 +136,12 @@ impl Topology {
     ///
     /// # Errors
     /// When it no longer fits what the commands before it have made.
-    pub fn apply_agreed(
+    pub fn apply_committed(
         &mut self,
         command: &Command,
         now: Timestamp,
     ) -> Result<Applied, BrokerError> {
-        let command = command.deed();
+        let command = command.inner();
         self.sought.end(command);
         self.carry_out(command, now)
     }
@@ -161,26 +161,26 @@ impl Topology {
     /// Takes a command and agrees with itself: for a topology that is kept nowhere.
     ///
     /// # Errors
-    /// As [`Topology::offer`].
+    /// As [`Topology::submit`].
     pub fn apply(&mut self, command: &Command, now: Timestamp) -> Result<Applied, BrokerError> {
-        let mut applied = match self.offer(command, now)? {
+        let mut applied = match self.submit(command, now)? {
             Some(applied) => applied,
-            None => self.apply_agreed(command, now)?,
+            None => self.apply_committed(command, now)?,
         };
         let mut at = 0;
         while let Some(change) = applied.changes.get(at) {
             at += 1;
-            let Some(next) = change.consequence() else { continue };
-            applied.changes.extend(self.apply_agreed(&next, now)?.changes);
+            let Some(next) = change.follow_up_command() else { continue };
+            applied.changes.extend(self.apply_committed(&next, now)?.changes);
         }
-        applied.changes.retain(|change| change.consequence().is_none());
+        applied.changes.retain(|change| change.follow_up_command().is_none());
         Ok(applied)
     }
 
     /// Whether a command would change the durable part, and so needs consensus.
     #[must_use]
     pub fn is_durable_change(&self, command: &Command) -> bool {
-        self.is_kept(command.deed())
+        self.is_kept(command.inner())
     }
 
     /// Whether both ends of a binding exist and are durable.
@@ -377,7 +377,7 @@ impl Change {
     /// The command that follows from the change. It is agreed on by itself, since what led to it may
     /// have been nobody else's business, and whoever sent the command is answered after it.
     #[must_use]
-    pub fn consequence(&self) -> Option<Command> {
+    pub fn follow_up_command(&self) -> Option<Command> {
         let Self::ExchangeUnused(exchange) = self else { return None };
         let (vhost, name) = (exchange.vhost.clone(), exchange.name.clone());
         Some(Command::CollectExchange { vhost, name })

@@ -16,7 +16,7 @@ const CHAIN_MAX: usize = 8;
 
 impl Topology {
     /// Marks a queue as doomed until `deletion` removes it. Returns false if there is no such queue.
-    pub fn doom_queue(&mut self, queue: QueueId, deletion: Command) -> bool {
+    pub fn mark_queue_deleting(&mut self, queue: QueueId, deletion: Command) -> bool {
         let Some(meta) = self.queues.get(&queue) else { return false };
         let Some(vhost) = self.vhosts.get_mut(&meta.vhost) else { return false };
         let Some(slot) = vhost.queues.slot(&*meta.name) else { return false };
@@ -27,7 +27,10 @@ impl Topology {
     }
 
     /// Returns the doomed queues to service whose deletion `is_void`, and lists them.
-    pub fn spare_queues(&mut self, is_void: impl Fn(QueueId, &Command) -> bool) -> Vec<QueueId> {
+    pub fn unmark_deleting_queues(
+        &mut self,
+        is_void: impl Fn(QueueId, &Command) -> bool,
+    ) -> Vec<QueueId> {
         let mut spared = Vec::new();
         for Vhost { doomed, queue_ids, .. } in self.vhosts.values_mut() {
             let id = |slot: u32| queue_ids.get(slot as usize).copied().unwrap_or_default();
@@ -43,7 +46,7 @@ impl Topology {
     /// The deletion that has to complete before `command`, if that declares a doomed queue or exchange.
     #[must_use]
     pub fn pending_deletion(&self, command: &Command) -> Option<Command> {
-        match command.deed() {
+        match command.inner() {
             Command::DeclareQueue(it) => self.vhost(&it.vhost)?.queue_deletion(&it.name).cloned(),
             Command::DeclareExchange(it) => self.vhost(&it.vhost)?.exchange_deletion(&it.name),
             _ => None,

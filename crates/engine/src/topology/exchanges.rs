@@ -78,7 +78,7 @@ impl Vhost {
     /// Removes an exchange and what goes with it, and says how many exchanges that were.
     fn remove_exchange_of(&mut self, name: &str, changes: &mut Changes) -> u64 {
         let Some(slot) = self.exchanges.slot(name) else { return 0 };
-        let own = self.exchange(name).and_then(|exchange| exchange.own_queue());
+        let own = self.exchange(name).and_then(|exchange| exchange.backing_queue());
         let own = own.and_then(|name| self.queue(&name)).cloned();
         let mut n = 1;
         if let Some(queue) = own {
@@ -208,7 +208,7 @@ impl Topology {
             created_by: declare.user.clone(),
         });
         self.n_exchanges += 1;
-        if let Some(name) = meta.own_queue() {
+        if let Some(name) = meta.backing_queue() {
             self.add_own_queue(name, declare, changes)?;
         }
         changes.push(Change::ExchangeAdded(meta));

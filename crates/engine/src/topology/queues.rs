@@ -173,7 +173,8 @@ fn check_properties(declare: &QueueDeclare, kind: QueueKind) -> Result<(), Broke
 /// Whether `n` queues of these vhosts are as many as there may be. Those of exchanges do not count.
 fn is_reached<'a>(limit: u64, n: u64, vhosts: impl Iterator<Item = &'a Vhost>) -> bool {
     let own = |vhost: &Vhost| {
-        vhost.exchanges().filter_map(|exchange| vhost.queue(&exchange.own_queue()?)).count() as u64
+        vhost.exchanges().filter_map(|exchange| vhost.queue(&exchange.backing_queue()?)).count()
+            as u64
     };
     // They are counted only where it matters.
     n >= limit && n - vhosts.map(own).sum::<u64>() >= limit

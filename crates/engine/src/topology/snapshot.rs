@@ -119,7 +119,7 @@ impl Vhost {
                 continue;
             }
             // Before its exchange, which would make another.
-            if let Some(queue) = exchange.own_queue().and_then(|name| self.queue(&name)) {
+            if let Some(queue) = exchange.backing_queue().and_then(|name| self.queue(&name)) {
                 out.push(declare(queue));
             }
             out.push(declare_exchange(exchange));
@@ -130,7 +130,7 @@ impl Vhost {
         for slot in self.queues.sorted_slots() {
             let Some(entry) = self.queues.at(slot) else { continue };
             let queue = &entry.meta;
-            if queue.durable && !queue.is_of_exchange() {
+            if queue.durable && !queue.is_backing_queue() {
                 out.push(declare(queue));
             }
         }

@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 
 impl Topology {
     /// Gives transient queues ids that no other node gives: `boot` counts the starts of all nodes.
-    pub fn number_transient(&mut self, boot: u32) {
+    pub fn init_transient_ids(&mut self, boot: u32) {
         self.ids.transient = QueueIds::new(boot).transient;
     }
 
@@ -18,13 +18,17 @@ impl Topology {
     ///
     /// # Errors
     /// When it does not fit what is here, such as a name that is taken.
-    pub fn follow(&mut self, command: &Command, now: Timestamp) -> Result<Applied, BrokerError> {
+    pub fn apply_from_peer(
+        &mut self,
+        command: &Command,
+        now: Timestamp,
+    ) -> Result<Applied, BrokerError> {
         self.carry_out(command, now)
     }
 
     /// What other nodes are told before a binding: its exchange, if that may just have gone there with its last one.
     #[must_use]
-    pub fn before_binding(&self, spec: &BindingSpec) -> Option<Command> {
+    pub fn binding_prerequisite(&self, spec: &BindingSpec) -> Option<Command> {
         let source = self.exchange(&spec.vhost, &spec.source)?;
         (source.auto_delete && !source.durable).then(|| declare_exchange(source))
     }
@@ -65,8 +69,11 @@ impl Applied {
     /// If a durable auto-delete exchange was agreed to go while something that is not durable was bound to it: what makes it again,
     /// and those bindings.
     #[must_use]
-    pub fn collected_too_early(&self, command: &Command) -> Option<(Command, Vec<BindingSpec>)> {
-        let Command::CollectExchange { name, .. } = command.deed() else { return None };
+    pub fn prematurely_deleted_exchange(
+        &self,
+        command: &Command,
+    ) -> Option<(Command, Vec<BindingSpec>)> {
+        let Command::CollectExchange { name, .. } = command.inner() else { return None };
         let (mut declare, mut bindings) = (None, Vec::new());
         for change in &self.changes {
             match change {
@@ -80,10 +87,14 @@ impl Applied {
         Some((declare.filter(|_| !bindings.is_empty())?, bindings))
     }
 
-    /// What other nodes have to be told of a command that was [offered](Topology::offer) and applied at once. `own` says which queues are this
+    /// What other nodes have to be told of a command that was [offered](Topology::submit) and applied at once. `own` says which queues are this
     /// node's.
     #[must_use]
-    pub fn to_tell(&self, command: &Command, own: impl Fn(&QueueMeta) -> bool) -> Vec<Command> {
+    pub fn peer_commands(
+        &self,
+        command: &Command,
+        own: impl Fn(&QueueMeta) -> bool,
+    ) -> Vec<Command> {
         let mut out = Vec::new();
         for change in &self.changes {
             match change {
@@ -93,7 +104,7 @@ impl Applied {
                 Change::ExchangeRemoved(exchange) if !exchange.durable => {
                     let (vhost, name) = (exchange.vhost.clone(), exchange.name.clone());
                     // One that went with its last binding stays where another has come meanwhile.
-                    let if_unused = !matches!(command.deed(), Command::DeleteExchange { name: meant, .. } if *meant == name);
+                    let if_unused = !matches!(command.inner(), Command::DeleteExchange { name: meant, .. } if *meant == name);
                     out.push(Command::DeleteExchange { vhost, name, if_unused });
                 }
                 Change::QueueAdded(queue) if !queue.durable && own(queue) => {
@@ -111,7 +122,7 @@ impl Applied {
             Outcome::Bound { created: true } | Outcome::Unbound { existed: true }
         );
         if bound {
-            out.push(command.deed().clone());
+            out.push(command.inner().clone());
         }
         out
     }

@@ -7,7 +7,7 @@ use super::bindings::Bindings;
 use crate::auth::{Permissions, TopicPermissions};
 use crate::command::Command;
 use crate::exchange::targets::Target;
-use crate::exchange::{Exchange, Index, Passage};
+use crate::exchange::{Exchange, Index, RouteDecision};
 use crate::ids::QueueId;
 use crate::parameter::ParameterValue;
 use crate::policy::{Policy, PolicySet};
@@ -231,7 +231,7 @@ impl Vhost {
         &self,
         exchange: &str,
         message: &Routable<'_>,
-        mut pass: impl FnMut(&Exchange) -> Passage,
+        mut pass: impl FnMut(&Exchange) -> RouteDecision,
         out: &mut Routed,
     ) -> bool {
         let Some(first) = self.exchanges.slot(exchange) else {
@@ -252,7 +252,7 @@ impl Vhost {
         &self,
         exchange: u32,
         message: &Routable<'_>,
-        pass: &mut impl FnMut(&Exchange) -> Passage,
+        pass: &mut impl FnMut(&Exchange) -> RouteDecision,
         out: &mut Routed,
     ) {
         let Some(entry) = self.exchanges.at(exchange) else { return };
@@ -262,17 +262,17 @@ impl Vhost {
         out.targets.clear();
         let repeated = if entry.keeps_state {
             out.depends_on_more_than_keys();
-            let own = || self.queues.slot(&*entry.meta.own_queue()?);
+            let own = || self.queues.slot(&*entry.meta.backing_queue()?);
             match pass(&entry.meta) {
-                Passage::Route => entry.index.route(message, out),
-                Passage::Kept => {
+                RouteDecision::Route => entry.index.route(message, out),
+                RouteDecision::Kept => {
                     if let Some(slot) = own() {
                         out.hold(slot);
                     }
                     entry.index.route(message, out)
                 }
-                Passage::Duplicate => false,
-                Passage::Held => {
+                RouteDecision::Duplicate => false,
+                RouteDecision::Held => {
                     return match own() {
                         Some(slot) => out.hold(slot),
                         None => out.refuse(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// A message that a person publishes.
 #[derive(Clone, Debug)]
-pub struct HandPublish {
+pub struct AdminPublish {
     /// Who publishes; the rights of this user hold.
     pub user: Arc<User>,
     /// The vhost.
@@ -25,7 +25,7 @@ pub struct HandPublish {
 
 /// What became of a message that was published by hand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandPublished {
+pub enum AdminPublishOutcome {
     /// At least one queue has it.
     Routed,
     /// No queue was reached.
@@ -36,7 +36,7 @@ pub enum HandPublished {
 
 /// What happens to messages that a person has looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandSettle {
+pub enum AdminAckMode {
     /// They are acknowledged as they are taken.
     Ack,
     /// They go back to their places by `basic.nack`.
@@ -49,7 +49,7 @@ pub enum HandSettle {
 
 /// Messages that a person wants to see.
 #[derive(Clone, Debug)]
-pub struct HandGet {
+pub struct AdminGet {
     /// Who looks; the rights of this user hold.
     pub user: Arc<User>,
     /// The vhost.
@@ -59,14 +59,14 @@ pub struct HandGet {
     /// How many messages, at most.
     pub count: u64,
     /// What happens to them then.
-    pub settle: HandSettle,
+    pub settle: AdminAckMode,
     /// Bytes of payload kept of each.
     pub keep_bytes: usize,
 }
 
 /// Messages that a person wants to look at only.
 #[derive(Clone, Copy, Debug)]
-pub struct HandPeek {
+pub struct AdminPeek {
     /// The queue.
     pub queue: QueueId,
     /// How many messages, at most.
@@ -77,7 +77,7 @@ pub struct HandPeek {
 
 /// A message that was got by hand.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HandGot {
+pub struct AdminMessage {
     /// Whether it was delivered before.
     pub redelivered: bool,
     /// The exchange it was published to.
@@ -96,18 +96,18 @@ pub struct HandGot {
 
 /// A message of a delayed message exchange that waits for its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HandDelayed {
+pub struct DelayedMessageView {
     /// Its number, by which it can be cancelled.
     pub id: u64,
     /// When its time comes.
     pub due: Timestamp,
     /// What is known of it; `None` while it is on disk alone.
-    pub message: Option<HandWaiting>,
+    pub message: Option<MessageSummary>,
 }
 
 /// A message that waits, without its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HandWaiting {
+pub struct MessageSummary {
     /// Its routing key.
     pub routing_key: String,
     /// Property flags and values.
@@ -119,7 +119,7 @@ pub struct HandWaiting {
 /// What AMQP answered instead: a reply code and its text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct HandRefused {
+pub struct AdminError {
     /// The reply code, such as 404.
     pub code: u16,
     /// RabbitMQ's text.

@@ -19,7 +19,7 @@ pub trait Cluster: Send + Sync {
     }
 
     /// Where a queue has its copies; `None` if it has them nowhere else: it is not durable, or this node is alone.
-    fn copies(&self, _queue: QueueId) -> Option<CopiesView> {
+    fn copies(&self, _queue: QueueId) -> Option<ReplicaSetView> {
         None
     }
 
@@ -39,13 +39,13 @@ pub trait Cluster: Send + Sync {
     }
 
     /// Changes the copies of a queue; the answer comes when that is agreed on.
-    fn change(&self, _change: CopiesChange) -> BoxFuture<'_, Result<(), NotChanged>> {
+    fn change(&self, _change: ReplicaChange) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
         let reason = "this broker is alone: a queue has its one copy here".to_owned();
-        Box::pin(async move { Err(NotChanged::Refused(reason)) })
+        Box::pin(async move { Err(ReplicaChangeError::Refused(reason)) })
     }
 
     /// Spreads the leaders of queues over the nodes, and says how many were moved.
-    fn rebalance(&self) -> BoxFuture<'_, Result<u64, NotChanged>> {
+    fn rebalance(&self) -> BoxFuture<'_, Result<u64, ReplicaChangeError>> {
         Box::pin(async { Ok(0) })
     }
 
@@ -53,17 +53,17 @@ pub trait Cluster: Send + Sync {
     fn ask<'a>(
         &'a self,
         node: &'a str,
-        _question: Question,
-    ) -> BoxFuture<'a, Result<Told, Unanswered>> {
-        Box::pin(async move { Err(Unanswered(format!("there is no node '{node}'"))) })
+        _question: PeerRequest,
+    ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
+        Box::pin(async move { Err(PeerRequestError(format!("there is no node '{node}'"))) })
     }
 }
 
 /// A node that is alone.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Alone;
+pub struct Standalone;
 
-impl Cluster for Alone {}
+impl Cluster for Standalone {}
 
 /// Who leads a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,11 +139,11 @@ impl MemberState {
 
 /// The copies of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CopiesView {
+pub struct ReplicaSetView {
     /// The name of the node that leads; nobody, for now.
     pub leader: Option<Arc<str>>,
     /// All copies, the oldest first.
-    pub copies: Vec<CopyView>,
+    pub copies: Vec<ReplicaView>,
     /// How many copies have to be in sync for anything to be confirmed.
     pub min_in_sync: u32,
     /// Whether no copy is left that has all messages.
@@ -152,7 +152,7 @@ pub struct CopiesView {
 
 /// One copy of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyView {
+pub struct ReplicaView {
     /// The name of its node.
     pub node: Arc<str>,
     /// Whether it has everything that is confirmed.
@@ -163,7 +163,7 @@ pub struct CopyView {
 
 /// A change of the copies of a queue, by hand.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CopiesChange {
+pub enum ReplicaChange {
     /// Mirrors that are not in sync are copied what they lack.
     Sync(QueueId),
     /// They are not: they are in sync when what they lack has been consumed.
@@ -200,7 +200,7 @@ pub enum CopiesChange {
 
 /// Why the copies of a queue were not changed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum NotChanged {
+pub enum ReplicaChangeError {
     /// It does not fit what is; in words for a person.
     #[error("{0}")]
     Refused(String),
@@ -211,7 +211,7 @@ pub enum NotChanged {
 
 /// A request to the HTTP API of another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Question {
+pub struct PeerRequest {
     /// `GET`, `DELETE`, ...
     pub method: String,
     /// Path and query.
@@ -224,7 +224,7 @@ pub struct Question {
 
 /// What the other node said.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct PeerResponse {
     /// The status.
     pub status: u16,
     /// The body.
@@ -234,4 +234,4 @@ pub struct Told {
 /// Why another node has not answered, in words for a person.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Unanswered(pub String);
+pub struct PeerRequestError(pub String);

@@ -90,7 +90,7 @@ pub struct RedriveView {
 impl RedriveView {
     /// One that has just begun.
     #[must_use]
-    pub fn begun(id: u64, wanted: Redrive, started: Timestamp) -> Self {
+    pub fn new(id: u64, wanted: Redrive, started: Timestamp) -> Self {
         Self {
             id,
             wanted,

@@ -28,7 +28,7 @@ fn choice(index: &ConsistentHashIndex, message: &Routable<'_>) -> Option<u32> {
 fn choices(index: &ConsistentHashIndex) -> Vec<u32> {
     let of_key = |n: u32| {
         let key = format!("user-{n}");
-        choice(index, &Routable::by_keys(&[key.as_bytes()])).unwrap()
+        choice(index, &Routable::from_keys(&[key.as_bytes()])).unwrap()
     };
     (0..N).map(of_key).collect()
 }
@@ -92,7 +92,7 @@ fn one_binding_of_a_destination_counts() {
     index.remove(b"5", Target::queue(1));
     assert!(choices(&index).iter().all(|choice| *choice == 0));
     index.remove(b"1", Target::queue(0));
-    assert_eq!(choice(&index, &Routable::by_keys(&[b"a"])), None);
+    assert_eq!(choice(&index, &Routable::from_keys(&[b"a"])), None);
 }
 
 #[test]
@@ -101,8 +101,8 @@ fn only_the_first_key_is_hashed() {
     for n in 0..50 {
         let key = format!("user-{n}");
         let keys: &[&[u8]] = &[key.as_bytes(), b"other"];
-        let with_cc = choice(&index, &Routable::by_keys(keys));
-        assert_eq!(with_cc, choice(&index, &Routable::by_keys(&keys[..1])));
+        let with_cc = choice(&index, &Routable::from_keys(keys));
+        assert_eq!(with_cc, choice(&index, &Routable::from_keys(&keys[..1])));
     }
 }
 
@@ -121,7 +121,7 @@ fn reached(index: &ConsistentHashIndex, properties: impl Fn(u32) -> Vec<u8>) -> 
         let properties = properties(n);
         let headers = Properties::new(&properties).headers();
         let keys: &[&[u8]] = &[b"same"];
-        let message = Routable { headers, properties: &properties, ..Routable::by_keys(keys) };
+        let message = Routable { headers, properties: &properties, ..Routable::from_keys(keys) };
         let found = choice(index, &message);
         assert_eq!(found, choice(index, &message));
         reached.insert(found);

@@ -156,7 +156,7 @@ impl Consumer {
     pub(in crate::queue) fn share(&mut self, credit: Arc<ChannelCredit>) {
         if self.spec.channel_credit.is_none() {
             if !self.spec.no_ack {
-                credit.take_beyond(self.unacked());
+                credit.force_take(self.unacked());
             }
             self.spec.channel_credit = Some(credit);
         }
@@ -429,7 +429,7 @@ impl Consumers {
         let Some(consumer) = self.get_mut(key) else { return };
         consumer.unacked += n;
         if let Some(credit) = &consumer.spec.channel_credit {
-            credit.take_beyond(n);
+            credit.force_take(n);
         }
     }
 

@@ -50,13 +50,13 @@ impl ChannelCredit {
 
     /// Refuses all consumers but one, or none any more. Without that a long queue would take back
     /// at once what each of its messages gives, and the channel's other queues would wait until it is empty.
-    pub fn keep_for(&self, consumer: Option<ConsumerId>) {
+    pub fn reserve_for(&self, consumer: Option<ConsumerId>) {
         self.kept_for.store(consumer.map_or(0, |id| id.0 + 1), Ordering::SeqCst);
     }
 
     /// The consumer for which it is kept.
     #[must_use]
-    pub fn kept_for(&self) -> Option<ConsumerId> {
+    pub fn reserved_for(&self) -> Option<ConsumerId> {
         self.kept_for.load(Ordering::SeqCst).checked_sub(1).map(ConsumerId)
     }
 
@@ -72,14 +72,14 @@ impl ChannelCredit {
     }
 
     /// Takes `n` that are out already, whether there is room for them or not.
-    pub fn take_beyond(&self, n: u32) {
+    pub fn force_take(&self, n: u32) {
         let more = |used: u32| Some(used.saturating_add(n));
         // The closure always answers, so this cannot fail.
         let _ = self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, more);
     }
 
     fn grant(&self, consumer: ConsumerId, n: u32) -> u32 {
-        if self.kept_for().is_some_and(|other| other != consumer) {
+        if self.reserved_for().is_some_and(|other| other != consumer) {
             return 0;
         }
         let mut granted = 0;

@@ -177,7 +177,7 @@ impl Queue {
         }
         let n = ranges.iter().map(|range| range.n).sum();
         match consumer {
-            Some(consumer) => self.count_once(consumer, n, now, fx),
+            Some(consumer) => self.discount_duplicates(consumer, n, now, fx),
             None => self.got = self.got.saturating_sub(n),
         }
         self.expire(now, fx);

@@ -37,7 +37,7 @@ impl Queue {
     /// Takes all that is assigned to a consumer by now, which is about to be cancelled. Others on its channel get what is
     /// before it.
     // rabbitmq: seen with 4.3: what was published before basic.cancel goes to the consumer, before cancel-ok
-    pub fn take_last(
+    pub fn take_remaining(
         &mut self,
         consumer: ConsumerId,
         now: Timestamp,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 impl Queue {
     /// The credit that this queue keeps for a channel of another node, set to `limit` messages; 0 is no limit.
     #[must_use]
-    pub fn far_credit(&self, channel: ChannelKey, limit: u32) -> Arc<ChannelCredit> {
+    pub fn remote_credit(&self, channel: ChannelKey, limit: u32) -> Arc<ChannelCredit> {
         let mut on_it = self.consumers.iter().flat_map(|consumers| consumers.on_channel(channel));
         let known = on_it.find_map(|consumer| consumer.spec.channel_credit.clone());
         let credit = known.unwrap_or_default();
@@ -20,7 +20,7 @@ impl Queue {
     }
 
     /// The channel of a consumer of another node has this limit, and may have room.
-    pub fn far_credit_changed(
+    pub fn remote_credit_changed(
         &mut self,
         consumer: ConsumerId,
         limit: u32,
@@ -28,13 +28,13 @@ impl Queue {
         fx: &mut Effects,
     ) {
         let Some(view) = self.consumer(consumer) else { return };
-        self.share_credit(consumer, self.far_credit(view.spec.channel, limit));
+        self.share_credit(consumer, self.remote_credit(view.spec.channel, limit));
         self.credit_changed(consumer, now, fx);
     }
 
     /// Whether a consumer on another channel than this one's waits for messages.
     #[must_use]
-    pub fn is_wanted_elsewhere(&self, consumer: ConsumerId) -> bool {
+    pub fn is_wanted_by_other_channel(&self, consumer: ConsumerId) -> bool {
         let Some(view) = self.consumer(consumer) else { return false };
         let mut waiting = self.consumers.iter().flat_map(|consumers| consumers.eligible());
         // Who reads a stream takes nothing away from others.
@@ -42,8 +42,8 @@ impl Queue {
     }
 
     /// Messages that a consumer took never reached its client: they are ready again, as what was assigned and not taken. It is
-    /// left out until [`Self::far_credit_changed`]. Parts of the ranges that are not out are ignored.
-    pub fn put_back(
+    /// left out until [`Self::remote_credit_changed`]. Parts of the ranges that are not out are ignored.
+    pub fn return_undelivered(
         &mut self,
         consumer: ConsumerId,
         ranges: &[SeqRange],

@@ -1,9 +1,9 @@
 //! What consumers say about messages they took: done, again, or not at all. Hot path for acks.
 
 use super::consumers::Consumers;
-use crate::dead_letter::{DeadLetter, Deaths};
+use crate::dead_letter::{DeadLetter, DeathCount};
 use crate::ids::{ConsumerId, SeqRange};
-use crate::queue::storage::ops::{AckRanges, ReturnedFrom, Returns};
+use crate::queue::storage::ops::{AckRanges, ReturnCause, ReturnCounts};
 use crate::queue::{DropReason, Effects, Op, Queue, positions, seq_range};
 use crate::settings::{DeadLetterStrategy, DelayedRetry, RetryKind};
 use crate::time::Timestamp;
@@ -104,7 +104,7 @@ impl Queue {
 
     /// Settles messages that were taken before this queue was here to be led: those that are ready are
     /// done or rejected, as was said; what is to come again is ready already.
-    pub fn settle_earlier(&mut self, settle: &Settle, fx: &mut Effects) {
+    pub fn settle_from_earlier_leader(&mut self, settle: &Settle, fx: &mut Effects) {
         let Some(at) = self.level_index(settle.range.first.level()) else { return };
         let range = positions(settle.range);
         if self.is_stream() || !self.leads {
@@ -129,13 +129,19 @@ impl Queue {
 
     /// Settles a message of which nobody knows whether it was taken before this queue was here to be led or since: what is out
     /// is settled as by whoever has it, so that nothing stays out for ever.
-    pub fn settle_either(&mut self, settle: &Settle, now: Timestamp, fx: &mut Effects) {
+    pub fn settle_from_any_leader(&mut self, settle: &Settle, now: Timestamp, fx: &mut Effects) {
         self.settle_untaken(&[*settle], fx);
         self.settle(&[*settle], now, fx);
     }
 
     /// A consumer was handed `n` messages that it has already. They count once, as it settles them once.
-    pub fn count_once(&mut self, consumer: ConsumerId, n: u32, now: Timestamp, fx: &mut Effects) {
+    pub fn discount_duplicates(
+        &mut self,
+        consumer: ConsumerId,
+        n: u32,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         let Some(mut consumers) = self.consumers.take() else { return };
         if let Some(key) = consumers.key(consumer) {
             consumers.settled(key, n);
@@ -147,8 +153,8 @@ impl Queue {
     /// Settles what is about to be taken as what was taken before this queue was here to be led.
     fn settle_untaken(&mut self, settles: &[Settle], fx: &mut Effects) {
         // What is assigned and was not taken is ready.
-        self.take_all_back();
-        settles.iter().for_each(|settle| self.settle_earlier(settle, fx));
+        self.unassign_all();
+        settles.iter().for_each(|settle| self.settle_from_earlier_leader(settle, fx));
     }
 
     /// Says whether anything was given back.
@@ -231,7 +237,7 @@ impl Queue {
                 if self.settings.counts_deliveries && self.settings.dead_letter.is_some() {
                     // The dead letter tells of this one too.
                     let range = seq_range(self.levels[at].priority, &part);
-                    self.emit(Op::Return { range, from: ReturnedFrom::Failure }, fx);
+                    self.emit(Op::Return { range, from: ReturnCause::Failure }, fx);
                 }
                 self.discard(at, part, DropReason::Rejected, fx);
             }
@@ -265,11 +271,15 @@ impl Queue {
             return self.requeue(at, range);
         }
         let returned = seq_range(self.levels[at].priority, &range);
-        let from = if failed { ReturnedFrom::Failure } else { ReturnedFrom::Consumer };
+        let from = if failed { ReturnCause::Failure } else { ReturnCause::Consumer };
         self.emit(Op::Return { range: returned, from }, fx);
         let limit = self.settings.delivery_limit.filter(|_| failed);
-        let retry =
-            self.settings.delayed_retry.as_deref().copied().filter(|retry| retry.is_for(failed));
+        let retry = self
+            .settings
+            .delayed_retry
+            .as_deref()
+            .copied()
+            .filter(|retry| retry.applies_to(failed));
         if limit.is_none() && retry.is_none() {
             return self.requeue(at, range);
         }
@@ -292,7 +302,7 @@ impl Queue {
         at: usize,
         position: u64,
         retry: &DelayedRetry,
-        returns: Returns,
+        returns: ReturnCounts,
         now: Timestamp,
         fx: &mut Effects,
     ) {
@@ -315,7 +325,12 @@ impl Queue {
         let Some(reason) = reason.death() else { return };
         let strategy =
             self.settings.dead_letter.as_ref().map(|_| self.settings.dead_letter_strategy);
-        fx.deaths.push(Deaths { kind: self.settings.kind(), reason: Some(reason), strategy, n });
+        fx.deaths.push(DeathCount {
+            kind: self.settings.kind(),
+            reason: Some(reason),
+            strategy,
+            n,
+        });
     }
 
     /// Has it counted that every target has a dead letter, if that was asked for.
@@ -323,7 +338,7 @@ impl Queue {
         let strategy = self.settings.dead_letter_strategy;
         if reason.death().is_some() && strategy == DeadLetterStrategy::AtLeastOnce {
             let (kind, strategy) = (self.settings.kind(), Some(strategy));
-            fx.deaths.push(Deaths { kind, reason: None, strategy, n: 1 });
+            fx.deaths.push(DeathCount { kind, reason: None, strategy, n: 1 });
         }
     }
 

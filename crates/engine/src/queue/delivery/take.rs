@@ -5,7 +5,7 @@ use super::consumers::{Consumer, Consumers};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::effects::{Budget, Delivery};
 use crate::queue::storage::level::{Level, Piece};
-use crate::queue::storage::ops::{AckRanges, Returns};
+use crate::queue::storage::ops::{AckRanges, ReturnCounts};
 use crate::queue::{Effects, Op, Queue, positions, seq_range};
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -95,7 +95,7 @@ impl Queue {
 
     /// Takes the next message, past all consumers, to be settled later; and says how many are
     /// ready behind it. For the queue's expiry this is a use. Nothing also means that the message
-    /// is not in memory yet, if [`Self::is_get_early`] says so.
+    /// is not in memory yet, if [`Self::should_retry_get`] says so.
     // rabbitmq: basic.get
     pub fn get(&mut self, now: Timestamp, fx: &mut Effects) -> Option<(Delivery, u64)> {
         let delivery = self.fetch(now, fx)?;
@@ -123,7 +123,7 @@ impl Queue {
     /// Whether a `basic.get` that has found nothing is to be tried again: the next message is on its way from disk, or nothing
     /// may be handed out yet.
     #[must_use]
-    pub fn is_get_early(&self) -> bool {
+    pub fn should_retry_get(&self) -> bool {
         self.is_loading() || !self.may_deliver
     }
 
@@ -156,7 +156,7 @@ impl Queue {
 #[derive(Clone, Copy, Default)]
 pub(in crate::queue) struct Before {
     redelivered: bool,
-    returns: Returns,
+    returns: ReturnCounts,
 }
 
 /// As much of a piece as the budget allows and as the same happened to before.

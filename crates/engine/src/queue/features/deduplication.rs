@@ -7,8 +7,8 @@ use crate::drops::DropCause;
 use crate::exchange::deduplication::{Key, key_of};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::SEEN_KEYS_MAX;
-use crate::queue::effects::answers;
-use crate::queue::effects::{ConfirmRun, Incoming, Outcome};
+use crate::queue::effects::confirms_for;
+use crate::queue::effects::{ConfirmOutcome, ConfirmRun, PublishBatch};
 use crate::queue::storage::ops::{Op, OpIndex};
 use crate::queue::{Effects, Queue};
 use crate::settings::Deduplication;
@@ -193,7 +193,7 @@ impl Queue {
                 continue;
             }
             let mut part =
-                Incoming { confirms: part_of(confirms, at..at + n), ..Incoming::default() };
+                PublishBatch { confirms: part_of(confirms, at..at + n), ..PublishBatch::default() };
             part.block.append_from(block, at..at + n);
             self.publish_taken(part, now, fx);
             at += n;
@@ -202,7 +202,7 @@ impl Queue {
 
     /// Tells the publisher of a duplicate that the queue has the message, once it surely has.
     fn confirm_duplicate(&mut self, confirms: &[ConfirmRun], at: u32, fx: &mut Effects) {
-        let answers = answers(confirms, at..at + 1, Outcome::Accepted);
+        let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
         let last = self.seen.as_ref().map(|seen| seen.last).unwrap_or_default();
         match &mut self.log {
             Some(log) if self.settings.durable => log.wait_for(last, answers, fx),

@@ -8,7 +8,7 @@
 use crate::block::Block;
 use crate::dead_letter::DeadLetter;
 use crate::drops::DropCause;
-use crate::exchange::delay::{Due, delay_of};
+use crate::exchange::delay::{DueMessage, delay_of};
 use crate::ids::{Seq, SeqRange};
 use crate::limits::{
     DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_BYTES_MAX, DEAD_LETTERS_SENT_MAX, DELAYED_MESSAGES_MAX,
@@ -227,7 +227,7 @@ impl Queue {
 
     /// Hands out all waiting dead letters that are in memory, since the queue is being deleted.
     /// Returns how many dead letters are on their way now; the others are lost with the queue.
-    pub fn flush_letters(&self, fx: &mut Effects) -> u64 {
+    pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
         let owes = self.leads && self.owes_letters();
         let Some(target) = self.settings.dead_letter.clone().filter(|_| owes) else { return 0 };
         let mut n_lost = 0;
@@ -255,7 +255,7 @@ impl Queue {
 
     /// What became of a dead letter that was handed out with its position: every target has it, or
     /// one does not take it or there was none. Then it is sent again later.
-    pub fn letter_answered(
+    pub fn confirm_dead_letter(
         &mut self,
         position: Seq,
         taken: bool,
@@ -355,7 +355,7 @@ impl Queue {
             held.letters(position.level()).sent.insert(index..index + 1);
             held.n_sent += 1;
             held.bytes_sent += piece.amount().bytes;
-            fx.due.push(Due {
+            fx.due.push(DueMessage {
                 block,
                 record,
                 source: self.id,

@@ -13,7 +13,7 @@ use crate::limits::STREAM_SCAN_RECORDS;
 use crate::queue::delivery::consumers::Consumer;
 use crate::queue::effects::{Budget, Delivery};
 use crate::queue::storage::level::Piece;
-use crate::queue::storage::ops::Returns;
+use crate::queue::storage::ops::ReturnCounts;
 use crate::queue::storage::paging::READ_AHEAD;
 use crate::queue::{Effects, Queue, Settle, Settlement};
 use crate::time::Timestamp;
@@ -339,7 +339,7 @@ fn delivery(block: &Arc<Block>, first: u32, n: u32, start: u64, to: ConsumerId) 
         n,
         first_seq: Seq::new(LEVEL, start),
         redelivered: false,
-        returns: Returns::default(),
+        returns: ReturnCounts::default(),
         from_stream: true,
     }
 }

@@ -21,15 +21,16 @@
 
 pub use super::chunk::{check_chunk, cut_chunk};
 use super::level::Level;
-use super::ops::encode::{WholeBlock, read_death, read_seen, reason_to_u8, write_seen};
-use super::ops::{DropReason, OpIndex, Returns};
+use super::ops::encode::{LoggedChunk, read_death, read_seen, reason_to_u8, write_seen};
+use super::ops::{DropReason, OpIndex, ReturnCounts};
 use super::slot::{Kind, Slot};
 use crate::ids::Seq;
 use crate::queue::Queue;
 use crate::queue::features::deduplication::SeenKey;
+pub use crate::renamed::checkpoint::*;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
-use crate::wire::{Damaged, Reader, put_varint};
+use crate::wire::{Corrupt, Reader, put_varint};
 use std::ops::Range;
 
 /// The first byte of a checkpoint.
@@ -96,12 +97,12 @@ pub enum ChunkBytes {
     /// These.
     New(Vec<u8>),
     /// Those that a record has already.
-    InRecord(InRecord),
+    InRecord(ChunkLocation),
 }
 
 /// Where a record has the bytes of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InRecord {
+pub struct ChunkLocation {
     /// The group commit whose record it is.
     pub gcn: u64,
     /// Where in the record they begin.
@@ -164,8 +165,8 @@ impl Queue {
     }
 
     /// Tells the queue that group commit `gcn` has written a block whole: a checkpoint need not write it again.
-    pub fn logged(&mut self, block: &WholeBlock, gcn: u64) {
-        let WholeBlock { first, n, bytes, bodies } = block;
+    pub fn note_logged_chunk(&mut self, block: &LoggedChunk, gcn: u64) {
+        let LoggedChunk { first, n, bytes, bodies } = block;
         let place = |bytes: &Range<usize>| {
             Some((u32::try_from(bytes.start).ok()?, u32::try_from(bytes.len()).ok()?))
         };
@@ -173,12 +174,12 @@ impl Queue {
         // The record has them before the others, so they are not out of reach either.
         let bodies = bodies.as_ref().and_then(place);
         if let Some(level) = self.level_index(first.level()) {
-            self.levels[level].logged(first.index(), *n, InRecord { gcn, at, len, bodies });
+            self.levels[level].logged(first.index(), *n, ChunkLocation { gcn, at, len, bodies });
         }
     }
 
     /// Forgets which commit log records hold whole blocks, because those records are about to be retired.
-    pub fn forget_records(&mut self) {
+    pub fn forget_commit_records(&mut self) {
         self.levels.iter_mut().for_each(Level::forget_records);
     }
 
@@ -191,7 +192,7 @@ impl Queue {
     /// The state of a checkpoint that was just made and has everything, for another copy of this queue: whatever its chunks
     /// are, together they have all that is left.
     #[must_use]
-    pub fn state_for_copy(&self) -> Vec<u8> {
+    pub fn snapshot_state(&self) -> Vec<u8> {
         let mut state = Vec::new();
         self.write_state(self.last_op().unwrap_or_default(), Chunks::AnyCopys, &mut state);
         state
@@ -199,20 +200,20 @@ impl Queue {
 
     /// The position that the next message of each priority gets.
     #[must_use]
-    pub fn ends(&self) -> Vec<(u8, u64)> {
+    pub fn next_positions(&self) -> Vec<(u8, u64)> {
         self.levels.iter().map(|level| (level.priority, level.next())).collect()
     }
 
     /// Whether a checkpoint that has the ops up to `upto` needs no chunk: nothing that they put here is left. Quick and
     /// not always sure: `false` may also mean that it takes a longer look.
     #[must_use]
-    pub fn is_settled(&self, upto: OpIndex) -> bool {
+    pub fn needs_no_chunks(&self, upto: OpIndex) -> bool {
         self.levels.iter().all(|level| level.needs_ops_from() > upto.0)
     }
 
     /// How many chunks on disk nothing needs any more; the next checkpoint removes them.
     #[must_use]
-    pub fn garbage(&self) -> usize {
+    pub fn n_obsolete_chunks(&self) -> usize {
         self.levels.iter().map(Level::n_dropped).sum()
     }
 
@@ -347,7 +348,7 @@ pub(in crate::queue) struct LevelState {
     /// By their first position.
     pub(in crate::queue) entries: Vec<Entry>,
     /// By position.
-    pub(in crate::queue) counts: Vec<(u64, Returns)>,
+    pub(in crate::queue) counts: Vec<(u64, ReturnCounts)>,
     pub(in crate::queue) dead: Vec<(DropReason, Range<u64>)>,
     /// By position.
     pub(in crate::queue) delayed: Vec<(u64, Timestamp)>,
@@ -369,12 +370,12 @@ pub(in crate::queue) struct State {
 /// # Errors
 ///
 /// If the state is corrupt or has an unknown version.
-pub fn check_state(state: &[u8]) -> Result<(), Damaged> {
+pub fn check_state(state: &[u8]) -> Result<(), Corrupt> {
     read_state(state).map(drop)
 }
 
 /// Reads a checkpoint.
-pub(in crate::queue) fn read_state(bytes: &[u8]) -> Result<State, Damaged> {
+pub(in crate::queue) fn read_state(bytes: &[u8]) -> Result<State, Corrupt> {
     let mut reader = Reader::new(bytes);
     let version = reader.version_of(VERSION_OLDEST..=VERSION)?;
     let last = OpIndex(reader.varint()?);
@@ -392,7 +393,7 @@ pub(in crate::queue) fn read_state(bytes: &[u8]) -> Result<State, Damaged> {
     if reader.is_at_end() { Ok(state) } else { Err(reader.damaged("too many bytes")) }
 }
 
-fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Damaged> {
+fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Corrupt> {
     let mut level = LevelState { priority: reader.byte()?, ..LevelState::default() };
     level.covered = reader.varint()?;
     level.next = reader.varint()?;
@@ -420,7 +421,7 @@ fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Damage
     Ok(level)
 }
 
-fn read_gone(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Damaged> {
+fn read_gone(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corrupt> {
     let mut before = 0u64;
     for _ in 0..reader.count(2)? {
         let (gap, len) = (reader.varint()?, reader.varint()?);
@@ -435,7 +436,7 @@ fn read_gone(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Dama
     Ok(())
 }
 
-fn read_held(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Damaged> {
+fn read_held(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corrupt> {
     for _ in 0..reader.count(3)? {
         let (start, len) = (reader.varint()?, reader.varint()?);
         let end = start.checked_add(len).filter(|end| *end <= level.next && len > 0);
@@ -451,21 +452,21 @@ fn read_held(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Dama
     Ok(())
 }
 
-fn read_returns(version: u8, reader: &mut Reader<'_>) -> Result<Returns, Damaged> {
+fn read_returns(version: u8, reader: &mut Reader<'_>) -> Result<ReturnCounts, Corrupt> {
     let all = reader.varint_u32()?;
     let failed = if version == VERSION_OLDEST { all } else { reader.varint_u32()? };
-    Ok(Returns { all, failed })
+    Ok(ReturnCounts { all, failed })
 }
 
 /// The position after `before`, told as its distance from that, and below `next`.
-fn next_position(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result<u64, Damaged> {
+fn next_position(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result<u64, Corrupt> {
     let distance = reader.varint()?;
     let position = before.unwrap_or(0).checked_add(distance).filter(|at| *at < next);
     let rises = before.is_none() || distance > 0;
     position.filter(|_| rises).ok_or_else(|| reader.damaged("a position is out of place"))
 }
 
-fn read_entry(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result<Entry, Damaged> {
+fn read_entry(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result<Entry, Corrupt> {
     let first = next_position(before, next, reader)?;
     let mut entry = Entry { first, bytes: reader.varint()?, live: Vec::new() };
     let mut at = first;

@@ -11,7 +11,7 @@ use crate::block::Block;
 use crate::ids::Seq;
 use crate::record;
 use crate::time::Timestamp;
-use crate::wire::{Damaged, Reader, put_varint};
+use crate::wire::{Corrupt, Reader, put_varint};
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
@@ -208,7 +208,7 @@ impl Slot {
         &mut self,
         priority: u8,
         data: &Bytes,
-    ) -> Result<(), Damaged> {
+    ) -> Result<(), Corrupt> {
         let mut reader = Reader::sharing(data);
         let (first, block) = read_chunk(&mut reader, None)?;
         if first != Seq::new(priority, self.first) {
@@ -250,7 +250,7 @@ pub(super) fn write_chunk_head(first: Seq, out: &mut Vec<u8>) {
 }
 
 /// Reads the position of the first record of a chunk, and how many it has.
-pub(super) fn read_chunk_head(reader: &mut Reader<'_>) -> Result<(Seq, u32), Damaged> {
+pub(super) fn read_chunk_head(reader: &mut Reader<'_>) -> Result<(Seq, u32), Corrupt> {
     let (level, first) = read_chunk_start(reader)?;
     let n = reader.varint_u32()?;
     Ok((checked_range(reader, level, first, n)?.first, n))
@@ -260,14 +260,14 @@ pub(super) fn read_chunk_head(reader: &mut Reader<'_>) -> Result<(Seq, u32), Dam
 pub(in crate::queue) fn read_chunk(
     reader: &mut Reader<'_>,
     bodies: Option<&mut Reader<'_>>,
-) -> Result<(Seq, Block), Damaged> {
+) -> Result<(Seq, Block), Corrupt> {
     let (level, first) = read_chunk_start(reader)?;
     let block = Block::read_records(reader, bodies)?;
     Ok((checked_range(reader, level, first, block.len())?.first, block))
 }
 
 /// Reads what [`write_chunk_head`] wrote.
-fn read_chunk_start(reader: &mut Reader<'_>) -> Result<(u8, u64), Damaged> {
+fn read_chunk_start(reader: &mut Reader<'_>) -> Result<(u8, u64), Corrupt> {
     reader.version(VERSION)?;
     Ok((reader.byte()?, reader.varint()?))
 }
@@ -277,7 +277,7 @@ fn read_chunk_start(reader: &mut Reader<'_>) -> Result<(u8, u64), Damaged> {
 /// # Errors
 ///
 /// If the chunk is corrupt or has an unknown format.
-pub fn check_chunk(data: &[u8]) -> Result<(), Damaged> {
+pub fn check_chunk(data: &[u8]) -> Result<(), Corrupt> {
     let mut reader = Reader::new(data);
     read_chunk(&mut reader, None)?;
     if reader.is_at_end() { Ok(()) } else { Err(reader.damaged("too many bytes")) }
@@ -293,7 +293,7 @@ pub fn cut_chunk(
     data: &Bytes,
     meta: &ChunkMeta,
     from: u64,
-) -> Result<Option<(ChunkMeta, Vec<u8>)>, Damaged> {
+) -> Result<Option<(ChunkMeta, Vec<u8>)>, Corrupt> {
     let mut reader = Reader::sharing(data);
     let (first, block) = read_chunk(&mut reader, None)?;
     let skipped = from.checked_sub(first.index()).and_then(|n| u32::try_from(n).ok());

@@ -14,7 +14,7 @@ mod restore;
 use crate::block::{BLOCK_TARGET, Block};
 use crate::queue::stats::Amount;
 use crate::queue::storage::marks::Marks;
-use crate::queue::storage::ops::Trace;
+use crate::queue::storage::ops::DiskFootprint;
 use crate::queue::storage::slot::Slot;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
@@ -67,7 +67,7 @@ pub(in crate::queue) struct Finished {
     /// Waited for its next try.
     pub(in crate::queue) delayed: Amount,
     /// What the disk holds of it.
-    pub(in crate::queue) trace: Trace,
+    pub(in crate::queue) trace: DiskFootprint,
 }
 
 /// A run of records within one slot.
@@ -265,7 +265,7 @@ impl Level {
     pub(in crate::queue) fn first_ready(&self, range: Range<u64>) -> Option<Range<u64>> {
         let (mut at, behind) = (range.start, range.end.min(self.read));
         while at < behind {
-            let (stop, ready) = self.returned.stretch(at..behind);
+            let (stop, ready) = self.returned.leading_run(at..behind);
             if ready {
                 return Some(at..stop);
             }
@@ -332,7 +332,7 @@ impl Level {
         let end = range.end.min(self.read);
         let mut at = range.start;
         while at < end {
-            let (stop, ready) = self.returned.stretch(at..end);
+            let (stop, ready) = self.returned.leading_run(at..end);
             if !ready {
                 self.live_parts(at..stop, parts);
             }
@@ -418,7 +418,7 @@ impl Level {
         if !self.returned.is_empty() {
             let mut at = range.start;
             while at < range.end {
-                let (stop, inside) = self.returned.stretch(at..range.end);
+                let (stop, inside) = self.returned.leading_run(at..range.end);
                 if inside {
                     amount += self.amount(at..stop);
                 }
@@ -443,8 +443,8 @@ impl Level {
         overlapping.fold(Amount::default(), |sum, slot| sum + slot.amount(&range))
     }
 
-    fn mark_done(&mut self, range: &Range<u64>) -> (Amount, Trace) {
-        let (mut amount, mut trace) = (Amount::default(), Trace::None);
+    fn mark_done(&mut self, range: &Range<u64>) -> (Amount, DiskFootprint) {
+        let (mut amount, mut trace) = (Amount::default(), DiskFootprint::None);
         let Some(mut at) = self.slot_index(range.start).or_else(|| self.slots.front().map(|_| 0))
         else {
             return (amount, trace);
@@ -490,7 +490,7 @@ impl Level {
     }
 
     /// What the disk holds of a stretch.
-    pub(in crate::queue) fn trace(&self, range: Range<u64>) -> Trace {
+    pub(in crate::queue) fn trace(&self, range: Range<u64>) -> DiskFootprint {
         let slots = self.slots_from(range.start).take_while(|slot| slot.first() < range.end);
         slots.map(Slot::trace).max().unwrap_or_default()
     }

@@ -1,10 +1,12 @@
 //! How a queue emits and applies ops, and what waits until its ops are visible or durable.
 
 use super::level::Level;
-use super::ops::{DropReason, Keep, Log, LoggedOp, Op, OpIndex, Shown, Trace};
+use super::ops::{
+    DiskFootprint, DropReason, LogMode, LoggedOp, Op, OpIndex, Persistence, Visibility,
+};
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
-use crate::queue::effects::{Outcome, Settled};
+use crate::queue::effects::{Confirm, ConfirmOutcome};
 use crate::queue::features::expiry::{expired_by, first_expiry};
 use crate::queue::{Effects, Queue, positions};
 use crate::time::Timestamp;
@@ -18,16 +20,16 @@ pub(in crate::queue) struct LogState {
     pub(in crate::queue) next: OpIndex,
     /// The ops up to this one survive.
     pub(in crate::queue) durable: OpIndex,
-    keep: Keep,
-    shown: Shown,
+    keep: Persistence,
+    shown: Visibility,
     /// How many batches of messages went to the disk.
     pub(in crate::queue) writes: u64,
     /// What may be handed out once an op is visible.
     hidden: VecDeque<Hidden>,
     /// Answers to publishers that wait for an op to be visible.
-    until_visible: VecDeque<(OpIndex, Settled)>,
+    until_visible: VecDeque<(OpIndex, Confirm)>,
     /// Answers to publishers that wait for an op to be durable.
-    until_durable: VecDeque<(OpIndex, Settled)>,
+    until_durable: VecDeque<(OpIndex, Confirm)>,
 }
 
 /// Messages that are not to be seen yet.
@@ -46,7 +48,7 @@ struct Hidden {
 }
 
 impl LogState {
-    fn new(next: OpIndex, keep: Keep, shown: Shown) -> Self {
+    fn new(next: OpIndex, keep: Persistence, shown: Visibility) -> Self {
         Self {
             next,
             durable: OpIndex(next.0.saturating_sub(1)),
@@ -62,11 +64,11 @@ impl LogState {
     /// Keeps answers until the last op is durable or visible.
     pub(in crate::queue) fn wait(
         &mut self,
-        answers: impl Iterator<Item = Settled>,
+        answers: impl Iterator<Item = Confirm>,
         durable: bool,
         fx: &mut Effects,
     ) {
-        if !durable && self.shown == Shown::AtOnce {
+        if !durable && self.shown == Visibility::AtOnce {
             return fx.settled.extend(answers);
         }
         let last = OpIndex(self.next.0 - 1);
@@ -78,7 +80,7 @@ impl LogState {
     pub(in crate::queue) fn wait_for(
         &mut self,
         op: OpIndex,
-        answers: impl Iterator<Item = Settled>,
+        answers: impl Iterator<Item = Confirm>,
         fx: &mut Effects,
     ) {
         if op <= self.durable {
@@ -88,21 +90,22 @@ impl LogState {
     }
 
     /// When messages may be delivered from now on.
-    pub(in crate::queue) fn set_shown(&mut self, shown: Shown) {
+    pub(in crate::queue) fn set_shown(&mut self, shown: Visibility) {
         self.shown = shown;
     }
 
     /// Tells whoever still waits no.
     pub(in crate::queue) fn refuse_all(&mut self, fx: &mut Effects) {
         let waiting = self.until_visible.drain(..).chain(self.until_durable.drain(..));
-        let refused = waiting.map(|(_, settled)| Settled { outcome: Outcome::Rejected, ..settled });
+        let refused =
+            waiting.map(|(_, settled)| Confirm { outcome: ConfirmOutcome::Rejected, ..settled });
         fx.settled.extend(refused);
     }
 
     /// Notes what an op publishes that is not to be seen yet.
     fn hide(&mut self, index: OpIndex, op: &Op) {
         if let Op::Publish { first, block, .. } = op
-            && self.shown == Shown::WhenVisible
+            && self.shown == Visibility::WhenVisible
         {
             let (priority, end) = (first.level(), first.index() + u64::from(block.len()));
             let first_expiry = first_expiry(block);
@@ -126,7 +129,7 @@ impl LogState {
     }
 }
 
-fn release(waiting: &mut VecDeque<(OpIndex, Settled)>, upto: OpIndex, fx: &mut Effects) {
+fn release(waiting: &mut VecDeque<(OpIndex, Confirm)>, upto: OpIndex, fx: &mut Effects) {
     while let Some((_, settled)) = waiting.pop_front_if(|(index, _)| *index <= upto) {
         fx.settled.push(settled);
     }
@@ -134,11 +137,11 @@ fn release(waiting: &mut VecDeque<(OpIndex, Settled)>, upto: OpIndex, fx: &mut E
 
 impl Queue {
     /// Says whether somebody keeps the ops from now on. Whatever waited for the log is released.
-    pub fn set_log(&mut self, log: Log, now: Timestamp, fx: &mut Effects) {
+    pub fn set_log(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         let before = match log {
-            Log::Memory => self.log.take(),
-            Log::Kept { next, keep, shown } => {
-                let shown = if self.is_stream() { Shown::WhenVisible } else { shown };
+            LogMode::Memory => self.log.take(),
+            LogMode::Kept { next, keep, shown } => {
+                let shown = if self.is_stream() { Visibility::WhenVisible } else { shown };
                 self.log.replace(Box::new(LogState::new(next, keep, shown)))
             }
         };
@@ -157,9 +160,9 @@ impl Queue {
         self.log.as_ref().map(|log| OpIndex(log.next.0 - 1))
     }
 
-    /// Whether messages that come may not be handed out before [`Self::visible`] says so.
+    /// Whether messages that come may not be handed out before [`Self::mark_visible`] says so.
     pub(in crate::queue) fn hides_new(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.shown == Shown::WhenVisible)
+        self.log.as_ref().is_some_and(|log| log.shown == Visibility::WhenVisible)
     }
 
     /// How many messages have come that may not be handed out yet.
@@ -170,15 +173,15 @@ impl Queue {
 
     /// Whether there are messages of ops up to `upto` that may not be handed out yet, because other copies might not have them.
     #[must_use]
-    pub fn is_hiding(&self, upto: OpIndex) -> bool {
+    pub fn has_hidden_messages(&self, upto: OpIndex) -> bool {
         let first = self.log.as_ref().and_then(|log| log.hidden.front());
         first.is_some_and(|hidden| hidden.op <= upto)
     }
 
     /// Whether some of those may be more urgent than what can be handed out.
     #[must_use]
-    pub fn may_hide_urgent(&self, upto: OpIndex) -> bool {
-        self.levels.len() > 1 && self.is_hiding(upto)
+    pub fn may_hide_higher_priority(&self, upto: OpIndex) -> bool {
+        self.levels.len() > 1 && self.has_hidden_messages(upto)
     }
 
     /// The first consumer has come. It is to have all that was published before it by priority, so it waits until all is visible.
@@ -195,7 +198,7 @@ impl Queue {
 
     /// The ops up to `upto` may be acted upon: their messages may be delivered, and publishers of
     /// transient messages are answered.
-    pub fn visible(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
+    pub fn mark_visible(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
         let Some(log) = &mut self.log else { return };
         release(&mut log.until_visible, upto, fx);
         let mut first_expiry = None;
@@ -213,13 +216,13 @@ impl Queue {
 
     /// The ops up to `upto` survive: publishers of persistent messages are answered, and readers of
     /// a stream are shown what they published.
-    pub fn durable(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
+    pub fn mark_durable(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
         if let Some(log) = &mut self.log {
             log.durable = log.durable.max(upto);
             release(&mut log.until_durable, upto, fx);
         }
         if self.is_stream() {
-            self.visible(upto, now, fx);
+            self.mark_visible(upto, now, fx);
         }
     }
 
@@ -244,7 +247,7 @@ impl Queue {
     /// Whether messages are kept whatever their `delivery_mode`. With other copies they are, or one that has started again
     /// would be in sync without them.
     pub(in crate::queue) fn keeps_all(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| self.copied || log.keep == Keep::All)
+        self.log.as_ref().is_some_and(|log| self.copied || log.keep == Persistence::All)
     }
 
     /// Applies an op that another copy of this queue emitted: for mirrors. Changes what the queue
@@ -280,8 +283,8 @@ impl Queue {
     }
 
     /// Carries an op out; gives a block back that was copied, and says what the disk is to know.
-    fn carry_out(&mut self, index: OpIndex, op: Op) -> (Option<Arc<Block>>, Trace) {
-        let mut trace = Trace::None;
+    fn carry_out(&mut self, index: OpIndex, op: Op) -> (Option<Arc<Block>>, DiskFootprint) {
+        let mut trace = DiskFootprint::None;
         match op {
             Op::Publish { first, at, block } => {
                 let n = u64::from(block.len() - block.holes());
@@ -289,7 +292,7 @@ impl Queue {
                 self.ready.n += n;
                 self.ready.bytes += block.body_bytes(0..block.len());
                 if block.any_persistent() {
-                    trace = Trace::Log;
+                    trace = DiskFootprint::Log;
                     if let Some(log) = &mut self.log {
                         log.writes += 1;
                     }
@@ -340,7 +343,7 @@ impl Queue {
                 self.carry_out_delay(range, until);
             }
             Op::Remember(keys) => {
-                trace = Trace::Log;
+                trace = DiskFootprint::Log;
                 if let Some(seen) = &mut self.seen {
                     seen.remember_all(index, &keys);
                 }
@@ -369,7 +372,7 @@ impl Queue {
     }
 
     /// Marks messages as done, wherever they were, and says how many were not done before.
-    fn finish(&mut self, range: SeqRange, trace: &mut Trace) -> u64 {
+    fn finish(&mut self, range: SeqRange, trace: &mut DiskFootprint) -> u64 {
         let Some(at) = self.level_index(range.first.level()) else { return 0 };
         self.forget_due(at, &positions(range));
         let done = self.levels[at].finish(positions(range));
@@ -385,7 +388,7 @@ impl Queue {
     }
 
     /// What the disk holds of some messages.
-    fn trace(&self, range: SeqRange) -> Trace {
+    fn trace(&self, range: SeqRange) -> DiskFootprint {
         let at = self.level_index(range.first.level());
         at.map(|at| self.levels[at].trace(positions(range))).unwrap_or_default()
     }

@@ -1,7 +1,7 @@
 //! What is remembered of single messages that came back to a level: delivered before, failed
 //! before, how often. Sparse; a level in which nothing came back has none.
 
-use crate::queue::storage::ops::{DropReason, ReturnedFrom, Returns};
+use crate::queue::storage::ops::{DropReason, ReturnCause, ReturnCounts};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub(in crate::queue) struct Marks {
     /// Live positions with a failed delivery: by `basic.reject`, or a channel that closed.
     pub(in crate::queue) failed: RangeSet,
     /// How often a live position came back by a logged Return. Lasting.
-    returns: BTreeMap<u64, Returns>,
+    returns: BTreeMap<u64, ReturnCounts>,
     /// Live positions of dead letters that their targets do not have yet. Lasting.
     dead: Vec<(DropReason, RangeSet)>,
     /// Live positions that wait for their next try, and until when. Lasting.
@@ -87,7 +87,7 @@ impl Marks {
 
     /// Whether anything of a stretch is dead or waits.
     pub(super) fn holds_any(&self, range: &Range<u64>) -> bool {
-        let is_in = |dead: &RangeSet| dead.stretch(range.clone()) != (range.end, false);
+        let is_in = |dead: &RangeSet| dead.leading_run(range.clone()) != (range.end, false);
         self.delayed_in(range).next().is_some() || self.dead.iter().any(|(_, dead)| is_in(dead))
     }
 
@@ -97,7 +97,7 @@ impl Marks {
         for (_, set) in &self.dead {
             let mut at = range.start;
             while at < range.end && !set.is_empty() {
-                let (stop, inside) = set.stretch(at..range.end);
+                let (stop, inside) = set.leading_run(at..range.end);
                 if inside {
                     dead.push(at..stop);
                 }
@@ -124,7 +124,7 @@ impl Marks {
         if range.start < self.redelivered_below {
             return (range.end.min(self.redelivered_below), true);
         }
-        self.redelivered.stretch(range)
+        self.redelivered.leading_run(range)
     }
 
     /// All positions from `first` on that were delivered before.
@@ -163,14 +163,14 @@ impl Marks {
     }
 
     /// Counts one more return of each position.
-    pub(super) fn count_return(&mut self, range: Range<u64>, from: ReturnedFrom) {
+    pub(super) fn count_return(&mut self, range: Range<u64>, from: ReturnCause) {
         for at in range {
             self.returns.entry(at).or_default().count(from);
         }
     }
 
     /// Sets how often a position came back.
-    pub(super) fn set_returns(&mut self, at: u64, returns: Returns) {
+    pub(super) fn set_returns(&mut self, at: u64, returns: ReturnCounts) {
         self.returns.insert(at, returns);
     }
 
@@ -183,7 +183,7 @@ impl Marks {
             for range in live.iter() {
                 let mut at = range.start;
                 while at < range.end && !all.is_empty() {
-                    let (stop, inside) = all.stretch(at..range.end);
+                    let (stop, inside) = all.leading_run(at..range.end);
                     if inside {
                         dead.insert(at..stop);
                     }
@@ -194,17 +194,17 @@ impl Marks {
     }
 
     /// How often the message at `at` came back.
-    pub(in crate::queue) fn returns(&self, at: u64) -> Returns {
+    pub(in crate::queue) fn returns(&self, at: u64) -> ReturnCounts {
         self.returns.get(&at).copied().unwrap_or_default()
     }
 
     /// The longest stretch from the start of `range` that came back equally often: its end, and
     /// how often that is.
-    pub(in crate::queue) fn equal_returns(&self, range: Range<u64>) -> (u64, Returns) {
+    pub(in crate::queue) fn equal_returns(&self, range: Range<u64>) -> (u64, ReturnCounts) {
         let mut counted = self.returns.range(range.clone());
         match counted.next() {
-            None => (range.end, Returns::default()),
-            Some((at, _)) if *at > range.start => (*at, Returns::default()),
+            None => (range.end, ReturnCounts::default()),
+            Some((at, _)) if *at > range.start => (*at, ReturnCounts::default()),
             Some((_, returns)) => {
                 let behind = (range.start + 1..).zip(counted);
                 let equal = behind.take_while(|(at, next)| *next == (at, returns)).count();
@@ -217,12 +217,12 @@ impl Marks {
     /// where nobody counts, once is all that is known.
     pub(in crate::queue) fn failures(&self, range: Range<u64>) -> (u64, u16) {
         let (end, returns) = self.equal_returns(range.clone());
-        let (end, any) = self.failed.stretch(range.start..end);
+        let (end, any) = self.failed.leading_run(range.start..end);
         (end, u16::try_from(returns.failed.max(any.into())).unwrap_or(u16::MAX))
     }
 
     /// How often positions came back that ever did, lowest first.
-    pub(in crate::queue) fn all_returns(&self) -> impl Iterator<Item = (u64, Returns)> + '_ {
+    pub(in crate::queue) fn all_returns(&self) -> impl Iterator<Item = (u64, ReturnCounts)> + '_ {
         self.returns.iter().map(|(at, returns)| (*at, *returns))
     }
 }

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
+pub use crate::renamed::ops::*;
+
 /// The number of an op of a queue that keeps a log: 1, 2, 3, ...
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -48,7 +50,7 @@ pub enum Op {
         /// Which.
         range: SeqRange,
         /// From where.
-        from: ReturnedFrom,
+        from: ReturnCause,
     },
     /// These are dead, and stay until their targets have them.
     Die {
@@ -72,7 +74,7 @@ pub enum Op {
 
 /// What a delivery that came back ended with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReturnedFrom {
+pub enum ReturnCause {
     /// The consumer gave it back.
     Consumer,
     /// The delivery failed: it was rejected, or whoever had it went away.
@@ -83,18 +85,18 @@ pub enum ReturnedFrom {
 
 /// How often a message came back, in a queue that counts deliveries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Returns {
+pub struct ReturnCounts {
     /// In any way, in this queue.
     pub all: u32,
     /// After a failed delivery, here or where it died before; what the delivery limit is about.
     pub failed: u32,
 }
 
-impl Returns {
+impl ReturnCounts {
     /// One more.
-    pub(in crate::queue) fn count(&mut self, from: ReturnedFrom) {
-        self.all = self.all.saturating_add(u32::from(from != ReturnedFrom::OtherQueue));
-        self.failed = self.failed.saturating_add(u32::from(from != ReturnedFrom::Consumer));
+    pub(in crate::queue) fn count(&mut self, from: ReturnCause) {
+        self.all = self.all.saturating_add(u32::from(from != ReturnCause::OtherQueue));
+        self.failed = self.failed.saturating_add(u32::from(from != ReturnCause::Consumer));
     }
 }
 
@@ -139,12 +141,12 @@ pub struct LoggedOp {
     /// What changed.
     pub op: Op,
     /// Whether the disk has to hear of it.
-    pub trace: Trace,
+    pub trace: DiskFootprint,
 }
 
 /// What the disk holds or is going to hold of the messages that an op is about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trace {
+pub enum DiskFootprint {
     /// Nothing: none of them survives a restart anyway.
     #[default]
     None,
@@ -156,25 +158,25 @@ pub enum Trace {
 
 /// Whether a queue's ops are kept by someone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Log {
+pub enum LogMode {
     /// Nobody: no op is emitted, what is published is deliverable and confirmed at once.
     #[default]
     Memory,
     /// Ops are emitted. A message that is kept is confirmed once its op is
-    /// [durable](crate::queue::Queue::durable), if the queue is.
+    /// [durable](crate::queue::Queue::mark_durable), if the queue is.
     Kept {
         /// The number of the next op.
         next: OpIndex,
         /// Which messages survive a restart.
-        keep: Keep,
+        keep: Persistence,
         /// When a message may be delivered.
-        shown: Shown,
+        shown: Visibility,
     },
 }
 
 /// Which messages of a queue survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Keep {
+pub enum Persistence {
     /// Those with `delivery_mode` 2.
     // rabbitmq: classic queues
     #[default]
@@ -186,10 +188,10 @@ pub enum Keep {
 
 /// When the messages of a queue that keeps a log may be delivered and transient ones confirmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Shown {
+pub enum Visibility {
     /// At once: there is no other copy that would have to know them.
     #[default]
     AtOnce,
-    /// When the op is [visible](crate::queue::Queue::visible).
+    /// When the op is [visible](crate::queue::Queue::mark_visible).
     WhenVisible,
 }

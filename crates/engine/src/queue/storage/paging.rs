@@ -213,7 +213,7 @@ impl Queue {
     }
 
     /// Whether the next message is on its way from disk: a `basic.get` that finds nothing is to be
-    /// tried again after [`Self::loaded`].
+    /// tried again after [`Self::chunk_loaded`].
     #[must_use]
     pub fn is_loading(&self) -> bool {
         let head = self.levels.iter().find_map(|level| Some((level, level.visible_head()?)));
@@ -236,7 +236,7 @@ impl Queue {
     /// Takes in a chunk that was asked for by [`Effects::loads`]; `None` if its bytes are damaged.
     /// Says whether its messages are here now; otherwise those that the queue still had are lost.
     /// One that nobody waits for any more is ignored.
-    pub fn loaded(
+    pub fn chunk_loaded(
         &mut self,
         id: ChunkId,
         data: Option<&Bytes>,

@@ -5,7 +5,7 @@ use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
 use super::chunk::{Filed, Place, nominal};
 use super::level::Level;
 use super::marks::Marks;
-use super::ops::{Log, Op, OpIndex};
+use super::ops::{LogMode, Op, OpIndex};
 use super::slot::{Kind, Slot};
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
@@ -13,7 +13,7 @@ use crate::queue::features::deduplication::SeenKey;
 use crate::queue::{Effects, Queue, positions, push_seq_ranges};
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
-use crate::wire::Damaged;
+use crate::wire::Corrupt;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl Recovery {
     /// # Errors
     ///
     /// If it is corrupt or has an unknown version.
-    pub fn checkpoint(&mut self, state: &[u8]) -> Result<(), Damaged> {
+    pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
         let State { last, levels, seen } = read_state(state)?;
         self.seen = seen;
         self.included = last;
@@ -87,18 +87,18 @@ impl Recovery {
     }
 
     /// Takes in that the checkpoint is of a queue with other copies, all of whose messages last. It may be [another
-    /// copy's](Queue::state_for_copy), and then does not name the chunks that were written here as transient.
+    /// copy's](Queue::snapshot_state), and then does not name the chunks that were written here as transient.
     pub fn keep_transient(&mut self) {
         self.keeps_transient = true;
     }
 
-    /// Takes in what [`Queue::delivered_before`] said in the end, after which nothing was delivered.
-    pub fn delivered(&mut self, ranges: Vec<SeqRange>) {
+    /// Takes in what [`Queue::delivered_ranges`] said in the end, after which nothing was delivered.
+    pub fn set_delivered(&mut self, ranges: Vec<SeqRange>) {
         self.delivered = Some(ranges);
     }
 
     /// Takes in that there is a chunk.
-    pub fn chunk(&mut self, id: ChunkId, meta: &ChunkMeta) {
+    pub fn add_chunk(&mut self, id: ChunkId, meta: &ChunkMeta) {
         let Self { has_checkpoint, keeps_transient, .. } = *self;
         let recovered = self.level(id.first.level());
         let (first, end) = (id.first.index(), meta.end);
@@ -118,7 +118,7 @@ impl Recovery {
     }
 
     /// Takes in that a number is taken, by an op or by something that is none.
-    pub fn saw(&mut self, index: OpIndex) {
+    pub fn note_op_index(&mut self, index: OpIndex) {
         self.last = self.last.max(index);
     }
 
@@ -151,13 +151,13 @@ impl Recovery {
     }
 
     /// Makes all that was taken in ready: also dead letters, and what waits for its time.
-    pub fn hold_nothing(&mut self) {
+    pub fn unpark_all(&mut self) {
         self.levels.iter_mut().for_each(|recovered| recovered.level.marks = None);
     }
 
     /// The last op that the checkpoint includes.
     #[must_use]
-    pub fn included(&self) -> OpIndex {
+    pub fn checkpoint_op(&self) -> OpIndex {
         self.included
     }
 
@@ -173,7 +173,7 @@ impl Recovery {
         recovered.next = recovered.next.max(all.end);
         let mut start = all.start;
         while start < all.end {
-            let (end, covered) = recovered.covered.stretch(start..all.end);
+            let (end, covered) = recovered.covered.leading_run(start..all.end);
             if !covered {
                 let part = part_of(block, &all, start..end);
                 let from = recovered.level.restore_records(start, part, at, index.0);
@@ -264,7 +264,7 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
 impl Queue {
     /// Which messages were delivered before, or are now. `None` while there are consumers, to whom more may be at any moment.
     #[must_use]
-    pub fn delivered_before(&self) -> Option<Vec<SeqRange>> {
+    pub fn delivered_ranges(&self) -> Option<Vec<SeqRange>> {
         if self.counts().consumers > 0 {
             return None;
         }
@@ -279,7 +279,7 @@ impl Queue {
     /// Makes what was recovered this queue's, which must be new and empty. All of it is taken for
     /// delivered before, unless that is known better. The log goes on with [`Recovery::next_op`].
     // rabbitmq: classic queues, recovery
-    pub fn recover(&mut self, recovery: Recovery, log: Log, now: Timestamp, fx: &mut Effects) {
+    pub fn recover(&mut self, recovery: Recovery, log: LogMode, now: Timestamp, fx: &mut Effects) {
         debug_assert!(self.levels.is_empty(), "recovered into a queue that was in use");
         self.disk.get_or_insert_default();
         self.set_log(log, now, fx);

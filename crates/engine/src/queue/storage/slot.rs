@@ -3,10 +3,10 @@
 
 use crate::block::Block;
 use crate::queue::stats::Amount;
-use crate::queue::storage::checkpoint::InRecord;
+use crate::queue::storage::checkpoint::ChunkLocation;
 use crate::queue::storage::chunk::{Filed, Place};
 use crate::queue::storage::level::Piece;
-use crate::queue::storage::ops::Trace;
+use crate::queue::storage::ops::DiskFootprint;
 use crate::seq::RangeSet;
 use crate::time::Timestamp;
 use std::ops::Range;
@@ -55,7 +55,7 @@ pub(in crate::queue) struct Slot {
     /// The chunk that it is in, if any. Nothing is appended to the block then.
     pub(in crate::queue) filed: Option<Box<Filed>>,
     /// Where a record has the whole block, if one has. Nothing is appended then either.
-    pub(super) in_record: Option<Box<InRecord>>,
+    pub(super) in_record: Option<Box<ChunkLocation>>,
 }
 
 impl Slot {
@@ -119,11 +119,11 @@ impl Slot {
     }
 
     /// What the disk holds of its records.
-    pub(in crate::queue) fn trace(&self) -> Trace {
+    pub(in crate::queue) fn trace(&self) -> DiskFootprint {
         match (self.kind, &self.filed) {
-            (Kind::Transient, _) => Trace::None,
-            (_, None) => Trace::Log,
-            (_, Some(_)) => Trace::Chunk,
+            (Kind::Transient, _) => DiskFootprint::None,
+            (_, None) => DiskFootprint::Log,
+            (_, Some(_)) => DiskFootprint::Chunk,
         }
     }
 

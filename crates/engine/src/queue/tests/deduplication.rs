@@ -4,16 +4,16 @@ mod replicated;
 
 use super::disk::Disk;
 use super::support::{Bench, spec};
-use crate::queue::effects::{ConfirmRun, Effects, Incoming, Outcome};
-use crate::queue::storage::ops::{Keep, Log, OpIndex, Shown};
+use crate::queue::effects::{ConfirmOutcome, ConfirmRun, Effects, PublishBatch};
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::{Settlement, tests::support};
 use crate::record::{Body, NewRecord};
 use crate::settings::{Deduplication, Overflow, QueueSettings};
 use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
 
 /// A batch of messages with these deduplication headers; all want a confirm, with tags from 1.
-fn batch(keys: &[&str]) -> Incoming {
-    let mut incoming = Incoming::default();
+fn batch(keys: &[&str]) -> PublishBatch {
+    let mut incoming = PublishBatch::default();
     for (id, key) in (1_u64..).zip(keys) {
         let mut table = Vec::new();
         TableWriter::new(&mut table).string("x-deduplication-header", key);
@@ -50,17 +50,18 @@ impl Deduplicating {
         };
         set(&mut settings);
         let mut bench = Bench::new(settings);
-        let log = Log::Kept { next: OpIndex(1), keep: Keep::All, shown: Shown::AtOnce };
+        let log =
+            LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::AtOnce };
         bench.queue.set_log(log, bench.now, &mut bench.fx);
         Self { bench, disk: Disk::default() }
     }
 
     /// Publishes, and says how each was answered and how many are ready.
-    fn publish(&mut self, keys: &[&str]) -> (Vec<Outcome>, u64) {
+    fn publish(&mut self, keys: &[&str]) -> (Vec<ConfirmOutcome>, u64) {
         let (now, fx) = (self.bench.now, &mut self.bench.fx);
         self.bench.queue.publish(batch(keys), now, fx);
         let last = self.bench.queue.last_op().unwrap();
-        self.bench.queue.durable(last, now, &mut self.bench.fx);
+        self.bench.queue.mark_durable(last, now, &mut self.bench.fx);
         let mut answers = self.bench.answers();
         answers.sort_by_key(|(tag, _)| *tag);
         assert!(answers.iter().map(|(tag, _)| *tag).eq(1..=keys.len() as u64));
@@ -88,7 +89,7 @@ impl Deduplicating {
         let settings = self.bench.queue.settings().clone();
         self.bench.fx = Effects::default();
         let (now, fx) = (self.bench.now, &mut self.bench.fx);
-        self.bench.queue = self.disk.recover(settings, Keep::All, now, fx);
+        self.bench.queue = self.disk.recover(settings, Persistence::All, now, fx);
     }
 }
 
@@ -97,7 +98,7 @@ const NO_WINDOW: Deduplication = Deduplication { ttl: None, size: None };
 #[test]
 fn header_counts_while_its_message_is_there() {
     let mut queue = Deduplicating::new(NO_WINDOW, |_| {});
-    let all = |n| vec![Outcome::Accepted; n];
+    let all = |n| vec![ConfirmOutcome::Accepted; n];
     assert_eq!(queue.publish(&["a", "b", "a", "", "", "b"]), (all(6), 4));
     assert_eq!(queue.publish(&["a", "c"]), (all(2), 5));
     queue.finish(1);
@@ -152,10 +153,13 @@ fn what_was_refused_was_not_seen() {
         settings.overflow = Overflow::RejectPublish;
     });
     let (answers, ready) = queue.publish(&["a", "b", "a"]);
-    assert_eq!(answers, [Outcome::Accepted, Outcome::Rejected, Outcome::Accepted]);
+    assert_eq!(
+        answers,
+        [ConfirmOutcome::Accepted, ConfirmOutcome::Rejected, ConfirmOutcome::Accepted]
+    );
     assert_eq!(ready, 1);
     queue.finish(1);
-    assert_eq!(queue.publish(&["b"]), (vec![Outcome::Accepted], 1));
+    assert_eq!(queue.publish(&["b"]), (vec![ConfirmOutcome::Accepted], 1));
 }
 
 #[test]
@@ -169,6 +173,6 @@ fn duplicate_is_confirmed_when_its_message_is_durable() {
     queue.bench.queue.publish(batch(&["b"]), now, &mut queue.bench.fx);
     assert_eq!(queue.bench.answers(), []);
     let last = queue.bench.queue.last_op().unwrap();
-    queue.bench.queue.durable(last, now, &mut queue.bench.fx);
+    queue.bench.queue.mark_durable(last, now, &mut queue.bench.fx);
     assert_eq!(queue.bench.answers().len(), 2);
 }

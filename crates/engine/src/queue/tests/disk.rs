@@ -5,9 +5,11 @@ use super::support::{number_of, queue};
 use crate::ids::Seq;
 use crate::queue::Queue;
 use crate::queue::effects::Effects;
-use crate::queue::storage::checkpoint::{Checkpoint, ChunkBytes, ChunkId, ChunkMeta, InRecord};
-use crate::queue::storage::ops::encode::{WholeBlock, decode_ops, encode_ops};
-use crate::queue::storage::ops::{Keep, Log, LoggedOp, OpIndex, Shown};
+use crate::queue::storage::checkpoint::{
+    Checkpoint, ChunkBytes, ChunkId, ChunkLocation, ChunkMeta,
+};
+use crate::queue::storage::ops::encode::{LoggedChunk, decode_ops, encode_ops};
+use crate::queue::storage::ops::{LogMode, LoggedOp, OpIndex, Persistence, Visibility};
 use crate::queue::storage::recovery::Recovery;
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
@@ -28,7 +30,7 @@ pub(super) struct Disk {
     /// Whether records stay although no queue needs them, as those of a window do.
     pub(super) keeps_records: bool,
     /// What the last records have as chunks, and in which group commit.
-    whole: Vec<(WholeBlock, u64)>,
+    whole: Vec<(LoggedChunk, u64)>,
 }
 
 impl Disk {
@@ -57,7 +59,7 @@ impl Disk {
                 let id = ChunkId { first: chunk.first, gcn: self.gcn };
                 let data = match chunk.data {
                     ChunkBytes::New(data) => data,
-                    ChunkBytes::InRecord(InRecord { gcn, at, len, .. }) => {
+                    ChunkBytes::InRecord(ChunkLocation { gcn, at, len, .. }) => {
                         self.records[&gcn].1[at as usize..][..len as usize].to_vec()
                     }
                 };
@@ -79,7 +81,7 @@ impl Disk {
     pub(super) fn seal_for(&mut self, queue: &mut Queue) {
         let (numbers, gcn) = self.seal();
         numbers.into_iter().for_each(|number| queue.checkpoint_stored(number, gcn));
-        self.whole.drain(..).for_each(|(block, gcn)| queue.logged(&block, gcn));
+        self.whole.drain(..).for_each(|(block, gcn)| queue.note_logged_chunk(&block, gcn));
     }
 
     /// Forgets what was not written.
@@ -95,7 +97,7 @@ impl Disk {
     pub(super) fn recovery(&self) -> Recovery {
         let mut recovery = Recovery::default();
         if let Some(state) = &self.state {
-            recovery.checkpoint(state).unwrap();
+            recovery.add_checkpoint(state).unwrap();
         }
         self.recovery_without_checkpoint(recovery)
     }
@@ -105,7 +107,7 @@ impl Disk {
         let mut ids: Vec<_> = self.chunks.keys().copied().collect();
         ids.sort_by_key(|id| (255 - id.first.level(), id.first.index(), id.gcn));
         for id in ids {
-            recovery.chunk(id, &self.chunks[&id].0);
+            recovery.add_chunk(id, &self.chunks[&id].0);
         }
         for (_, bytes) in self.records.values() {
             for op in decode_ops(bytes) {
@@ -119,13 +121,13 @@ impl Disk {
     pub(super) fn recover(
         &self,
         settings: QueueSettings,
-        keep: Keep,
+        keep: Persistence,
         now: Timestamp,
         fx: &mut Effects,
     ) -> Queue {
         let mut queue = queue(settings);
         let recovery = self.recovery();
-        let log = Log::Kept { next: recovery.next_op(), keep, shown: Shown::AtOnce };
+        let log = LogMode::Kept { next: recovery.next_op(), keep, shown: Visibility::AtOnce };
         queue.recover(recovery, log, now, fx);
         queue
     }
@@ -135,7 +137,10 @@ impl Disk {
         while !fx.loads.is_empty() {
             for id in std::mem::take(&mut fx.loads) {
                 let (_, data) = &self.chunks[&id];
-                assert!(queue.loaded(id, Some(data), now, fx), "a chunk is read as it was written");
+                assert!(
+                    queue.chunk_loaded(id, Some(data), now, fx),
+                    "a chunk is read as it was written"
+                );
             }
         }
     }

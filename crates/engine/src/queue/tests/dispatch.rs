@@ -177,7 +177,7 @@ fn what_is_taken_back_from_all_and_nobody_had_comes_for_the_first_time() {
     consume(&mut bench, 1, 0, 0);
     consume(&mut bench, 2, 0, 0);
     bench.publish(1..6);
-    bench.queue.take_all_back();
+    bench.queue.unassign_all();
     bench.cancel(1);
     assert_eq!(bench.take_numbers(2), [1, 2, 3, 4, 5]);
 }
@@ -455,8 +455,8 @@ fn what_basic_get_had_is_no_consumer_once_the_queue_was_led_elsewhere() {
     let mut bench = Bench::new(settings);
     bench.publish(1..2);
     assert_eq!(bench.get(), Some(1));
-    bench.queue.stand_down(&mut bench.fx);
-    bench.queue.lead(OpIndex(1), bench.now, &mut bench.fx);
+    bench.queue.step_down(&mut bench.fx);
+    bench.queue.become_leader(OpIndex(1), bench.now, &mut bench.fx);
     assert_eq!((bench.ready(), bench.queue.counts().consumers), (1, 0));
 }
 
@@ -466,11 +466,11 @@ fn what_is_done_before_the_next_consumer_takes_it_does_not_come_again() {
     bench.publish(1..4);
     consume(&mut bench, 1, 0, 0);
     assert_eq!(bench.take_numbers(1), [1, 2, 3]);
-    bench.queue.stand_down(&mut bench.fx);
-    bench.queue.lead(OpIndex(1), bench.now, &mut bench.fx);
+    bench.queue.step_down(&mut bench.fx);
+    bench.queue.become_leader(OpIndex(1), bench.now, &mut bench.fx);
     bench.cancel(1);
     consume(&mut bench, 2, 0, 0);
-    bench.queue.may_deliver(true, bench.now, &mut bench.fx);
+    bench.queue.set_delivery_enabled(true, bench.now, &mut bench.fx);
     bench.settle(1, 0, 2, Settlement::Ack);
     assert_eq!(bench.take_numbers(2), [-3]);
     assert_eq!(bench.queue.counts().unacked, 1);
@@ -482,11 +482,11 @@ fn who_consumes_again_once_the_queue_was_led_elsewhere_is_served_as_if_new() {
     bench.publish(1..4);
     consume(&mut bench, 1, 1, 0);
     assert_eq!(bench.take_numbers(1), [1]);
-    bench.queue.stand_down(&mut bench.fx);
+    bench.queue.step_down(&mut bench.fx);
     bench.cancel(1);
-    bench.queue.lead(OpIndex(1), bench.now, &mut bench.fx);
+    bench.queue.become_leader(OpIndex(1), bench.now, &mut bench.fx);
     consume(&mut bench, 1, 1, 0);
-    bench.queue.may_deliver(true, bench.now, &mut bench.fx);
+    bench.queue.set_delivery_enabled(true, bench.now, &mut bench.fx);
     for (index, number) in (0..).zip([-1, -2, -3]) {
         assert_eq!(bench.take_numbers(1), [number]);
         bench.settle(1, index, 1, Settlement::Ack);
@@ -502,9 +502,9 @@ fn what_a_consumer_is_handed_twice_counts_once() {
     // Another client had it of an earlier leader, and gives it back only now.
     let (consumer, range) = (Some(ConsumerId(2)), SeqRange { first: Seq(0), n: 1 });
     let settle = Settle { consumer, range, how: Settlement::Requeue };
-    bench.queue.settle_either(&settle, bench.now, &mut bench.fx);
+    bench.queue.settle_from_any_leader(&settle, bench.now, &mut bench.fx);
     assert_eq!(bench.take_numbers(1), [-1]);
-    bench.queue.count_once(ConsumerId(1), 1, bench.now, &mut bench.fx);
+    bench.queue.discount_duplicates(ConsumerId(1), 1, bench.now, &mut bench.fx);
     bench.publish(2..4);
     assert_eq!(bench.take_numbers(1), [2]);
     bench.settle(1, 0, 1, Settlement::Ack);

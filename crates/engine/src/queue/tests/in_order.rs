@@ -59,7 +59,7 @@ fn a_consumer_that_is_about_to_be_cancelled_gets_what_it_was_assigned_and_no_mor
         bench.consume(ConsumerSpec { prefetch, ..spec(1) });
         bench.publish(0..1000);
         let (mut out, Bench { queue, now, fx }) = (Vec::new(), &mut bench);
-        queue.take_last(ConsumerId(1), *now, &mut out, fx);
+        queue.take_remaining(ConsumerId(1), *now, &mut out, fx);
         let all = shown(&out).into_iter().map(|(_, number)| number);
         assert!(all.eq(0..i64::from(prefetch)));
         bench.cancel(1);
@@ -72,6 +72,6 @@ fn the_last_messages_of_a_consumer_come_in_order_with_those_of_others_on_its_cha
     let mut bench = two_on_a_channel(0);
     bench.publish(1..5);
     let (mut out, Bench { queue, now, fx }) = (Vec::new(), &mut bench);
-    queue.take_last(ConsumerId(2), *now, &mut out, fx);
+    queue.take_remaining(ConsumerId(2), *now, &mut out, fx);
     assert_eq!(shown(&out), [(1, 1), (2, 2), (1, 3), (2, 4)]);
 }

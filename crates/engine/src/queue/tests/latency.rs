@@ -2,12 +2,12 @@
 
 use super::support::{Bench, Draft, spec};
 use crate::queue::Settlement;
-use crate::queue::latency::{Stage, Timed};
+use crate::queue::latency::{LatencySample, Stage};
 use crate::settings::QueueSettings;
 
 impl Bench {
     fn timed(&mut self) -> Option<(Stage, u64, u64)> {
-        self.fx.timed.take().map(|Timed { stage, ms, n }| (stage, ms, n))
+        self.fx.timed.take().map(|LatencySample { stage, ms, n }| (stage, ms, n))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::queue::Queue;
 use crate::queue::delivery::settle::{Settle, Settlement};
 use crate::queue::effects::{Budget, Effects};
 use crate::queue::storage::checkpoint::ChunkId;
-use crate::queue::storage::ops::{Keep, Log, OpIndex, Shown};
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::settings::QueueSettings;
 use crate::time::Timestamp;
 use proptest::prelude::*;
@@ -78,7 +78,11 @@ impl Harness {
             n_rejected: 0,
             next: 0,
         };
-        let log = Log::Kept { next: OpIndex(1), keep: Keep::Persistent, shown: Shown::AtOnce };
+        let log = LogMode::Kept {
+            next: OpIndex(1),
+            keep: Persistence::Persistent,
+            shown: Visibility::AtOnce,
+        };
         harness.queue.set_log(log, NOW, &mut harness.fx);
         harness.queue.consume(spec(1), NOW, &mut harness.fx).unwrap();
         harness
@@ -161,7 +165,7 @@ impl Harness {
         let id = self.asked.remove(which % self.asked.len());
         // A chunk of which nothing is left may have been removed meanwhile.
         let data = self.disk.chunks.get(&id).map(|(_, data)| data.clone());
-        assert!(self.queue.loaded(id, data.as_ref(), NOW, &mut self.fx));
+        assert!(self.queue.chunk_loaded(id, data.as_ref(), NOW, &mut self.fx));
     }
 
     fn check(&mut self) {

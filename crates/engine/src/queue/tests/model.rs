@@ -5,7 +5,7 @@ use crate::dead_letter::DeathReason;
 use crate::ids::ConsumerId;
 use crate::queue::Settlement;
 use crate::queue::delivery::consumers::{ASSIGN_WINDOW_BYTES, ASSIGN_WINDOW_RECORDS};
-use crate::queue::storage::ops::Returns;
+use crate::queue::storage::ops::ReturnCounts;
 use crate::settings::{Overflow, QueueSettings};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) struct Message {
     pub(super) expires: Option<u64>,
     pub(super) redelivered: bool,
     pub(super) failed: bool,
-    pub(super) returns: Returns,
+    pub(super) returns: ReturnCounts,
     /// The op that published it.
     pub(super) op: u64,
     pub(super) state: State,

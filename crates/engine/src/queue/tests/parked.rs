@@ -7,7 +7,7 @@ use crate::ids::{ConsumerId, Seq};
 use crate::limits::{DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_MAX};
 use crate::queue::Settlement;
 use crate::queue::effects::Effects;
-use crate::queue::storage::ops::{Keep, Log, OpIndex, Shown};
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::settings::{DeadLetterStrategy, DelayedRetry, Overflow, QueueSettings, RetryKind};
 use crate::time::Timestamp;
 
@@ -27,7 +27,8 @@ impl Holding {
         };
         set(&mut settings);
         let mut bench = Bench::new(settings);
-        let log = Log::Kept { next: OpIndex(1), keep: Keep::All, shown: Shown::AtOnce };
+        let log =
+            LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::AtOnce };
         bench.queue.set_log(log, bench.now, &mut bench.fx);
         Self { bench, disk: Disk::default() }
     }
@@ -58,7 +59,7 @@ impl Holding {
         let settings = self.bench.queue.settings().clone();
         self.bench.fx = Effects::default();
         let (now, fx) = (self.bench.now, &mut self.bench.fx);
-        self.bench.queue = self.disk.recover(settings, Keep::All, now, fx);
+        self.bench.queue = self.disk.recover(settings, Persistence::All, now, fx);
         self.disk.answer_loads(&mut self.bench.queue, now, fx);
     }
 
@@ -76,7 +77,7 @@ impl Holding {
 
     fn answer(&mut self, position: Seq, taken: bool) {
         let (now, fx) = (self.bench.now, &mut self.bench.fx);
-        self.bench.queue.letter_answered(position, taken, now, fx);
+        self.bench.queue.confirm_dead_letter(position, taken, now, fx);
     }
 
     fn reject(&mut self, ids: std::ops::Range<u64>) {
@@ -259,13 +260,13 @@ fn mirror_of_a_queue_with_dead_letters_holds_the_same() {
     let letters = queue.letters();
     queue.answer(letters[2].0, true);
     let mut mirror = super::support::queue(queue.bench.queue.settings().clone());
-    mirror.may_deliver(false, Timestamp(0), &mut Effects::default());
+    mirror.set_delivery_enabled(false, Timestamp(0), &mut Effects::default());
     for logged in queue.bench.fx.ops.drain(..) {
         mirror.apply(logged.index, logged.op);
     }
     assert_eq!(mirror.counts().dead, 7);
     let mut fx = Effects::default();
-    mirror.may_deliver(true, Timestamp(0), &mut fx);
+    mirror.set_delivery_enabled(true, Timestamp(0), &mut fx);
     assert_eq!(fx.dead_letters.iter().map(|dead| dead.n).sum::<u32>(), 7);
 }
 
@@ -398,7 +399,7 @@ fn letters_that_are_to_stay_do_so_whatever_the_strategy_and_the_reason() {
         settings.dead_letter_strategy = DeadLetterStrategy::AtMostOnce;
         settings.max_length = Some(2);
     });
-    holding.bench.queue.let_letters_stay();
+    holding.bench.queue.always_park_dead_letters();
     holding.reject(0..2);
     let letters = holding.letters();
     assert_eq!((numbers(&letters), holding.dead()), (vec![0, 1], 2));
@@ -413,9 +414,9 @@ fn delayed_message_is_cancelled_by_the_copy_that_leads_and_no_other() {
     let settings = QueueSettings { delays_for: Some("later".into()), ..QueueSettings::default() };
     let mut bench = Bench::new(settings);
     bench.publish(1..2);
-    bench.queue.stand_down(&mut bench.fx);
+    bench.queue.step_down(&mut bench.fx);
     assert!(!bench.queue.cancel_delayed(Seq(0), &mut bench.fx));
-    bench.queue.lead(OpIndex(1), bench.now, &mut bench.fx);
+    bench.queue.become_leader(OpIndex(1), bench.now, &mut bench.fx);
     assert!(bench.queue.cancel_delayed(Seq(0), &mut bench.fx));
     assert_eq!(bench.queue.counts().delayed, 0);
 }

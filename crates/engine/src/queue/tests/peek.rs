@@ -4,7 +4,7 @@ use super::support::{Bench, Draft, signed_numbers};
 use crate::ids::Seq;
 use crate::queue::Settlement;
 use crate::queue::effects::Budget;
-use crate::queue::storage::ops::{Keep, Log, OpIndex, Shown};
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::settings::QueueSettings;
 
 fn look(bench: &mut Bench, from: Option<Seq>, records: u32) -> (Vec<i64>, Option<Seq>) {
@@ -44,12 +44,13 @@ fn the_higher_priority_is_seen_first() {
 #[test]
 fn what_mirrors_do_not_have_yet_is_not_seen() {
     let mut bench = Bench::new(QueueSettings { durable: true, ..QueueSettings::default() });
-    let log = Log::Kept { next: OpIndex(1), keep: Keep::All, shown: Shown::WhenVisible };
+    let log =
+        LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::WhenVisible };
     bench.queue.set_log(log, bench.now, &mut bench.fx);
     bench.publish(1..3);
     assert_eq!(look(&mut bench, None, 9), (vec![], None));
     let last = bench.queue.last_op().unwrap();
-    bench.queue.visible(last, bench.now, &mut bench.fx);
+    bench.queue.mark_visible(last, bench.now, &mut bench.fx);
     bench.publish(3..5);
     assert_eq!(look(&mut bench, None, 9), (vec![1, 2], None));
 }

@@ -9,9 +9,9 @@ use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::HandOver;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::delivery::settle::{Settle, Settlement};
-use crate::queue::effects::{Budget, Delivery, Effects, Outcome};
+use crate::queue::effects::{Budget, ConfirmOutcome, Delivery, Effects};
 use crate::queue::stats::Discarded;
-use crate::queue::storage::ops::{Keep, Log, OpIndex, Returns, Shown};
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, ReturnCounts, Visibility};
 use crate::queue::{Queue, positions};
 use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;
@@ -178,10 +178,10 @@ struct Harness {
     next_consumer: u64,
     n_refused: u64,
     mode: Mode,
-    keep: Keep,
+    keep: Persistence,
     disk: Disk,
     /// What lives and what is done as far as the disk was told.
-    told: durable::Told,
+    told: durable::Written,
     /// Messages that no publish of this queue's counters brought.
     n_recovered: u64,
     /// Consumers whose connection believes that there is something to take.
@@ -193,7 +193,7 @@ struct Harness {
 }
 
 impl Harness {
-    fn new(mut settings: QueueSettings, mode: Mode, keep: Keep, credit_limit: u32) -> Self {
+    fn new(mut settings: QueueSettings, mode: Mode, keep: Persistence, credit_limit: u32) -> Self {
         if mode == Mode::Durable {
             // While a block is away the bytes of its messages are estimated.
             settings.max_length_bytes = None;
@@ -211,7 +211,7 @@ impl Harness {
             mode,
             keep,
             disk: Disk::default(),
-            told: durable::Told::default(),
+            told: durable::Written::default(),
             n_recovered: 0,
             awake: BTreeSet::new(),
             taken: Vec::new(),
@@ -220,10 +220,10 @@ impl Harness {
         };
         let shown = match mode {
             Mode::Memory => return harness,
-            Mode::Replicated => Shown::WhenVisible,
-            Mode::Durable => Shown::AtOnce,
+            Mode::Replicated => Visibility::WhenVisible,
+            Mode::Durable => Visibility::AtOnce,
         };
-        let log = Log::Kept { next: OpIndex(1), keep, shown };
+        let log = LogMode::Kept { next: OpIndex(1), keep, shown };
         harness.queue.set_log(log, Timestamp(1000), &mut harness.fx);
         if mode == Mode::Replicated {
             harness.model.visible_op = 0;
@@ -274,7 +274,7 @@ impl Harness {
                 self.model.expire(self.now);
             }
             Step::MayDeliver(may) => {
-                self.queue.may_deliver(*may, self.at(), &mut self.fx);
+                self.queue.set_delivery_enabled(*may, self.at(), &mut self.fx);
                 self.model.may_deliver = *may;
                 self.model.expire(self.now);
                 self.model.assign(self.now);
@@ -288,7 +288,7 @@ impl Harness {
             Step::Visible => self.visible(),
             Step::Durable => {
                 let last = self.queue.last_op().unwrap_or_default();
-                self.queue.durable(last, self.at(), &mut self.fx);
+                self.queue.mark_durable(last, self.at(), &mut self.fx);
             }
             Step::Seal | Step::Checkpoint(_) | Step::PageOut(_) | Step::Crash { .. } => {
                 if self.mode == Mode::Durable {
@@ -316,7 +316,7 @@ impl Harness {
                 expires: own.into_iter().chain(all).min(),
                 redelivered: false,
                 failed: false,
-                returns: Returns::default(),
+                returns: ReturnCounts::default(),
                 op: if self.mode == Mode::Replicated { u64::MAX } else { 0 },
                 state: State::Ready,
             });
@@ -339,7 +339,7 @@ impl Harness {
         let mut answered = BTreeSet::new();
         for (tag, outcome) in &outcomes {
             assert!(answered.insert(*tag), "tag {tag} answered twice");
-            assert!(expected.contains(&(&(*outcome == Outcome::Accepted), *tag)));
+            assert!(expected.contains(&(&(*outcome == ConfirmOutcome::Accepted), *tag)));
         }
         let accepted = taken.iter().filter(|taken| **taken).count();
         let refused = taken.len() - accepted;
@@ -350,8 +350,8 @@ impl Harness {
             Mode::Durable => {
                 assert!(outcomes.len() >= refused);
                 let first = self.next_message - taken.len() as u64;
-                let early = |(tag, outcome): &(u64, Outcome)| {
-                    *outcome == Outcome::Accepted && self.lasts(first + tag - 1)
+                let early = |(tag, outcome): &(u64, ConfirmOutcome)| {
+                    *outcome == ConfirmOutcome::Accepted && self.lasts(first + tag - 1)
                 };
                 assert!(!outcomes.iter().any(early), "confirmed before it is durable");
             }
@@ -500,7 +500,7 @@ impl Harness {
 
     fn visible(&mut self) {
         let last = self.queue.last_op().unwrap_or_default();
-        self.queue.visible(last, self.at(), &mut self.fx);
+        self.queue.mark_visible(last, self.at(), &mut self.fx);
         if self.mode == Mode::Replicated {
             (self.model.visible_op, self.model.waits) = (last.0, false);
             let mut expired_by = self.now;
@@ -631,8 +631,8 @@ impl Harness {
             self.mirror.apply(logged.index, logged.op.clone());
         }
         self.disk.emitted(&mut self.fx.ops);
-        let live: Vec<_> = self.queue.live().collect();
-        assert_eq!(self.mirror.live().collect::<Vec<_>>(), live);
+        let live: Vec<_> = self.queue.live_ranges().collect();
+        assert_eq!(self.mirror.live_ranges().collect::<Vec<_>>(), live);
         let (own, other) = (self.queue.counts(), self.mirror.counts());
         assert_eq!(other.ready, own.ready + own.unacked + own.in_flight);
         let bytes = self.queue.ready.bytes + self.queue.unacked.bytes + self.queue.in_flight.bytes;
@@ -694,7 +694,7 @@ proptest! {
     fn behaves_as_the_model(
         settings in settings(),
         mode in prop_oneof![1 => Just(Mode::Memory), 1 => Just(Mode::Replicated), 3 => Just(Mode::Durable)],
-        keep in prop_oneof![Just(Keep::Persistent), Just(Keep::All)],
+        keep in prop_oneof![Just(Persistence::Persistent), Just(Persistence::All)],
         credit_limit in 0u32..5,
         keeps_records in any::<bool>(),
         steps in prop::collection::vec(step(), 1..70),

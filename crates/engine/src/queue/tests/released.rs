@@ -10,10 +10,12 @@ use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::checkpoint::{ChunkBytes, LevelState, read_state};
 use crate::queue::storage::chunk::read_chunk;
 use crate::queue::storage::ops::encode::{
-    ReadRecord, WrittenBodies, decode_ops, decode_ops_of, encode_op, encode_ops, encode_ops_to,
+    CommitRecordReader, WrittenBodies, decode_ops, decode_ops_from, encode_op, encode_ops,
+    encode_ops_to,
 };
 use crate::queue::storage::ops::{
-    DropReason, Keep, Log, LoggedOp, Op, OpIndex, ReturnedFrom, Returns, Shown, Trace,
+    DiskFootprint, DropReason, LogMode, LoggedOp, Op, OpIndex, Persistence, ReturnCause,
+    ReturnCounts, Visibility,
 };
 use crate::record::{Body, NewRecord};
 use crate::settings::{DeadLetterStrategy, Deduplication, DelayedRetry, QueueSettings, RetryKind};
@@ -79,14 +81,14 @@ fn ops() -> Vec<(String, Op)> {
     for reason in [DeliveryLimit, Expired, MaxLength, Rejected] {
         ops.push((format!("Die.{reason:?}"), Op::Die { range, reason }));
     }
-    for from in [ReturnedFrom::Consumer, ReturnedFrom::Failure, ReturnedFrom::OtherQueue] {
+    for from in [ReturnCause::Consumer, ReturnCause::Failure, ReturnCause::OtherQueue] {
         ops.push((format!("Return.{from:?}"), Op::Return { range, from }));
     }
     ops
 }
 
 fn logged(index: u64, op: &Op) -> LoggedOp {
-    LoggedOp { index: OpIndex(index), op: op.clone(), trace: Trace::Chunk }
+    LoggedOp { index: OpIndex(index), op: op.clone(), trace: DiskFootprint::Chunk }
 }
 
 /// Every field of every record, independent of the block's layout in memory.
@@ -149,9 +151,9 @@ fn group_commits_and_packed_blocks_keep_their_released_bytes() {
         format!("{:?} Publish {:?} {AT:?} {persistent:?}", OpIndex(7), Seq::new(2, 1000));
     assert_eq!(decode(golden.bytes("group")), [published, describe(OpIndex(9), &group[1].op)]);
     let commit = golden.bytes("shared-body");
-    let mut reader = ReadRecord::new(commit);
+    let mut reader = CommitRecordReader::new(commit);
     for place in [0..second_queue, second_queue..commit.len()] {
-        let ops = decode_ops_of(&mut reader, place).map(Result::unwrap);
+        let ops = decode_ops_from(&mut reader, place).map(Result::unwrap);
         let ops: Vec<_> = ops.map(|(index, op)| describe(index, &op)).collect();
         assert_eq!(ops, [describe(OpIndex(3), &fanout[0].op)]);
     }
@@ -174,7 +176,7 @@ fn queue_with_every_state() -> Bench {
         deduplication: Some(Box::new(Deduplication { ttl: Some(5000), size: None })),
         ..QueueSettings::default()
     });
-    let log = Log::Kept { next: OpIndex(1), keep: Keep::All, shown: Shown::AtOnce };
+    let log = LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::AtOnce };
     bench.queue.set_log(log, bench.now, &mut bench.fx);
     bench.publish_drafts(&drafts(0..8));
     bench.consume(spec(1));
@@ -203,7 +205,7 @@ fn assert_common_sections(bytes: &[u8]) -> LevelState {
     assert_eq!((low.priority, low.covered, low.next), (0, 8, 8));
     assert_eq!(
         low.counts,
-        [(4, Returns { all: 1, failed: 1 }), (5, Returns { all: 1, failed: 0 })]
+        [(4, ReturnCounts { all: 1, failed: 1 }), (5, ReturnCounts { all: 1, failed: 0 })]
     );
     assert_eq!(low.dead, [(DropReason::Rejected, 3..4)]);
     assert_eq!(low.delayed, [(4, Timestamp(1100))]);
@@ -223,7 +225,7 @@ fn checkpoints_and_chunks_keep_their_released_bytes() {
     // An ack after the chunk was written gives the chunk an entry in the next checkpoint.
     bench.settle(1, 6, 1, Settlement::Ack);
     encoded.push(("state".into(), bench.queue.checkpoint(OpIndex(u64::MAX)).state));
-    encoded.push(("state.for-replica".into(), bench.queue.state_for_copy()));
+    encoded.push(("state.for-replica".into(), bench.queue.snapshot_state()));
     let golden = Golden::check("0.1.0-checkpoints.hex", &encoded);
 
     let own = assert_common_sections(golden.bytes("state"));

@@ -5,8 +5,8 @@ use crate::block::{BLOCK_TARGET, Block};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::ConsumerSpec;
 use crate::queue::delivery::credit::ChannelCredit;
-use crate::queue::effects::{Budget, DeleteCause, Effects, Outcome};
-use crate::queue::storage::ops::{Keep, Log, Op, OpIndex, Returns, Shown};
+use crate::queue::effects::{Budget, ConfirmOutcome, DeleteCause, Effects};
+use crate::queue::storage::ops::{LogMode, Op, OpIndex, Persistence, ReturnCounts, Visibility};
 use crate::queue::{Settle, Settlement};
 use crate::settings::{Overflow, QueueSettings};
 use crate::time::Timestamp;
@@ -163,14 +163,14 @@ fn queue_is_pressed_only_while_consumers_are_at_work_on_a_long_backlog() {
     for n in 0..66 {
         bench.publish(n * 1000..n * 1000 + 1000);
     }
-    assert!(!bench.queue.is_pressed(bench.now), "nobody takes anything");
+    assert!(!bench.queue.needs_backpressure(bench.now), "nobody takes anything");
     bench.queue.get_no_ack(bench.now, &mut bench.fx);
-    assert!(bench.queue.is_pressed(bench.now));
+    assert!(bench.queue.needs_backpressure(bench.now));
     bench.tick(100);
-    assert!(!bench.queue.is_pressed(bench.now), "they stopped");
+    assert!(!bench.queue.needs_backpressure(bench.now), "they stopped");
     bench.queue.get_no_ack(bench.now, &mut bench.fx);
     bench.queue.purge(&mut bench.fx);
-    assert!(!bench.queue.is_pressed(bench.now), "the backlog is short");
+    assert!(!bench.queue.needs_backpressure(bench.now), "the backlog is short");
 }
 
 #[test]
@@ -366,14 +366,14 @@ fn max_length_drops_from_the_head() {
     let mut bench = with(|settings| settings.max_length = Some(3));
     bench.queue.publish(confirmed(&drafts(1..6)), bench.now, &mut bench.fx);
     assert_eq!(bench.deaths(), [(1, "maxlen"), (2, "maxlen")]);
-    assert!(bench.answers().iter().all(|(_, outcome)| *outcome == Outcome::Accepted));
+    assert!(bench.answers().iter().all(|(_, outcome)| *outcome == ConfirmOutcome::Accepted));
     assert_eq!(drain(&mut bench), [3, 4, 5]);
 }
 
 /// Publishes a batch that wants confirms, and says whether all of it was taken.
 fn is_taken(bench: &mut Bench, ids: std::ops::Range<u64>) -> bool {
     bench.queue.publish(confirmed(&drafts(ids)), bench.now, &mut bench.fx);
-    bench.answers().iter().all(|(_, outcome)| *outcome == Outcome::Accepted)
+    bench.answers().iter().all(|(_, outcome)| *outcome == ConfirmOutcome::Accepted)
 }
 
 #[test]
@@ -400,7 +400,7 @@ fn a_dead_letter_goes_on_counting_its_failed_deliveries() {
     letter.block.mark_redelivered(0, 3);
     bench.queue.publish(letter, bench.now, &mut bench.fx);
     let (delivery, _) = bench.queue.get(bench.now, &mut bench.fx).unwrap();
-    assert_eq!(delivery.returns, Returns { all: 0, failed: 3 });
+    assert_eq!(delivery.returns, ReturnCounts { all: 0, failed: 3 });
     bench.settle(0, 0, 1, Settlement::RejectFailed);
     assert_eq!(bench.fx.dead_letters[0].failures, 4);
 }
@@ -505,7 +505,7 @@ fn reject_publish_refuses_and_keeps_what_is_there() {
     let mut large = drafts(1..6);
     large[1].len = 13;
     bench.queue.publish(confirmed(&large), bench.now, &mut bench.fx);
-    use Outcome::{Accepted, Rejected};
+    use ConfirmOutcome::{Accepted, Rejected};
     let mut answers = bench.answers();
     answers.sort_by_key(|(tag, _)| *tag);
     assert_eq!(
@@ -611,15 +611,19 @@ fn closing_cancels_consumers_and_answers_publishers() {
     bench.consume(spec(7));
     assert!(bench.answers().is_empty());
     assert_eq!(bench.queue.close(bench.now, &mut bench.fx), 2);
-    assert_eq!(bench.answers(), [(1, Outcome::Accepted), (2, Outcome::Accepted)]);
+    assert_eq!(bench.answers(), [(1, ConfirmOutcome::Accepted), (2, ConfirmOutcome::Accepted)]);
     assert_eq!(bench.fx.cancelled.len(), 1);
     assert!(bench.deaths().is_empty());
 }
 
 // ---- the log --------------------------------------------------------------------------------
 
-fn kept() -> Log {
-    Log::Kept { next: OpIndex(1), keep: Keep::Persistent, shown: Shown::WhenVisible }
+fn kept() -> LogMode {
+    LogMode::Kept {
+        next: OpIndex(1),
+        keep: Persistence::Persistent,
+        shown: Visibility::WhenVisible,
+    }
 }
 
 #[test]
@@ -629,11 +633,11 @@ fn message_is_handed_out_when_visible_and_confirmed_when_durable() {
     bench.consume(spec(1));
     bench.queue.publish(confirmed(&drafts(1..3)), bench.now, &mut bench.fx);
     assert!(bench.woken().is_empty() && bench.answers().is_empty());
-    bench.queue.visible(OpIndex(1), bench.now, &mut bench.fx);
+    bench.queue.mark_visible(OpIndex(1), bench.now, &mut bench.fx);
     assert_eq!(bench.woken(), [1]);
     assert_eq!(bench.take_numbers(1), [1, 2]);
     assert!(bench.answers().is_empty());
-    bench.queue.durable(OpIndex(1), bench.now, &mut bench.fx);
+    bench.queue.mark_durable(OpIndex(1), bench.now, &mut bench.fx);
     assert_eq!(bench.answers().len(), 2);
 }
 
@@ -646,7 +650,7 @@ fn message_with_ttl_zero_goes_to_whoever_waits_when_it_is_visible() {
     bench.consume(one_at_a_time);
     bench.publish(1..3);
     bench.tick(3);
-    bench.queue.visible(OpIndex(9), bench.now, &mut bench.fx);
+    bench.queue.mark_visible(OpIndex(9), bench.now, &mut bench.fx);
     assert_eq!(bench.take_numbers(1), [1]);
     bench.tick(0);
     assert_eq!(bench.deaths(), [(2, "expired")]);
@@ -658,7 +662,7 @@ fn transient_message_is_confirmed_when_visible() {
     bench.queue.set_log(kept(), bench.now, &mut bench.fx);
     bench.queue.publish(confirmed(&drafts(1..2)), bench.now, &mut bench.fx);
     bench.queue.publish(confirmed(&drafts(2..3)), bench.now, &mut bench.fx);
-    bench.queue.visible(OpIndex(2), bench.now, &mut bench.fx);
+    bench.queue.mark_visible(OpIndex(2), bench.now, &mut bench.fx);
     assert_eq!(bench.answers().len(), 1, "the second one is persistent");
 }
 
@@ -666,11 +670,11 @@ fn transient_message_is_confirmed_when_visible() {
 fn nothing_is_handed_out_while_it_may_not() {
     let mut bench = plain();
     bench.consume(spec(1));
-    bench.queue.may_deliver(false, bench.now, &mut bench.fx);
+    bench.queue.set_delivery_enabled(false, bench.now, &mut bench.fx);
     bench.publish_drafts(&[with_ttl(1, 1001), Draft { id: 2, ..Draft::default() }]);
     bench.tick(100);
     assert_eq!((bench.ready(), bench.get(), bench.woken().len()), (2, None, 0));
-    bench.queue.may_deliver(true, bench.now, &mut bench.fx);
+    bench.queue.set_delivery_enabled(true, bench.now, &mut bench.fx);
     assert_eq!(bench.deaths(), [(1, "expired")]);
     assert_eq!((bench.woken(), bench.take_numbers(1)), (vec![1], vec![2]));
 }
@@ -687,7 +691,7 @@ fn delivery_limit_dead_letters_what_failed_too_often() {
     assert_eq!(bench.get(), Some(-1), "a nack is no failure");
     bench.settle(0, 0, 1, Settlement::RequeueFailed);
     let (delivery, _) = bench.queue.get(bench.now, &mut bench.fx).unwrap();
-    assert_eq!(delivery.returns, Returns { all: 2, failed: 1 });
+    assert_eq!(delivery.returns, ReturnCounts { all: 2, failed: 1 });
     bench.settle(0, 0, 1, Settlement::RequeueFailed);
     assert_eq!(bench.deaths(), [(1, "delivery_limit")]);
     assert_eq!((bench.get(), bench.queue.delivery_counts().count()), (None, 0));
@@ -717,7 +721,7 @@ fn queue_made_again_from_what_was_stored_goes_on_where_it_was() {
     bench.queue.skip_to(Seq::new(0, 20));
     bench.queue.mark_all_redelivered();
     bench.publish(9..10);
-    let live: Vec<_> = bench.queue.live().collect();
+    let live: Vec<_> = bench.queue.live_ranges().collect();
     let range = |at, n| SeqRange { first: Seq(at), n };
     assert_eq!(live, [(0, vec![range(0, 3), range(10, 2), range(20, 1)], Seq(21))]);
     assert_eq!(drain(&mut bench), [-1, -2, -3, -7, -8, 9]);
@@ -728,10 +732,10 @@ fn nothing_gets_the_position_of_what_an_earlier_leader_may_have_delivered() {
     let mut bench = plain();
     bench.publish(1..4);
     for _ in 0..2 {
-        bench.queue.leads_after(1);
+        bench.queue.skip_earlier_epochs(1);
         bench.publish(4..5);
     }
-    let live: Vec<_> = bench.queue.live().collect();
+    let live: Vec<_> = bench.queue.live_ranges().collect();
     let range = |at, n| SeqRange { first: Seq(at), n };
     let next = 1 << 40;
     assert_eq!(live, [(0, vec![range(0, 3), range(next, 2)], Seq(next + 2))]);
@@ -789,9 +793,9 @@ fn what_was_delivered_before_the_queue_was_here_is_settled_where_it_is_ready() {
         how,
     };
     // The first is out to somebody, who may still give it back.
-    bench.queue.settle_earlier(&earlier(0, 3, Settlement::Ack), &mut bench.fx);
-    bench.queue.settle_earlier(&earlier(3, 1, Settlement::Reject), &mut bench.fx);
-    bench.queue.settle_earlier(&earlier(4, 1, Settlement::Requeue), &mut bench.fx);
+    bench.queue.settle_from_earlier_leader(&earlier(0, 3, Settlement::Ack), &mut bench.fx);
+    bench.queue.settle_from_earlier_leader(&earlier(3, 1, Settlement::Reject), &mut bench.fx);
+    bench.queue.settle_from_earlier_leader(&earlier(4, 1, Settlement::Requeue), &mut bench.fx);
     assert_eq!((bench.ready(), bench.deaths()), (2, vec![(3, "rejected")]));
     bench.settle(0, 0, 1, Settlement::Requeue);
     bench.consume(spec(1));
@@ -806,7 +810,7 @@ fn consumers_that_are_dismissed_are_told_nothing_and_their_channel_has_its_credi
     bench.consume(ConsumerSpec { channel_credit: Some(Arc::clone(&credit)), ..spec(1) });
     bench.take(1);
     assert_eq!(credit.used(), 3);
-    let specs = bench.queue.dismiss();
+    let specs = bench.queue.detach_consumers();
     assert_eq!(specs.iter().map(|spec| spec.id).collect::<Vec<_>>(), [ConsumerId(1)]);
     assert_eq!((credit.used(), bench.queue.counts().consumers), (0, 0));
     assert!(bench.fx.cancelled.is_empty());

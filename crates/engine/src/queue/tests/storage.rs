@@ -6,7 +6,9 @@ use super::support::{ALL, Bench, Draft, batch, dead_letter, drafts, queue, signe
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::effects::{Budget, Effects};
 use crate::queue::storage::checkpoint::{ChunkId, ChunkMeta, State, read_state};
-use crate::queue::storage::ops::{DropReason, Keep, Log, Op, OpIndex, Returns, Shown};
+use crate::queue::storage::ops::{
+    DropReason, LogMode, Op, OpIndex, Persistence, ReturnCounts, Visibility,
+};
 use crate::queue::storage::recovery::Recovery;
 use crate::queue::{Queue, Settle, Settlement};
 use crate::settings::QueueSettings;
@@ -19,19 +21,19 @@ const EVERYTHING: OpIndex = OpIndex(u64::MAX);
 struct Durable {
     bench: Bench,
     disk: Disk,
-    keep: Keep,
+    keep: Persistence,
 }
 
 impl Durable {
     fn new(set: impl FnOnce(&mut QueueSettings)) -> Self {
-        Self::keeping(Keep::All, set)
+        Self::keeping(Persistence::All, set)
     }
 
-    fn keeping(keep: Keep, set: impl FnOnce(&mut QueueSettings)) -> Self {
+    fn keeping(keep: Persistence, set: impl FnOnce(&mut QueueSettings)) -> Self {
         let mut settings = QueueSettings { durable: true, ..QueueSettings::default() };
         set(&mut settings);
         let mut bench = Bench::new(settings);
-        let log = Log::Kept { next: OpIndex(1), keep, shown: Shown::AtOnce };
+        let log = LogMode::Kept { next: OpIndex(1), keep, shown: Visibility::AtOnce };
         bench.queue.set_log(log, bench.now, &mut bench.fx);
         Self { bench, disk: Disk::default(), keep }
     }
@@ -111,7 +113,7 @@ fn negative(ids: std::ops::Range<i64>) -> Vec<i64> {
 
 #[test]
 fn restart_brings_back_persistent_messages_in_order_and_marked() {
-    let mut durable = Durable::keeping(Keep::Persistent, |_| {});
+    let mut durable = Durable::keeping(Persistence::Persistent, |_| {});
     durable.bench.publish(1..9);
     durable.restart();
     assert_eq!(durable.bench.ready(), 4);
@@ -160,11 +162,11 @@ fn ten_million_messages_come_back_as_descriptors() {
     for n in 0..30_000u64 {
         let (first, end) = (n * 334, (n + 1) * 334);
         let meta = ChunkMeta { n: 334, end, bytes: 334 * 200, ..ChunkMeta::default() };
-        recovery.chunk(ChunkId { first: Seq(first), gcn: n }, &meta);
+        recovery.add_chunk(ChunkId { first: Seq(first), gcn: n }, &meta);
     }
     let mut back = queue(QueueSettings::default());
     let mut fx = Effects::default();
-    back.recover(recovery, Log::Memory, Timestamp(0), &mut fx);
+    back.recover(recovery, LogMode::Memory, Timestamp(0), &mut fx);
     assert_eq!((back.counts().ready, back.counts().ready_bytes), (10_020_000, 2_004_000_000));
     assert!(back.memory() < 8_000_000, "{} bytes", back.memory());
     back.consume(spec(1), Timestamp(0), &mut fx).unwrap();
@@ -225,7 +227,7 @@ fn checkpoint_retires_everything_when_nothing_is_left() {
 
 #[test]
 fn transient_messages_are_in_no_chunk_while_there_is_memory() {
-    let mut durable = Durable::keeping(Keep::Persistent, |_| {});
+    let mut durable = Durable::keeping(Persistence::Persistent, |_| {});
     durable.bench.publish(1..2);
     durable.checkpoint();
     assert!(durable.disk.chunks.is_empty() && durable.disk.n_records() == 0);
@@ -246,7 +248,7 @@ fn small_chunk_is_written_again_with_what_follows() {
 
 #[test]
 fn positions_that_the_disk_may_know_are_not_given_again() {
-    let mut durable = Durable::keeping(Keep::Persistent, |_| {});
+    let mut durable = Durable::keeping(Persistence::Persistent, |_| {});
     durable.disk.keeps_records = true;
     // A transient message behind a persistent one: one ack of both is written.
     durable.bench.publish(2..4);
@@ -270,10 +272,10 @@ fn damaged_checkpoint_brings_messages_back_rather_than_losing_any() {
     durable.seal();
     assert_eq!(got, Some(1));
     let mut recovery = Recovery::default();
-    assert!(recovery.checkpoint(&[1, 2, 3]).is_err());
+    assert!(recovery.add_checkpoint(&[1, 2, 3]).is_err());
     let recovery = durable.disk.recovery_without_checkpoint(recovery);
     let mut back = queue(QueueSettings::default());
-    back.recover(recovery, Log::Memory, Timestamp(0), &mut durable.bench.fx);
+    back.recover(recovery, LogMode::Memory, Timestamp(0), &mut durable.bench.fx);
     assert_eq!(back.counts().ready, 1000);
 }
 
@@ -295,7 +297,7 @@ fn quorum_queue_keeps_delivery_counts_over_a_restart() {
         }
     }
     let counts: Vec<_> = durable.bench.queue.delivery_counts().collect();
-    assert_eq!(counts, [(Seq(0), Returns { all: 3, failed: 2 })]);
+    assert_eq!(counts, [(Seq(0), ReturnCounts { all: 3, failed: 2 })]);
 }
 
 #[test]
@@ -303,7 +305,7 @@ fn checkpoint_of_the_first_version_counts_failed_deliveries_only() {
     // The last op is 9; priority 0, covered and next 5, no entries, one count: 2 at position 3.
     let State { last, levels, .. } = read_state(&[1, 9, 1, 0, 5, 5, 0, 1, 3, 2]).unwrap();
     assert_eq!((last, levels.len()), (OpIndex(9), 1));
-    assert_eq!(levels[0].counts, [(3, Returns { all: 2, failed: 2 })]);
+    assert_eq!(levels[0].counts, [(3, ReturnCounts { all: 2, failed: 2 })]);
 }
 
 #[test]
@@ -343,7 +345,7 @@ fn tail_leaves_first_and_the_head_stays() {
 
 #[test]
 fn transient_messages_leave_and_come_back_but_not_after_a_restart() {
-    let mut durable = Durable::keeping(Keep::Persistent, |_| {});
+    let mut durable = Durable::keeping(Persistence::Persistent, |_| {});
     let transient: Vec<i64> = (0..500).map(|n| 2 * n + 1).collect();
     for ids in transient.chunks(50) {
         let draft = |id: &i64| Draft { id: *id as u64, len: 900, ..Draft::default() };
@@ -354,7 +356,8 @@ fn transient_messages_leave_and_come_back_but_not_after_a_restart() {
     assert_eq!(durable.bench.queue.counts().ready, 500);
     let (queue, n_chunks) = (durable.disk.clone(), durable.disk.chunks.len());
     let mut fx = Effects::default();
-    let mut back = queue.recover(QueueSettings::default(), Keep::Persistent, Timestamp(0), &mut fx);
+    let mut back =
+        queue.recover(QueueSettings::default(), Persistence::Persistent, Timestamp(0), &mut fx);
     assert_eq!(back.counts().ready, 0);
     assert_eq!(back.checkpoint(EVERYTHING).dropped.len(), n_chunks);
     assert_eq!(durable.consume_all(), transient);
@@ -363,7 +366,7 @@ fn transient_messages_leave_and_come_back_but_not_after_a_restart() {
 #[test]
 fn queue_without_a_log_pages_too() {
     let mut durable = Durable::new(|_| {});
-    durable.bench.queue.set_log(Log::Memory, durable.bench.now, &mut durable.bench.fx);
+    durable.bench.queue.set_log(LogMode::Memory, durable.bench.now, &mut durable.bench.fx);
     durable.fill(20, 100, 500);
     durable.page_out_all();
     assert!(durable.bench.queue.memory() < 20_000);
@@ -392,7 +395,8 @@ fn consumer_of_a_paged_queue_is_read_ahead_for_and_not_more() {
 impl Durable {
     fn load(&mut self, id: ChunkId) {
         let data = self.disk.chunks[&id].1.clone();
-        let here = self.bench.queue.loaded(id, Some(&data), self.bench.now, &mut self.bench.fx);
+        let here =
+            self.bench.queue.chunk_loaded(id, Some(&data), self.bench.now, &mut self.bench.fx);
         assert!(here);
     }
 }
@@ -410,12 +414,12 @@ fn damaged_chunk_costs_its_own_messages_only() {
         for id in std::mem::take(&mut durable.bench.fx.loads) {
             if damaged[0] == id {
                 let (now, fx) = (durable.bench.now, &mut durable.bench.fx);
-                assert!(!durable.bench.queue.loaded(id, None, now, fx));
+                assert!(!durable.bench.queue.chunk_loaded(id, None, now, fx));
             } else if damaged[1] == id {
                 let mut data = durable.disk.chunks[&id].1.to_vec();
                 data.truncate(data.len() - 1);
                 let (now, fx) = (durable.bench.now, &mut durable.bench.fx);
-                assert!(!durable.bench.queue.loaded(id, Some(&data.into()), now, fx));
+                assert!(!durable.bench.queue.chunk_loaded(id, Some(&data.into()), now, fx));
             } else {
                 durable.load(id);
             }
@@ -493,7 +497,7 @@ fn late_answers_for_what_is_gone_are_ignored() {
     durable.bench.queue.purge(&mut durable.bench.fx);
     for id in loads {
         let (now, fx) = (durable.bench.now, &mut durable.bench.fx);
-        assert!(durable.bench.queue.loaded(id, None, now, fx));
+        assert!(durable.bench.queue.chunk_loaded(id, None, now, fx));
     }
     let discarded = durable.bench.queue.discarded();
     assert_eq!((discarded.purged, discarded.lost), (400, 0));
@@ -552,10 +556,10 @@ proptest! {
         let mut versioned = vec![version];
         versioned.extend_from_slice(&state);
         let mut recovery = Recovery::default();
-        let _ = recovery.checkpoint(&versioned);
+        let _ = recovery.add_checkpoint(&versioned);
         for (first, end, n, gcn) in chunks {
             let meta = ChunkMeta { n: u32::from(n), end, bytes: 100, ..ChunkMeta::default() };
-            recovery.chunk(ChunkId { first: Seq(first), gcn }, &meta);
+            recovery.add_chunk(ChunkId { first: Seq(first), gcn }, &meta);
         }
         for ((first, n), index) in acks.into_iter().zip(1..) {
             let range = SeqRange { first: Seq(first), n };
@@ -566,7 +570,7 @@ proptest! {
         }
         let mut queue: Queue = queue(QueueSettings::default());
         let mut fx = Effects::default();
-        queue.recover(recovery, Log::Memory, Timestamp(1), &mut fx);
+        queue.recover(recovery, LogMode::Memory, Timestamp(1), &mut fx);
         let n = queue.counts().ready;
         prop_assert_eq!(queue.purge(&mut fx), n);
         prop_assert_eq!((queue.counts().ready, queue.counts().ready_bytes), (0, 0));
@@ -583,11 +587,15 @@ fn what_nobody_had_before_an_end_in_order_is_not_redelivered_after_it() {
         }
         durable.bench.settle(0, 0, had, Settlement::Requeue);
         durable.seal();
-        let delivered = durable.bench.queue.delivered_before().unwrap();
+        let delivered = durable.bench.queue.delivered_ranges().unwrap();
         assert_eq!(delivered, [SeqRange { first: Seq(0), n: had }]);
         let mut recovery = durable.disk.recovery();
-        recovery.delivered(delivered);
-        let log = Log::Kept { next: recovery.next_op(), keep: Keep::All, shown: Shown::AtOnce };
+        recovery.set_delivered(delivered);
+        let log = LogMode::Kept {
+            next: recovery.next_op(),
+            keep: Persistence::All,
+            shown: Visibility::AtOnce,
+        };
         let (now, fx) = (durable.bench.now, &mut durable.bench.fx);
         durable.bench.queue = queue(QueueSettings { durable: true, ..QueueSettings::default() });
         durable.bench.queue.recover(recovery, log, now, fx);

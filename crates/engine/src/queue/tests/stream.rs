@@ -4,9 +4,9 @@ use super::disk::Disk;
 use super::support::{ALL, Draft, batch, confirmed, drafts, numbers, queue, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
 use crate::queue::delivery::consumers::HandOver;
-use crate::queue::effects::{Budget, Effects, Incoming};
+use crate::queue::effects::{Budget, Effects, PublishBatch};
 use crate::queue::features::stream::{StreamFilter, StreamOffset, StreamRead};
-use crate::queue::storage::ops::{Keep, Log, OpIndex, Shown};
+use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::queue::{Queue, Settle, Settlement};
 use crate::record::{Body, NewRecord};
 use crate::settings::{QueueSettings, StreamSettings};
@@ -33,7 +33,8 @@ impl Bench {
     fn new(stream: StreamSettings) -> Self {
         let mut queue = queue(settings(stream));
         let (now, mut fx) = (Timestamp(1000), Effects::default());
-        let log = Log::Kept { next: OpIndex(1), keep: Keep::All, shown: Shown::AtOnce };
+        let log =
+            LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::AtOnce };
         queue.set_log(log, now, &mut fx);
         Self { queue, disk: Disk::default(), now, fx }
     }
@@ -47,7 +48,7 @@ impl Bench {
         self.disk.emitted(&mut self.fx.ops);
         self.disk.seal_for(&mut self.queue);
         if let Some(last) = self.queue.last_op() {
-            self.queue.durable(last, self.now, &mut self.fx);
+            self.queue.mark_durable(last, self.now, &mut self.fx);
         }
     }
 
@@ -70,7 +71,7 @@ impl Bench {
         self.disk.crash();
         self.fx = Effects::default();
         let settings = self.queue.settings().clone();
-        self.queue = self.disk.recover(settings, Keep::All, self.now, &mut self.fx);
+        self.queue = self.disk.recover(settings, Persistence::All, self.now, &mut self.fx);
     }
 
     fn consume(&mut self, id: u64, prefetch: u16, from: StreamOffset) {
@@ -293,15 +294,15 @@ fn damaged_chunk_is_passed_over() {
     bench.restart();
     bench.consume(1, 1000, StreamOffset::First);
     let damaged = bench.fx.loads.remove(0);
-    assert!(!bench.queue.loaded(damaged, None, bench.now, &mut bench.fx));
+    assert!(!bench.queue.chunk_loaded(damaged, None, bench.now, &mut bench.fx));
     let got = bench.take(1);
     assert_eq!(got.last(), Some(&(399, 399)));
     assert!(got[0].0 > 0 && got.len() as u64 == 400 - got[0].0);
     assert_eq!(bench.queue.discarded().lost, got[0].0);
 }
 
-fn filtered(values: &[Option<&str>]) -> Incoming {
-    let mut incoming = Incoming::default();
+fn filtered(values: &[Option<&str>]) -> PublishBatch {
+    let mut incoming = PublishBatch::default();
     for (id, value) in (0_u64..).zip(values) {
         let mut table = Vec::new();
         if let Some(value) = value {
@@ -362,13 +363,13 @@ fn stream_is_pressed_by_readers_that_follow_and_not_by_those_that_replay() {
         bench.publish(n * 1000..n * 1000 + 1000);
     }
     bench.sync();
-    assert!(!bench.queue.is_pressed(bench.now), "nobody reads anything");
+    assert!(!bench.queue.needs_backpressure(bench.now), "nobody reads anything");
     assert_eq!(bench.take(1), same(0..10));
-    assert!(bench.queue.is_pressed(bench.now));
+    assert!(bench.queue.needs_backpressure(bench.now));
     bench.consume(2, 10, StreamOffset::Next);
     bench.consume(3, 10, StreamOffset::First);
     assert_eq!(bench.take(3), same(0..10));
-    assert!(!bench.queue.is_pressed(bench.now), "half of those that follow are at the end");
+    assert!(!bench.queue.needs_backpressure(bench.now), "half of those that follow are at the end");
 }
 
 #[test]

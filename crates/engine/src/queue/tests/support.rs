@@ -5,7 +5,7 @@ use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
 use crate::queue::Queue;
 use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
 use crate::queue::delivery::settle::{Settle, Settlement};
-use crate::queue::effects::{Budget, ConfirmRun, Delivery, Effects, Incoming, Outcome};
+use crate::queue::effects::{Budget, ConfirmOutcome, ConfirmRun, Delivery, Effects, PublishBatch};
 use crate::queue::features::stream::StreamRead;
 use crate::record::{BODY_BY_REFERENCE, Body, NewRecord};
 use crate::settings::{DeadLetterTarget, QueueSettings};
@@ -73,14 +73,14 @@ impl Draft {
     }
 }
 
-pub(super) fn batch(drafts: &[Draft]) -> Incoming {
-    let mut incoming = Incoming::default();
+pub(super) fn batch(drafts: &[Draft]) -> PublishBatch {
+    let mut incoming = PublishBatch::default();
     drafts.iter().for_each(|draft| draft.push_to(&mut incoming.block));
     incoming
 }
 
 /// All of a batch wants a confirm: the tags are the numbers of the records, from 1.
-pub(super) fn confirmed(drafts: &[Draft]) -> Incoming {
+pub(super) fn confirmed(drafts: &[Draft]) -> PublishBatch {
     let mut incoming = batch(drafts);
     let n = incoming.block.len();
     incoming.confirms.push(ConfirmRun { first_record: 0, n, channel: channel(9), first_tag: 1 });
@@ -170,7 +170,7 @@ impl Bench {
     }
 
     /// Tags with what became of them.
-    pub(super) fn answers(&mut self) -> Vec<(u64, Outcome)> {
+    pub(super) fn answers(&mut self) -> Vec<(u64, ConfirmOutcome)> {
         let settled = self.fx.settled.drain(..);
         settled
             .flat_map(|s| (s.first_tag..s.first_tag + u64::from(s.n)).map(move |t| (t, s.outcome)))

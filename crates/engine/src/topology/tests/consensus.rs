@@ -19,7 +19,7 @@ impl Node {
     }
 
     fn propose(&mut self, command: Command) -> Result<Option<Applied>, BrokerError> {
-        let applied = self.topology.offer(&command, NOW)?;
+        let applied = self.topology.submit(&command, NOW)?;
         match &applied {
             None => self.under_way.push_back(command),
             Some(applied) => self.follow(applied),
@@ -30,7 +30,7 @@ impl Node {
     fn agree(&mut self) -> Option<Result<Applied, BrokerError>> {
         let command = self.under_way.pop_front()?;
         self.log.push(command.clone());
-        let result = self.topology.apply_agreed(&command, NOW);
+        let result = self.topology.apply_committed(&command, NOW);
         if let Ok(applied) = &result {
             self.follow(applied);
         }
@@ -38,7 +38,7 @@ impl Node {
     }
 
     fn follow(&mut self, applied: &Applied) {
-        for command in applied.changes.iter().filter_map(Change::consequence) {
+        for command in applied.changes.iter().filter_map(Change::follow_up_command) {
             let _ = self.propose(command);
         }
     }
@@ -53,7 +53,7 @@ fn read_again(log: &[Command]) -> Topology {
     let mut topology = Topology::new(TopologyConfig::default());
     for command in log {
         // A command that was refused is refused again.
-        let _ = topology.apply_agreed(command, NOW);
+        let _ = topology.apply_committed(command, NOW);
     }
     topology
 }
@@ -149,10 +149,10 @@ fn what_others_agreed_on_takes_the_place_of_what_is_here_alone() {
     topology.declare(transient_queue("q"));
     let fanout = ExchangeDeclare { durable: false, ..exchange("x", "fanout") };
     topology.does(Command::DeclareExchange(fanout));
-    let applied = topology.apply_agreed(&Command::DeclareQueue(queue("q")), NOW).unwrap();
+    let applied = topology.apply_committed(&Command::DeclareQueue(queue("q")), NOW).unwrap();
     assert_eq!(told(&applied), ["-queue q", "+queue q"]);
     let declare = Command::DeclareExchange(exchange("x", "topic"));
-    let applied = topology.apply_agreed(&declare, NOW).unwrap();
+    let applied = topology.apply_committed(&declare, NOW).unwrap();
     assert_eq!(told(&applied), ["-exchange x", "+exchange x"]);
 }
 
@@ -339,8 +339,8 @@ proptest! {
 #[test]
 fn what_is_not_durable_is_told_to_another_node_and_made_there() {
     let (mut one, mut other) = (node(), node());
-    one.topology.number_transient(3);
-    other.topology.number_transient(4);
+    one.topology.init_transient_ids(3);
+    other.topology.init_transient_ids(4);
     let commands = [
         Command::DeclareExchange(ExchangeDeclare { durable: false, ..exchange("x", "fanout") }),
         Command::DeclareQueue(transient_queue("t")),
@@ -355,19 +355,19 @@ fn what_is_not_durable_is_told_to_another_node_and_made_there() {
     let mut told = Vec::new();
     for command in &commands {
         let applied = one.propose(command.clone()).unwrap().unwrap();
-        told.extend(applied.to_tell(command, |queue| queue.id.boot() == 3));
+        told.extend(applied.peer_commands(command, |queue| queue.id.boot() == 3));
     }
     assert_eq!(told.len(), 3);
     let all =
         |topology: &Topology, boot| topology.transient_commands(|queue| queue.id.boot() == boot);
     assert_eq!(all(&one.topology, 3), told);
     for command in &told {
-        other.topology.follow(command, NOW).unwrap();
+        other.topology.apply_from_peer(command, NOW).unwrap();
     }
     let theirs = other.topology.queue("/", "t").unwrap();
     assert_eq!(theirs.id, one.topology.queue("/", "t").unwrap().id);
     // Its queue and what is bound to it are the first node's to tell of.
     assert_eq!(all(&other.topology, 4), told[..1]);
     let own = other.propose(Command::DeclareQueue(transient_queue("u"))).unwrap().unwrap();
-    assert_eq!(own.to_tell(&told[1], |queue| queue.id.boot() == 4).len(), 1);
+    assert_eq!(own.peer_commands(&told[1], |queue| queue.id.boot() == 4).len(), 1);
 }

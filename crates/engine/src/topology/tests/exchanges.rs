@@ -318,8 +318,8 @@ fn routes_by_headers_are_not_to_be_cached() {
     topology.bind_all(&[to_exchange("x", "amq.headers", "h"), to_queue("x", "q", "k")]);
     let (vhost, mut out) = (topology.vhost("/").unwrap(), Routed::new(0));
     let mut by_key_alone = |key: &[u8]| {
-        vhost.route("x", &Routable::by_keys(&[key]), |_| Passage::Route, &mut out);
-        out.by_key_alone()
+        vhost.route("x", &Routable::from_keys(&[key]), |_| RouteDecision::Route, &mut out);
+        out.depends_only_on_keys()
     };
     assert_eq!([by_key_alone(b"k"), by_key_alone(b"h"), by_key_alone(b"n")], [true, false, true]);
 }
@@ -368,8 +368,8 @@ fn a_hash_exchange_has_one_destination_for_every_key() {
     }
     let (vhost, mut out) = (topology.vhost("/").unwrap(), Routed::new(0));
     for (exchange, by_key) in [("hash", true), ("mod", true)] {
-        vhost.route(exchange, &Routable::by_keys(&[b"k"]), |_| Passage::Route, &mut out);
-        assert_eq!(out.by_key_alone(), by_key, "{exchange}");
+        vhost.route(exchange, &Routable::from_keys(&[b"k"]), |_| RouteDecision::Route, &mut out);
+        assert_eq!(out.depends_only_on_keys(), by_key, "{exchange}");
     }
 }
 
@@ -389,9 +389,14 @@ fn a_random_exchange_has_one_destination_for_every_message() {
     for exchange in ["any", "local"] {
         let mut counts = BTreeMap::<_, u32>::new();
         for _ in 0..200 {
-            vhost.route(exchange, &Routable::by_keys(&[b"k"]), |_| Passage::Route, &mut out);
+            vhost.route(
+                exchange,
+                &Routable::from_keys(&[b"k"]),
+                |_| RouteDecision::Route,
+                &mut out,
+            );
             assert_eq!(out.queues().len(), 1);
-            assert!(!out.by_key_alone());
+            assert!(!out.depends_only_on_keys());
             *counts.entry(out.queues()[0]).or_default() += 1;
         }
         assert!(counts.len() == 2 && counts.values().all(|n| *n > 60), "{exchange} {counts:?}");

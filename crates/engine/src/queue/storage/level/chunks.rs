@@ -4,11 +4,11 @@
 use super::{Level, Slot};
 use crate::ids::Seq;
 use crate::queue::stats::Amount;
-use crate::queue::storage::checkpoint::{ChunkId, InRecord, StoredChunk};
+use crate::queue::storage::checkpoint::{ChunkId, ChunkLocation, StoredChunk};
 use crate::queue::storage::chunk::Place;
 use crate::queue::storage::level::Finished;
 use crate::queue::storage::slot::Kind;
-use crate::wire::Damaged;
+use crate::wire::Corrupt;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
@@ -96,7 +96,7 @@ impl Level {
     }
 
     /// Notes where a record has the block of the slot at `first`, if that is all of it.
-    pub(in crate::queue) fn logged(&mut self, first: u64, n: u32, place: InRecord) {
+    pub(in crate::queue) fn logged(&mut self, first: u64, n: u32, place: ChunkLocation) {
         let slot = self.slot_index(first).map(|at| &mut self.slots[at]);
         let is_it = |slot: &&mut Slot| slot.first == first && slot.n == n && slot.can_be_filed();
         if let Some(slot) = slot.filter(is_it) {
@@ -266,7 +266,7 @@ impl Level {
     }
 
     /// Gives the block of the slot at `first` back.
-    pub(in crate::queue) fn come_back(&mut self, first: u64, data: &Bytes) -> Result<(), Damaged> {
+    pub(in crate::queue) fn come_back(&mut self, first: u64, data: &Bytes) -> Result<(), Corrupt> {
         if let Some(at) = self.slot_index(first) {
             self.slots[at].come_back(self.priority, data)?;
             self.disk.get_or_insert_default().away -= 1;
@@ -298,7 +298,7 @@ impl Level {
         if range.start >= self.read {
             return (range.end, true);
         }
-        self.returned.stretch(range.start..range.end.min(self.read))
+        self.returned.leading_run(range.start..range.end.min(self.read))
     }
 
     /// The parts of a live stretch, with whether each is in memory; those that are not lie in one

@@ -22,11 +22,12 @@ mod elision;
 #[cfg(test)]
 mod tests;
 
-pub use bodies::{ReadRecord, WrittenBodies};
+pub use crate::renamed::encode::*;
+pub use bodies::{CommitRecordReader, WrittenBodies};
 pub(in crate::queue) use decode::{checked_range, read_death, read_seen};
-pub use decode::{chunk_of, decode_ops, decode_ops_of};
+pub use decode::{decode_ops, decode_ops_from, find_chunk};
 
-use super::{DropReason, LoggedOp, Op, OpIndex, ReturnedFrom, Trace};
+use super::{DiskFootprint, DropReason, LoggedOp, Op, OpIndex, ReturnCause};
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
@@ -63,7 +64,7 @@ pub(in crate::queue) const HOLES_IN_A_ROW_MAX: u64 = 16;
 
 /// A published block that was written as a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WholeBlock {
+pub struct LoggedChunk {
     /// The position of its first record.
     pub first: Seq,
     /// How many records it has.
@@ -77,18 +78,18 @@ pub struct WholeBlock {
 /// Appends the bytes of a queue's ops, which are those of one group commit in their order; nothing
 /// if the disk need not hear of any. Transient messages are left out, and so is what a later
 /// op of the group ends, together with its end. So the group must be written as a whole. Says which blocks are chunks
-/// there, for [`Queue::logged`](crate::queue::Queue::logged).
-pub fn encode_ops(ops: &[LoggedOp], out: &mut Vec<u8>) -> Vec<WholeBlock> {
+/// there, for [`Queue::note_logged_chunk`](crate::queue::Queue::note_logged_chunk).
+pub fn encode_ops(ops: &[LoggedOp], out: &mut Vec<u8>) -> Vec<LoggedChunk> {
     encode_all(ops, None, out)
 }
 
 /// Appends the bytes of a queue's ops to the record of a group commit, less the large bodies that the ops of other queues have
-/// there. Otherwise like [`encode_ops`]; [`decode_ops_of`] reads them.
+/// there. Otherwise like [`encode_ops`]; [`decode_ops_from`] reads them.
 pub fn encode_ops_to(
     record: &mut Vec<u8>,
     bodies: &mut WrittenBodies,
     ops: &[LoggedOp],
-) -> Vec<WholeBlock> {
+) -> Vec<LoggedChunk> {
     encode_all(ops, Some(bodies), record)
 }
 
@@ -96,11 +97,11 @@ fn encode_all(
     ops: &[LoggedOp],
     bodies: Option<&mut WrittenBodies>,
     out: &mut Vec<u8>,
-) -> Vec<WholeBlock> {
+) -> Vec<LoggedChunk> {
     let start = out.len();
     out.push(VERSION);
     let mut writer = Writer { out, before: 0, over: Over::find(ops), whole: Vec::new(), bodies };
-    for logged in ops.iter().filter(|logged| logged.trace != Trace::None) {
+    for logged in ops.iter().filter(|logged| logged.trace != DiskFootprint::None) {
         writer.op(logged);
     }
     let whole = writer.whole;
@@ -111,7 +112,7 @@ fn encode_all(
 }
 
 /// Appends the bytes of one op with all that it says, transient messages too: what copies of the queue tell each other.
-/// [`decode_ops`] reads them, and [`chunk_of`] finds a block that is written as a chunk.
+/// [`decode_ops`] reads them, and [`find_chunk`] finds a block that is written as a chunk.
 pub fn encode_op(logged: &LoggedOp, out: &mut Vec<u8>) {
     out.push(VERSION);
     let over = Over::default();
@@ -123,7 +124,7 @@ pub fn encode_op(logged: &LoggedOp, out: &mut Vec<u8>) {
             writer.publish_chunk(logged.index, *first, *at, block);
         }
         Op::Publish { first, at, block } => writer.publish_whole(logged.index, *first, *at, block),
-        _ => writer.op(&LoggedOp { trace: Trace::Chunk, ..logged.clone() }),
+        _ => writer.op(&LoggedOp { trace: DiskFootprint::Chunk, ..logged.clone() }),
     }
 }
 
@@ -132,7 +133,7 @@ struct Writer<'a> {
     /// The number of the op before.
     before: u64,
     over: Over,
-    whole: Vec<WholeBlock>,
+    whole: Vec<LoggedChunk>,
     /// Those that the record has; `None` if the ops are to be read without it.
     bodies: Option<&'a mut WrittenBodies>,
 }
@@ -153,9 +154,9 @@ impl Writer<'_> {
             // What was returned and ended later is over, too; rare enough to be written anyway.
             Op::Return { range, from } => {
                 let kind = match from {
-                    ReturnedFrom::Consumer => REQUEUE,
-                    ReturnedFrom::Failure => RETURN,
-                    ReturnedFrom::OtherQueue => RETURN_ELSEWHERE,
+                    ReturnCause::Consumer => REQUEUE,
+                    ReturnCause::Failure => RETURN,
+                    ReturnCause::OtherQueue => RETURN_ELSEWHERE,
                 };
                 self.head(kind, logged.index);
                 self.range(*range);
@@ -209,7 +210,7 @@ impl Writer<'_> {
         if let Some(bodies) = &mut self.bodies {
             bodies.note(block, self.out.len());
         }
-        self.whole.push(WholeBlock { first, n, bytes: start..self.out.len(), bodies: None });
+        self.whole.push(LoggedChunk { first, n, bytes: start..self.out.len(), bodies: None });
     }
 
     /// The same for a block whose bodies the record has at `place`.
@@ -229,7 +230,7 @@ impl Writer<'_> {
         write_chunk_head(first, self.out);
         block.write_records(0..n, std::slice::from_ref(&(0..n)), self.out);
         let (bytes, bodies) = (start..self.out.len(), Some(place));
-        self.whole.push(WholeBlock { first, n, bytes, bodies });
+        self.whole.push(LoggedChunk { first, n, bytes, bodies });
     }
 
     fn publish_whole(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Block) {
@@ -246,7 +247,7 @@ impl Writer<'_> {
 
     /// The part of a range of which the disk has to hear.
     fn known(&self, logged: &LoggedOp, range: SeqRange) -> Option<SeqRange> {
-        if logged.trace == Trace::Chunk { Some(range) } else { self.over.known(range) }
+        if logged.trace == DiskFootprint::Chunk { Some(range) } else { self.over.known(range) }
     }
 
     fn ranges(&mut self, kind: u8, logged: &LoggedOp, ranges: &[SeqRange]) {

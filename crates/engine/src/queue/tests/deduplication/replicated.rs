@@ -10,9 +10,9 @@ const WINDOW: Deduplication = Deduplication { ttl: None, size: Some(100) };
 fn promoted(ops: &[LoggedOp]) -> Deduplicating {
     let mut follower = Deduplicating::new(WINDOW, |_| {});
     let bench = &mut follower.bench;
-    bench.queue.stand_down(&mut bench.fx);
+    bench.queue.step_down(&mut bench.fx);
     ops.iter().for_each(|logged| bench.queue.apply(logged.index, logged.op.clone()));
-    bench.queue.lead(ops.last().unwrap().index, bench.now, &mut bench.fx);
+    bench.queue.become_leader(ops.last().unwrap().index, bench.now, &mut bench.fx);
     follower
 }
 
@@ -23,7 +23,7 @@ fn a_duplicate_is_not_confirmed_while_the_inherited_original_is_uncommitted() {
     let bench = &mut promoted(&leader.bench.fx.ops).bench;
     bench.queue.publish(batch(&["a"]), bench.now, &mut bench.fx);
     assert_eq!(bench.answers(), []);
-    bench.queue.durable(bench.queue.last_op().unwrap(), bench.now, &mut bench.fx);
+    bench.queue.mark_durable(bench.queue.last_op().unwrap(), bench.now, &mut bench.fx);
     assert_eq!(bench.answers().len(), 1);
 }
 
@@ -45,7 +45,7 @@ fn the_window_is_repeated_one_op_per_commit() {
         assert_eq!(bench.queue.window_complete_from(), Some(OpIndex(0)));
         (0..2).for_each(|_| bench.queue.repeat_window(after, &mut bench.fx));
         assert_eq!(bench.fx.ops.len(), step);
-        bench.queue.durable(bench.queue.last_op().unwrap(), bench.now, &mut bench.fx);
+        bench.queue.mark_durable(bench.queue.last_op().unwrap(), bench.now, &mut bench.fx);
     }
     bench.queue.repeat_window(after, &mut bench.fx);
     assert_eq!(bench.fx.ops.len(), 3);

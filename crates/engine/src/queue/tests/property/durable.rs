@@ -5,7 +5,7 @@ use crate::ids::ConsumerId;
 use crate::queue::Queue;
 use crate::queue::delivery::credit::ChannelCredit;
 use crate::queue::effects::{Budget, Delivery, Effects};
-use crate::queue::storage::ops::{Keep, OpIndex, Returns};
+use crate::queue::storage::ops::{OpIndex, Persistence, ReturnCounts};
 use crate::queue::tests::disk::{Disk, contents, load_all};
 use crate::queue::tests::model::{Message, Model, State};
 use crate::settings::QueueSettings;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Numbers of messages as the disk was told of them.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct Written {
     live: BTreeSet<u64>,
     done: BTreeSet<u64>,
 }
@@ -27,7 +27,7 @@ fn is_live(message: &Message) -> bool {
 impl Harness {
     /// Whether a message survives a restart.
     pub(super) fn lasts(&self, id: u64) -> bool {
-        self.keep == Keep::All || id.is_multiple_of(2)
+        self.keep == Persistence::All || id.is_multiple_of(2)
     }
 
     fn lasting(&self) -> impl Iterator<Item = &Message> {
@@ -185,7 +185,7 @@ impl Harness {
         assert_eq!(self.mode, Mode::Durable);
     }
 
-    fn mirror_returns(&self, id: u64) -> Returns {
+    fn mirror_returns(&self, id: u64) -> ReturnCounts {
         let seq = contents(&self.mirror).into_iter().find(|(_, number, _)| *number == id);
         let counts = self.mirror.delivery_counts();
         let mut own = counts.filter(|(at, _)| seq.is_some_and(|(seq, ..)| seq == *at));

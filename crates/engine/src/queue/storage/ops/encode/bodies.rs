@@ -1,7 +1,7 @@
 //! Large bodies that several queues have. The record of a group commit has them once, with the ops of the first queue; those
 //! of the others say where.
 
-use super::WholeBlock;
+use super::LoggedChunk;
 use crate::block::Block;
 use crate::ids::Seq;
 use bytes::Bytes;
@@ -56,15 +56,15 @@ impl WrittenBodies {
 
 /// A record whose ops are read, queue by queue. What several have of it they share in memory, too.
 #[derive(Debug, Default)]
-pub struct ReadRecord<'a> {
+pub struct CommitRecordReader<'a> {
     bytes: &'a [u8],
     /// Where the ops begin that are being read.
     at: usize,
     bodies: HashMap<Range<usize>, Bytes>,
-    whole: Vec<WholeBlock>,
+    whole: Vec<LoggedChunk>,
 }
 
-impl<'a> ReadRecord<'a> {
+impl<'a> CommitRecordReader<'a> {
     /// The one with these bytes.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
@@ -72,7 +72,7 @@ impl<'a> ReadRecord<'a> {
     }
 
     /// Takes out which blocks were chunks in what was read, as [`encode_ops_to`](super::encode_ops_to) has said.
-    pub fn take_whole(&mut self) -> Vec<WholeBlock> {
+    pub fn take_chunks(&mut self) -> Vec<LoggedChunk> {
         std::mem::take(&mut self.whole)
     }
 
@@ -103,6 +103,6 @@ impl<'a> ReadRecord<'a> {
         if let (None, [body]) = (&place, block.shared_bodies()) {
             self.bodies.insert(bytes.end - body.len()..bytes.end, body.clone());
         }
-        self.whole.push(WholeBlock { first, n: block.len(), bytes, bodies: place });
+        self.whole.push(LoggedChunk { first, n: block.len(), bytes, bodies: place });
     }
 }

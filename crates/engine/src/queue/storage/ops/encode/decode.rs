@@ -1,38 +1,38 @@
 //! Ops from their bytes.
 
 use super::{
-    ACK, DELAY, DIE, DROP, PUBLISH, PUBLISH_CHUNK, PUBLISH_CHUNK_APART, PURGE, REMEMBER, REQUEUE,
-    RETURN, RETURN_ELSEWHERE, ReadRecord, VERSION, WholeBlock,
+    ACK, CommitRecordReader, DELAY, DIE, DROP, LoggedChunk, PUBLISH, PUBLISH_CHUNK,
+    PUBLISH_CHUNK_APART, PURGE, REMEMBER, REQUEUE, RETURN, RETURN_ELSEWHERE, VERSION,
 };
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::chunk::{read_chunk, read_chunk_head};
-use crate::queue::storage::ops::{DropReason, Op, OpIndex, ReturnedFrom};
+use crate::queue::storage::ops::{DropReason, Op, OpIndex, ReturnCause};
 use crate::time::Timestamp;
-use crate::wire::{Damaged, Reader};
+use crate::wire::{Corrupt, Reader};
 use std::ops::Range;
 use std::sync::Arc;
 
 /// The ops that [`encode_ops`](super::encode_ops) wrote, in their order. One op may come in several parts of the same
 /// number, and with holes where messages were left out. Ends after the first error.
-pub fn decode_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, Op), Damaged>> + '_ {
-    let (mut ops, mut none) = (Ops::new(bytes), ReadRecord::default());
+pub fn decode_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, Op), Corrupt>> + '_ {
+    let (mut ops, mut none) = (Ops::new(bytes), CommitRecordReader::default());
     std::iter::from_fn(move || ops.read(&mut none))
 }
 
 /// The ops that [`encode_ops_to`](super::encode_ops_to) wrote to this place of a record, like [`decode_ops`].
-pub fn decode_ops_of(
-    record: &mut ReadRecord<'_>,
+pub fn decode_ops_from(
+    record: &mut CommitRecordReader<'_>,
     place: Range<usize>,
-) -> impl Iterator<Item = Result<(OpIndex, Op), Damaged>> {
+) -> impl Iterator<Item = Result<(OpIndex, Op), Corrupt>> {
     let mut ops = Ops::new(record.begin(place));
     std::iter::from_fn(move || ops.read(record))
 }
 
 /// The chunk in the bytes of an op that [`encode_op`](super::encode_op) wrote, if it is one that publishes a block as a chunk.
 #[must_use]
-pub fn chunk_of(op: &[u8]) -> Option<WholeBlock> {
+pub fn find_chunk(op: &[u8]) -> Option<LoggedChunk> {
     let mut reader = Reader::new(op);
     reader.version(VERSION).ok()?;
     if reader.byte().ok()? != PUBLISH_CHUNK {
@@ -41,7 +41,7 @@ pub fn chunk_of(op: &[u8]) -> Option<WholeBlock> {
     let (_number, _time) = (reader.varint().ok()?, reader.varint().ok()?);
     let start = reader.position();
     let (first, n) = read_chunk_head(&mut reader).ok()?;
-    Some(WholeBlock { first, n, bytes: start..op.len(), bodies: None })
+    Some(LoggedChunk { first, n, bytes: start..op.len(), bodies: None })
 }
 
 struct Ops<'a> {
@@ -56,7 +56,10 @@ impl<'a> Ops<'a> {
         Self { reader: Reader::new(bytes), before: None, failed: false }
     }
 
-    fn read(&mut self, record: &mut ReadRecord<'_>) -> Option<Result<(OpIndex, Op), Damaged>> {
+    fn read(
+        &mut self,
+        record: &mut CommitRecordReader<'_>,
+    ) -> Option<Result<(OpIndex, Op), Corrupt>> {
         if self.failed || self.reader.is_at_end() {
             return None;
         }
@@ -69,8 +72,8 @@ impl<'a> Ops<'a> {
 fn read_op(
     reader: &mut Reader<'_>,
     before: &mut Option<u64>,
-    record: &mut ReadRecord<'_>,
-) -> Result<(OpIndex, Op), Damaged> {
+    record: &mut CommitRecordReader<'_>,
+) -> Result<(OpIndex, Op), Corrupt> {
     let last = match before {
         Some(last) => *last,
         None => {
@@ -100,21 +103,21 @@ fn read_op(
         DIE => Op::Die { range: read_range(reader)?, reason: read_death(reader)? },
         REMEMBER => Op::Remember(read_seen(reader)?.into_boxed_slice()),
         DELAY => Op::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
-        RETURN => returned(reader, ReturnedFrom::Failure)?,
-        REQUEUE => returned(reader, ReturnedFrom::Consumer)?,
-        RETURN_ELSEWHERE => returned(reader, ReturnedFrom::OtherQueue)?,
+        RETURN => returned(reader, ReturnCause::Failure)?,
+        REQUEUE => returned(reader, ReturnCause::Consumer)?,
+        RETURN_ELSEWHERE => returned(reader, ReturnCause::OtherQueue)?,
         PURGE => Op::Purge(read_ranges(reader)?.collect::<Result<_, _>>()?),
         _ => return Err(reader.damaged("the kind of an op is unknown")),
     };
     Ok((OpIndex(index), op))
 }
 
-fn returned(reader: &mut Reader<'_>, from: ReturnedFrom) -> Result<Op, Damaged> {
+fn returned(reader: &mut Reader<'_>, from: ReturnCause) -> Result<Op, Corrupt> {
     Ok(Op::Return { range: read_range(reader)?, from })
 }
 
 /// Reads what [`write_seen`](super::write_seen) wrote.
-pub(in crate::queue) fn read_seen(reader: &mut Reader<'_>) -> Result<Vec<SeenKey>, Damaged> {
+pub(in crate::queue) fn read_seen(reader: &mut Reader<'_>) -> Result<Vec<SeenKey>, Corrupt> {
     let n = reader.count(19)?;
     let mut keys = Vec::with_capacity(n);
     for _ in 0..n {
@@ -142,17 +145,17 @@ fn reason_from_u8(reason: u8) -> Option<DropReason> {
     })
 }
 
-fn read_reason(reader: &mut Reader<'_>) -> Result<DropReason, Damaged> {
+fn read_reason(reader: &mut Reader<'_>) -> Result<DropReason, Corrupt> {
     reason_from_u8(reader.byte()?).ok_or_else(|| reader.damaged("a reason is unknown"))
 }
 
 /// The reason of a dead letter.
-pub(in crate::queue) fn read_death(reader: &mut Reader<'_>) -> Result<DropReason, Damaged> {
+pub(in crate::queue) fn read_death(reader: &mut Reader<'_>) -> Result<DropReason, Corrupt> {
     let reason = read_reason(reader)?;
     if reason.death().is_some() { Ok(reason) } else { Err(reader.damaged("nothing dies of that")) }
 }
 
-fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Damaged> {
+fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Corrupt> {
     let level = reader.byte()?;
     let first = reader.varint()?;
     let at = Timestamp(reader.varint()?);
@@ -161,7 +164,10 @@ fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Damaged> {
     published(first, at, block, reader)
 }
 
-fn read_chunk_apart(reader: &mut Reader<'_>, record: &mut ReadRecord<'_>) -> Result<Op, Damaged> {
+fn read_chunk_apart(
+    reader: &mut Reader<'_>,
+    record: &mut CommitRecordReader<'_>,
+) -> Result<Op, Corrupt> {
     let at = Timestamp(reader.varint()?);
     let found = record.bodies(reader.varint()?, reader.varint()?);
     let found = found.ok_or_else(|| reader.damaged("the record does not have the bodies"))?;
@@ -175,7 +181,7 @@ fn read_chunk_apart(reader: &mut Reader<'_>, record: &mut ReadRecord<'_>) -> Res
     published(first, at, block, reader)
 }
 
-fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Result<Op, Damaged> {
+fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Result<Op, Corrupt> {
     if block.holes() == block.len() {
         return Err(reader.damaged("nothing is published"));
     }
@@ -184,7 +190,7 @@ fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Re
 
 fn read_ranges<'a, 'b>(
     reader: &'a mut Reader<'b>,
-) -> Result<impl Iterator<Item = Result<SeqRange, Damaged>> + use<'a, 'b>, Damaged> {
+) -> Result<impl Iterator<Item = Result<SeqRange, Corrupt>> + use<'a, 'b>, Corrupt> {
     let n = reader.count(3)?;
     if n == 0 {
         return Err(reader.damaged("an op is about nothing"));
@@ -192,7 +198,7 @@ fn read_ranges<'a, 'b>(
     Ok((0..n).map(move |_| read_range(reader)))
 }
 
-fn read_range(reader: &mut Reader<'_>) -> Result<SeqRange, Damaged> {
+fn read_range(reader: &mut Reader<'_>) -> Result<SeqRange, Corrupt> {
     let level = reader.byte()?;
     let (first, n) = (reader.varint()?, reader.varint_u32()?);
     let range = checked_range(reader, level, first, n)?;
@@ -205,7 +211,7 @@ pub(in crate::queue) fn checked_range(
     level: u8,
     first: u64,
     n: u32,
-) -> Result<SeqRange, Damaged> {
+) -> Result<SeqRange, Corrupt> {
     let end = first.checked_add(u64::from(n)).filter(|end| *end < 1 << Seq::INDEX_BITS);
     end.ok_or_else(|| reader.damaged("a position is too large"))?;
     Ok(SeqRange { first: Seq::new(level, first), n })

@@ -69,7 +69,7 @@ impl Over {
         let end = start + u64::from(block.len());
         let mut at = start;
         while at < end {
-            let done = self.level(first.level()).map(|level| level.done.stretch(at..end));
+            let done = self.level(first.level()).map(|level| level.done.leading_run(at..end));
             let (stop, done) = done.unwrap_or((end, false));
             if !done {
                 persistent_parts(block, (at - start) as u32..(stop - start) as u32, parts);

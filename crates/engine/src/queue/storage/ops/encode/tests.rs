@@ -63,7 +63,7 @@ struct Naive {
 }
 
 impl Naive {
-    fn push(&mut self, op: Op, trace: Trace) {
+    fn push(&mut self, op: Op, trace: DiskFootprint) {
         self.index += 1;
         self.ops.push(LoggedOp { index: OpIndex(self.index), op, trace });
     }
@@ -75,7 +75,7 @@ impl Naive {
         }
         self.next[usize::from(level)] += bodies.len() as u64;
         let block = block(bodies);
-        let trace = if block.any_persistent() { Trace::Log } else { Trace::None };
+        let trace = if block.any_persistent() { DiskFootprint::Log } else { DiskFootprint::None };
         self.push(Op::Publish { first, at: Timestamp(7), block: Arc::new(block) }, trace);
     }
 
@@ -86,10 +86,10 @@ impl Naive {
             return;
         }
         let range = SeqRange { first: Seq::new(level, start), n };
-        let mut trace = Trace::None;
+        let mut trace = DiskFootprint::None;
         for seq in (0..u64::from(n)).map(|n| range.first.plus(n)) {
             if let Some((Some(_), told)) = self.there.remove(&seq) {
-                trace = Trace::Log;
+                trace = DiskFootprint::Log;
                 if told {
                     self.expected.done.insert(seq);
                 }
@@ -211,7 +211,7 @@ proptest! {
     }
 }
 
-fn logged(index: u64, op: Op, trace: Trace) -> LoggedOp {
+fn logged(index: u64, op: Op, trace: DiskFootprint) -> LoggedOp {
     LoggedOp { index: OpIndex(index), op, trace }
 }
 
@@ -233,10 +233,10 @@ fn encoded(ops: &[LoggedOp]) -> Vec<u8> {
 #[test]
 fn message_that_is_acknowledged_in_its_group_leaves_nothing() {
     let ops = [
-        logged(1, publish(0, 3, true), Trace::Log),
-        logged(2, publish(3, 3, false), Trace::None),
-        logged(3, ack(0, 2), Trace::Log),
-        logged(4, ack(2, 4), Trace::Log),
+        logged(1, publish(0, 3, true), DiskFootprint::Log),
+        logged(2, publish(3, 3, false), DiskFootprint::None),
+        logged(3, ack(0, 2), DiskFootprint::Log),
+        logged(4, ack(2, 4), DiskFootprint::Log),
     ];
     assert!(encoded(&ops).is_empty());
     assert!(encoded(&ops[1..2]).is_empty(), "transient messages are not written");
@@ -244,7 +244,10 @@ fn message_that_is_acknowledged_in_its_group_leaves_nothing() {
 
 #[test]
 fn ack_of_a_message_in_a_chunk_is_written_even_if_its_publishing_is_not() {
-    let ops = [logged(1, publish(0, 2, true), Trace::Log), logged(2, ack(0, 2), Trace::Chunk)];
+    let ops = [
+        logged(1, publish(0, 2, true), DiskFootprint::Log),
+        logged(2, ack(0, 2), DiskFootprint::Chunk),
+    ];
     let bytes = encoded(&ops);
     let read: Vec<_> = decode_ops(&bytes).map(Result::unwrap).collect();
     assert!(matches!(&read[..], [(OpIndex(2), Op::Ack(ranges))] if ranges[0].n == 2));
@@ -252,7 +255,10 @@ fn ack_of_a_message_in_a_chunk_is_written_even_if_its_publishing_is_not() {
 
 #[test]
 fn ack_that_goes_beyond_its_group_is_cut_to_what_was_written_before() {
-    let ops = [logged(8, publish(5, 2, true), Trace::Log), logged(9, ack(3, 4), Trace::Log)];
+    let ops = [
+        logged(8, publish(5, 2, true), DiskFootprint::Log),
+        logged(9, ack(3, 4), DiskFootprint::Log),
+    ];
     let bytes = encoded(&ops);
     let read: Vec<_> = decode_ops(&bytes).map(Result::unwrap).collect();
     let [(OpIndex(9), Op::Ack(ranges))] = &read[..] else { panic!("{read:?}") };
@@ -261,15 +267,15 @@ fn ack_that_goes_beyond_its_group_is_cut_to_what_was_written_before() {
 
 #[test]
 fn small_persistent_message_costs_few_bytes_beside_its_record() {
-    let bytes = encoded(&[logged(100_000, publish(1 << 20, 1, true), Trace::Log)]);
+    let bytes = encoded(&[logged(100_000, publish(1 << 20, 1, true), DiskFootprint::Log)]);
     assert!(bytes.len() < 24 + 4 + 2 + 4 + 24, "{} bytes", bytes.len());
 }
 
 #[test]
 fn returns_come_back_with_what_they_count() {
     let range = SeqRange { first: Seq(3), n: 2 };
-    let all = [ReturnedFrom::Consumer, ReturnedFrom::Failure, ReturnedFrom::OtherQueue];
-    let ops = all.map(|from| logged(8, Op::Return { range, from }, Trace::Log));
+    let all = [ReturnCause::Consumer, ReturnCause::Failure, ReturnCause::OtherQueue];
+    let ops = all.map(|from| logged(8, Op::Return { range, from }, DiskFootprint::Log));
     let bytes = encoded(&ops);
     let read = decode_ops(&bytes).map(Result::unwrap).map(|(_, op)| match op {
         Op::Return { range: read, from } if read == range => from,
@@ -291,7 +297,11 @@ fn publish_shared(bodies: &[&Bytes]) -> LoggedOp {
             body: Body::Shared(body),
         });
     }
-    logged(1, Op::Publish { first: Seq(0), at: Timestamp(1), block: Arc::new(block) }, Trace::Log)
+    logged(
+        1,
+        Op::Publish { first: Seq(0), at: Timestamp(1), block: Arc::new(block) },
+        DiskFootprint::Log,
+    )
 }
 
 #[test]
@@ -306,9 +316,9 @@ fn large_bodies_that_several_queues_have_are_in_a_record_once() {
     });
     assert!((2000..2300).contains(&ends[0]) && ends[3] < ends[0] + 500, "{ends:?}");
     assert!(ends[4] > ends[3] + 2000, "in another order they are written again: {ends:?}");
-    let (mut read, mut start) = (ReadRecord::new(&record), 0);
+    let (mut read, mut start) = (CommitRecordReader::new(&record), 0);
     let blocks = ends.map(|end| {
-        let ops: Vec<_> = decode_ops_of(&mut read, start..end).collect();
+        let ops: Vec<_> = decode_ops_from(&mut read, start..end).collect();
         start = end;
         let [Ok((OpIndex(1), Op::Publish { block, .. }))] = &ops[..] else { panic!("{ops:?}") };
         Arc::clone(block)
@@ -316,7 +326,7 @@ fn large_bodies_that_several_queues_have_are_in_a_record_once() {
     for (block, bodies) in blocks.iter().zip(&queues) {
         assert!(block.shared_bodies().iter().eq(bodies.iter().copied()));
     }
-    assert_eq!(read.take_whole(), whole);
+    assert_eq!(read.take_chunks(), whole);
     let address = |queue: usize| blocks[queue].shared_bodies()[0].as_ptr();
     assert_eq!(address(1), address(2), "in memory they are shared again");
     assert!(decode_ops(&record[ends[0]..ends[1]]).any(|op| op.is_err()), "the record has them");
