@@ -74,6 +74,7 @@ pub use dead_letter::{DeadLetter, DeathCount, DeathReason, Republished};
 pub use queue::delivery::consumers::{ConsumerSpec, HandOver};
 pub use queue::delivery::credit::ChannelCredit;
 pub use queue::delivery::failover::{ConsumerWait, Resumed};
+pub use queue::delivery::return_headers::with_returns;
 pub use queue::effects::{
     Budget, Confirm, ConfirmOutcome, ConfirmRun, DeleteCause, Delivery, Effects, PublishBatch,
 };

@@ -11,5 +11,6 @@ mod in_order;
 mod peek;
 mod remote_credit;
 mod requeued;
+pub mod return_headers;
 pub(super) mod settle;
 mod take;
