@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use leveret_cluster::replication::wire::{Frame, HEADER_BYTES, fuzz_frames, samples};
+use leveret_cluster::wire::{Frame, HEADER_BYTES, fuzz_frames, samples};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -18,9 +18,9 @@ const BATCH: u64 = 1_000;
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let mut number = |usual: u64| match arguments.next() {
+    let mut number = |default: u64| match arguments.next() {
         Some(text) => text.parse().expect("SECONDS and SEED are numbers"),
-        None => usual,
+        None => default,
     };
     let (limit, seed) = (Duration::from_secs(number(20)), number(1));
     let (start, mut n) = (Instant::now(), 0);
@@ -28,10 +28,10 @@ fn main() {
     let frames: Vec<Vec<u8>> = samples::frames().iter().map(bytes_of).collect();
     while start.elapsed() < limit {
         for _ in 0..BATCH {
-            let input = damaged(&frames, &mut random);
-            let told = Told(&input);
+            let input = corrupt_frames(&frames, &mut random);
+            let guard = PrintOnPanic(&input);
             fuzz_frames(&input);
-            drop(told);
+            drop(guard);
         }
         n += BATCH;
     }
@@ -39,9 +39,9 @@ fn main() {
 }
 
 /// Prints its bytes when it is dropped by a panic.
-struct Told<'a>(&'a [u8]);
+struct PrintOnPanic<'a>(&'a [u8]);
 
-impl Drop for Told<'_> {
+impl Drop for PrintOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("input: \"{}\"", self.0.escape_ascii());
@@ -51,7 +51,7 @@ impl Drop for Told<'_> {
 
 /// A frame or two with some bytes changed, cut or added; mostly with a length and a checksum that are right again, so that
 /// what is behind them is reached.
-fn damaged(frames: &[Vec<u8>], random: &mut StdRng) -> Vec<u8> {
+fn corrupt_frames(frames: &[Vec<u8>], random: &mut StdRng) -> Vec<u8> {
     let mut bytes = frames[random.random_range(0..frames.len())].clone();
     for _ in 0..random.random_range(0..5) {
         let at = random.random_range(0..bytes.len());

@@ -1,41 +1,42 @@
 //! The door through which every durable change of topology goes, and every change of what nodes agree on besides it.
 
-mod agreed;
-mod bytes;
+mod encoding;
 mod local;
 mod raft;
+mod state;
 
 use std::sync::Weak;
 
 use leveret_engine::{Applied, BrokerError, Change, Command, Outcome, Timestamp};
 
-use crate::replication::{ClusterCommand, Metadata, NodeId, Refusal, Reply};
+use crate::ids::NodeId;
+use crate::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 
-pub use agreed::{Agreed, AgreedState, Answer, State};
 pub use local::LocalConsensus;
 pub use raft::{
-    Join, JoinError, Joined, LevelBlocker, Member, OpenError, Opened, Opening, RaftConsensus,
-    Standing, join,
+    JoinError, JoinRequest, JoinResponse, LevelBlocker, MemberConfig, OpenError, OpenedRaft,
+    RaftConsensus, RaftOptions, RaftStatus, join,
 };
+pub use state::{ApplyResult, MetadataEntry, RaftState, StateSnapshot};
 
 /// What a proposal came to.
-pub type Proposed = Result<Outcome, BrokerError>;
+pub type ProposalResult = Result<Outcome, BrokerError>;
 
 /// Told of the outcome of a proposal that was not applied at once.
-pub type Done = Box<dyn FnOnce(Proposed) + Send>;
+pub type ProposalCallback = Box<dyn FnOnce(ProposalResult) + Send>;
 
 /// What a proposal that concerns nodes and copies came to.
-pub type Decided = Result<Reply, NotDecided>;
+pub type ClusterResult = Result<ClusterReply, ClusterCommandError>;
 
 /// Told of that.
-pub type DecidedDone = Box<dyn FnOnce(Decided) + Send>;
+pub type ClusterCallback = Box<dyn FnOnce(ClusterResult) + Send>;
 
 /// Why a change of nodes and copies was not made.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum NotDecided {
+pub enum ClusterCommandError {
     /// It does not fit what was agreed on before.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] MetadataError),
     /// It could not be agreed on.
     #[error("{0}")]
     NotAgreed(BrokerError),
@@ -43,14 +44,14 @@ pub enum NotDecided {
 
 /// A command that was applied, and what has to be agreed on before its proposer is answered.
 #[derive(Debug)]
-pub struct Settled {
+pub struct TopologyOutcome {
     /// The answer.
-    pub outcome: Proposed,
+    pub outcome: ProposalResult,
     /// The commands that follow from it.
     pub next: Vec<Command>,
 }
 
-impl Settled {
+impl TopologyOutcome {
     /// The result of a deletion that is [superseded](Metadata::supersedes).
     #[must_use]
     pub fn skipped() -> Self {
@@ -58,7 +59,7 @@ impl Settled {
     }
 }
 
-impl From<Result<Applied, BrokerError>> for Settled {
+impl From<Result<Applied, BrokerError>> for TopologyOutcome {
     fn from(applied: Result<Applied, BrokerError>) -> Self {
         match applied {
             Ok(Applied { outcome, changes }) => {
@@ -79,23 +80,23 @@ impl From<Result<Applied, BrokerError>> for Settled {
 pub trait StateMachine: Send + Sync {
     /// Takes a command from this node, at the time `now`. `None`: it has to be agreed on. Otherwise it
     /// was refused, or it concerned this node alone and has been applied.
-    fn offer(&self, command: &Command, now: Timestamp) -> Option<Settled>;
+    fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome>;
 
     /// Applies an agreed change that was proposed on the node `from`, at the time that the proposer stamped on it.
-    fn apply(&self, agreed: &Agreed, from: NodeId, now: Timestamp) -> Answer;
+    fn apply(&self, agreed: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult;
 
     /// What makes the durable state again.
-    fn snapshot(&self) -> State;
+    fn snapshot(&self) -> StateSnapshot;
 
     /// Replaces the durable state, on a node that was away for so long that the log no longer has what it missed. `now` is
     /// the time of the last change that was applied.
-    fn restore(&self, state: &State, now: Timestamp);
+    fn restore(&self, state: &StateSnapshot, now: Timestamp);
 
     /// Like [`StateMachine::restore`], and checks the result.
     ///
     /// # Errors
     /// The difference, if the durable state is not the snapshot's afterwards. The node has to stop then.
-    fn try_restore(&self, state: &State, now: Timestamp) -> Result<(), String> {
+    fn try_restore(&self, state: &StateSnapshot, now: Timestamp) -> Result<(), String> {
         self.restore(state, now);
         Ok(())
     }
@@ -122,8 +123,13 @@ pub trait MetaConsensus: Send + Sync {
     fn attach(&self, machine: Weak<dyn StateMachine>);
 
     /// Proposes `command`, stamped with `now`.
-    fn propose(&self, command: Command, now: Timestamp, done: Done) -> Option<Proposed>;
+    fn propose(
+        &self,
+        command: Command,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult>;
 
     /// Proposes a change of nodes and copies, stamped with `now`. `done` is called exactly once.
-    fn decide(&self, command: ClusterCommand, now: Timestamp, done: DecidedDone);
+    fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback);
 }

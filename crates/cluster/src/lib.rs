@@ -10,14 +10,23 @@
 //! *Invariant:* this crate does not speak AMQP.
 #![forbid(unsafe_code)]
 
+pub mod bugs;
 mod consensus;
+pub mod ids;
+pub mod liveness;
+pub mod metadata;
 #[cfg(test)]
 mod released;
+mod renamed;
 pub mod replication;
+mod shared_bytes;
 pub mod transport;
+pub mod wire;
 
 pub use consensus::{
-    Agreed, AgreedState, Answer, Decided, DecidedDone, Done, Join, JoinError, Joined, LevelBlocker,
-    LocalConsensus, Member, MetaConsensus, NotDecided, OpenError, Opened, Opening, Proposed,
-    RaftConsensus, Settled, Standing, State, StateMachine, join,
+    ApplyResult, ClusterCallback, ClusterCommandError, ClusterResult, JoinError, JoinRequest,
+    JoinResponse, LevelBlocker, LocalConsensus, MemberConfig, MetaConsensus, MetadataEntry,
+    OpenError, OpenedRaft, ProposalCallback, ProposalResult, RaftConsensus, RaftOptions, RaftState,
+    RaftStatus, StateMachine, StateSnapshot, TopologyOutcome, join,
 };
+pub use renamed::root::*;

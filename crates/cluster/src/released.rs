@@ -19,6 +19,20 @@ use serde::de::DeserializeOwned;
 /// The peer protocol version of 0.1.0.
 pub(crate) const PROTOCOL: u16 = 3;
 
+/// Golden lines are named after the variant or type in 0.1.0: file, current name, released name.
+const RELEASED_NAMES: [(&str, &str, &str); 10] = [
+    ("checkpoint-heads", "CheckpointHead", "Head"),
+    ("node-records", "NodeInfo", "NodeRecord"),
+    ("queue-records", "QueueAssignment", "QueueRecord"),
+    ("raft-requests", "AwaitApplied", "Applied"),
+    ("raft-requests", "TimeoutNow", "Lead"),
+    ("raft-requests", "TransferLeader", "Transfer"),
+    ("raft-responses", "Committed", "Agreed"),
+    ("raft-responses", "Done", "Noted"),
+    ("raft-responses", "HeartbeatAck", "Heard"),
+    ("raft-responses", "NotLeader", "NotLeading"),
+];
+
 /// Asserts that `samples` encode to the lines of the golden `file`, and that those lines decode to `samples`.
 pub(crate) fn check<T: Debug>(
     file: &str,
@@ -26,7 +40,8 @@ pub(crate) fn check<T: Debug>(
     encode: impl Fn(&T) -> Vec<u8>,
     decode: impl Fn(&[u8]) -> T,
 ) {
-    let encoded: Vec<_> = names(samples).into_iter().zip(samples.iter().map(&encode)).collect();
+    let encoded: Vec<_> =
+        names(file, samples).into_iter().zip(samples.iter().map(&encode)).collect();
     let golden = Golden::check(&format!("0.1.0-{file}.hex"), &encoded);
     for ((name, _), sample) in encoded.iter().zip(samples) {
         let decoded = decode(golden.bytes(name));
@@ -47,11 +62,13 @@ fn check_embedded<T: Debug + Serialize + DeserializeOwned>(file: &str, samples: 
 }
 
 /// Names each sample after its variant, and numbers samples of the same variant.
-fn names<T: Debug>(samples: &[T]) -> Vec<String> {
+fn names<T: Debug>(file: &str, samples: &[T]) -> Vec<String> {
     let mut counts = BTreeMap::new();
     let name = |sample| {
         let variant: String =
             format!("{sample:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
+        let renamed = RELEASED_NAMES.iter().find(|(of, now, _)| *of == file && *now == variant);
+        let variant = renamed.map_or(variant, |(.., released)| (*released).to_owned());
         let count = counts.entry(variant.clone()).or_insert(0);
         *count += 1;
         format!("{variant}.{count}")

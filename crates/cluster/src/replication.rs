@@ -18,41 +18,25 @@
 //! Everything takes `now` and inputs and gives effects. The rules that make it safe are named where they are kept, from
 //! R1 to R14; `docs/decisions/009-replication.md` lists them. Tests break them one at a time and see a message lost.
 
-mod bugs;
-mod controller;
 mod effects;
-mod ids;
+mod follower;
 mod leader;
-mod lease;
 mod log;
-mod metadata;
-mod mirror;
-mod peer;
-mod placement;
+mod messages;
+mod producers;
+mod progress;
 mod replica;
-mod sessions;
-mod shared_bytes;
 pub mod stored;
-pub mod wire;
 
-pub use bugs::Bug;
-pub use controller::{Controller, FENCE_AFTER_MS, GONE_AFTER_MS, HEARTBEAT_MS, REPLACE_AFTER_MS};
-pub use effects::{
-    Ack, Alteration, Append, Conflict, Effects, Fatal, Follows, Happened, Has, Message, Part,
-    PartAck, Stale, Supply, Write, WriteWhat,
+pub use crate::renamed::replication::*;
+pub use effects::{Effects, FatalError, NextPart, ReplicaEvent, SnapshotRead, Write, WriteKind};
+pub use log::{Entry, OpBytes, OpLog, Payload, PublishRange, WriteTicket};
+pub use messages::{
+    Ack, Append, Conflict, ReplicaMessage, RetainedPositions, SnapshotAck, SnapshotPart, StaleEpoch,
 };
-pub use ids::{Cfg, Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId, StoreMark};
-pub use lease::{LEASE_MS, LEASE_OVER_MS, Lease};
-pub use log::{Entry, OpBytes, OpLog, Origin, Payload, Ticket};
-pub use metadata::{
-    Changes, ClusterCommand, Dated, FeatureLevel, Handover, LeaderRef, Metadata, NODES_MAX,
-    NodeRecord, NodeRole, NodeState, Notice, QueueRecord, REPLICAS_MAX, Refusal, ReplicaRecord,
-    ReplicaRole, Reply, SyncMode,
-};
-pub use peer::{APPEND_BYTES_MAX, RESEND_AFTER_MS, WINDOW_ENTRIES_MAX};
-pub use placement::{HaMode, Locator, Placement, Promote, sync_batch_size};
-pub use replica::{ISR_LAG_MS, NotLeading, Recovered, Replica};
-pub use sessions::{Admitted, Gap, Known, Numbers};
+pub use producers::{Duplicates, ProducerState, PublishSet, SequenceGap};
+pub use progress::{APPEND_BYTES_MAX, RESEND_AFTER_MS, WINDOW_ENTRIES_MAX};
+pub use replica::{ISR_LAG_MS, NotLeader, RecoveredReplica, Replica};
 
 #[cfg(test)]
 mod tests;

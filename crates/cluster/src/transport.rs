@@ -13,7 +13,7 @@
 
 mod calls;
 mod frames;
-mod greet;
+mod handshake;
 mod listen;
 mod peer;
 mod stream;
@@ -34,13 +34,14 @@ use tokio::task::JoinHandle;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use self::greet::{Class, Unwanted};
-use self::peer::{Peer, Reached};
-use crate::replication::wire::{ClusterId, Frame, Hello, Nonce, Refused, VERSION, VERSION_MAX};
-use crate::replication::{Incarnation, NodeId};
+use self::handshake::{ConnectionKind, PeerMismatch};
+use self::peer::{Peer, Reachability};
+use crate::ids::{Incarnation, NodeId};
+use crate::wire::{ClusterId, Frame, HandshakeRefusal, Hello, Nonce, VERSION, VERSION_MAX};
 
+pub use crate::renamed::transport::*;
 pub use calls::CallError;
-pub use greet::GreetError;
+pub use handshake::HandshakeError;
 
 /// A future of any kind.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -57,7 +58,7 @@ pub struct Identity {
     /// What all nodes of the cluster know and nobody else.
     pub secret: Arc<[u8]>,
     /// Encrypts connections, and makes sure that other nodes have certificates; none: what nodes say can be read on the way.
-    pub wrap: Option<Arc<dyn Wrap>>,
+    pub wrap: Option<Arc<dyn TlsWrapper>>,
     /// The time.
     pub clock: Clock,
     /// What is drawn for each connection; it must not be guessed.
@@ -86,9 +87,9 @@ impl Identity {
 }
 
 /// Who answers other nodes.
-pub trait Calls: Send + Sync {
+pub trait CallHandler: Send + Sync {
     /// Why not to talk to a node of the cluster that has greeted, if there is a reason.
-    fn refuses(&self, theirs: &Hello) -> Option<Refused>;
+    fn refuses(&self, theirs: &Hello) -> Option<HandshakeRefusal>;
 
     /// Answers a call of a node; of node 0, which belongs to no cluster yet, with the right secret.
     fn call(&self, from: NodeId, frame: Frame) -> BoxFuture<Option<Frame>>;
@@ -105,7 +106,7 @@ pub trait Calls: Send + Sync {
 }
 
 /// Who sends frames to other nodes, and takes theirs.
-pub trait Frames: Send + Sync {
+pub trait FrameHandler: Send + Sync {
     /// What is to be sent, in order per node; the waker is woken when there is more.
     fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)>;
 
@@ -137,7 +138,7 @@ pub trait ReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for T {}
 
 /// Encrypts a connection between two nodes before anything is said on it.
-pub trait Wrap: Send + Sync {
+pub trait TlsWrapper: Send + Sync {
     /// As the one that has called the node at `address`.
     fn connect(&self, address: &str, socket: TcpStream) -> BoxFuture<std::io::Result<Stream>>;
 
@@ -146,7 +147,7 @@ pub trait Wrap: Send + Sync {
 }
 
 /// Who talks to other nodes by streams.
-pub trait Streams: Send + Sync {
+pub trait StreamHandler: Send + Sync {
     /// Talks to a node that has opened one; returns at once.
     fn serve(&self, from: NodeId, stream: Stream);
 }
@@ -159,9 +160,9 @@ pub struct Transport {
     incarnation: OnceLock<Incarnation>,
     /// How far it has the log of the agreement.
     log: OnceLock<Arc<AtomicU64>>,
-    calls: OnceLock<Arc<dyn Calls>>,
-    frames: OnceLock<Arc<dyn Frames>>,
-    streams: OnceLock<Arc<dyn Streams>>,
+    calls: OnceLock<Arc<dyn CallHandler>>,
+    frames: OnceLock<Arc<dyn FrameHandler>>,
+    streams: OnceLock<Arc<dyn StreamHandler>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// The newest protocol version that is offered.
     version_max: u16,
@@ -207,19 +208,19 @@ impl Transport {
 
     /// Names the place where it is told how far this node has the log of the agreement; others want to know before they talk
     /// to it.
-    pub fn has_log_upto(&self, last: Arc<AtomicU64>) {
+    pub fn set_last_log_index(&self, last: Arc<AtomicU64>) {
         // The first stays.
         let _ = self.log.set(last);
     }
 
     /// Names who answers calls. Until then they are not answered.
-    pub fn answer_with(&self, calls: Arc<dyn Calls>) {
+    pub fn set_call_handler(&self, calls: Arc<dyn CallHandler>) {
         // The first stays.
         let _ = self.calls.set(calls);
     }
 
     /// Names who talks to nodes that open a stream. Until then streams end at once.
-    pub fn serve_with(&self, streams: Arc<dyn Streams>) {
+    pub fn set_stream_handler(&self, streams: Arc<dyn StreamHandler>) {
         // The first stays.
         let _ = self.streams.set(streams);
     }
@@ -228,36 +229,38 @@ impl Transport {
     ///
     /// # Errors
     /// [`CallError`]; what went wrong in detail the connection for calls tells in the log.
-    pub async fn open(&self, node: NodeId) -> Result<Stream, CallError> {
+    pub async fn open_stream(&self, node: NodeId) -> Result<Stream, CallError> {
         let address = {
             let peers = self.peers.lock();
             let peer = peers.get(&node).ok_or(CallError::NoWay(node))?;
-            if !peer.is(Reached::Yes) {
+            if !peer.is(Reachability::Connected) {
                 return Err(CallError::NotConnected(node));
             }
             peer.address().to_owned()
         };
-        let wanted = self.wants(node);
+        let check_peer = self.peer_check(node);
         let (identity, hello) = (&self.identity, self.hello());
-        let greeted = greet::call(identity, hello, Class::Streams, &address, wanted).await;
-        let stream = greeted.ok().and_then(greet::Greeted::into_stream);
+        let connection =
+            handshake::connect(identity, hello, ConnectionKind::Streams, &address, check_peer)
+                .await;
+        let stream = connection.ok().and_then(handshake::Connection::into_stream);
         stream.ok_or(CallError::NotConnected(node))
     }
 
     /// Whether the node that has greeted is the one that is called, and belongs to the cluster.
-    fn wants(&self, node: NodeId) -> impl FnOnce(&Hello) -> Result<(), Unwanted> + use<> {
+    fn peer_check(&self, node: NodeId) -> impl FnOnce(&Hello) -> Result<(), PeerMismatch> + use<> {
         let calls = self.calls.get().cloned();
         move |theirs| {
             if theirs.node != node {
-                return Err(Unwanted::Not(node));
+                return Err(PeerMismatch::WrongNode(node));
             }
             let refused = calls.and_then(|calls| calls.refuses(theirs));
-            refused.map_or(Ok(()), |refused| Err(Unwanted::Refused(refused)))
+            refused.map_or(Ok(()), |refused| Err(PeerMismatch::Refused(refused)))
         }
     }
 
     /// The process has registered: frames are exchanged from now on.
-    pub fn exchange(self: &Arc<Self>, incarnation: Incarnation, frames: Arc<dyn Frames>) {
+    pub fn start_frames(self: &Arc<Self>, incarnation: Incarnation, frames: Arc<dyn FrameHandler>) {
         // Locked first: a node that is reached meanwhile would be sent to twice, and each connection would end the other.
         let mut peers = self.peers.lock();
         let _ = self.incarnation.set(incarnation);
@@ -265,7 +268,7 @@ impl Transport {
             return;
         }
         for (node, peer) in &mut *peers {
-            peer.exchange(self, *node);
+            peer.start_frames(self, *node);
         }
         drop(peers);
         let task = self.runtime.spawn(frames::distribute(Arc::downgrade(self), frames));
@@ -273,7 +276,7 @@ impl Transport {
     }
 
     /// Says where a node is reached; it is called from now on.
-    pub fn reach(self: &Arc<Self>, node: NodeId, address: &str) {
+    pub fn add_peer(self: &Arc<Self>, node: NodeId, address: &str) {
         if node == self.identity.node || address.is_empty() {
             return;
         }
@@ -283,13 +286,13 @@ impl Transport {
         }
         let mut peer = Peer::start(self, node, address);
         if self.frames.get().is_some() {
-            peer.exchange(self, node);
+            peer.start_frames(self, node);
         }
         peers.insert(node, peer);
     }
 
     /// Nodes that are gone for ever are no longer called.
-    pub fn forget(&self, is_gone: impl Fn(NodeId) -> bool) {
+    pub fn remove_peers(&self, is_gone: impl Fn(NodeId) -> bool) {
         self.peers.lock().retain(|node, _| !is_gone(*node));
     }
 
@@ -303,26 +306,30 @@ impl Transport {
         frame: Frame,
         within: Duration,
     ) -> Result<Frame, CallError> {
-        let asks = self.peers.lock().get(&node).map(Peer::asks);
-        let asks = asks.ok_or(CallError::NoWay(node))?;
-        calls::ask(&asks, node, frame, within).await
+        let requests = self.peers.lock().get(&node).map(Peer::requests);
+        let requests = requests.ok_or(CallError::NoWay(node))?;
+        calls::request(&requests, node, frame, within).await
     }
 
     /// Nodes to which there is a connection for calls.
     #[must_use]
     pub fn connected(&self) -> Vec<NodeId> {
         let peers = self.peers.lock();
-        peers.iter().filter(|(_, peer)| peer.is(Reached::Yes)).map(|(node, _)| *node).collect()
+        peers
+            .iter()
+            .filter(|(_, peer)| peer.is(Reachability::Connected))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// Whether the machine of a node says that nobody listens there: a process that has ended, or a firewall.
     #[must_use]
     pub fn is_gone(&self, node: NodeId) -> bool {
-        self.peers.lock().get(&node).is_some_and(|peer| peer.is(Reached::Gone))
+        self.peers.lock().get(&node).is_some_and(|peer| peer.is(Reachability::ConnectionRefused))
     }
 
     /// Ends all connections.
-    pub fn end(&self) {
+    pub fn shutdown(&self) {
         self.tasks.lock().drain(..).for_each(|task| task.abort());
         self.incoming.lock().drain(..).for_each(|(_, task)| task.abort());
         self.peers.lock().clear();
@@ -337,7 +344,7 @@ impl Transport {
 
 impl Drop for Transport {
     fn drop(&mut self) {
-        self.end();
+        self.shutdown();
     }
 }
 
@@ -345,12 +352,12 @@ impl Drop for Transport {
 ///
 /// # Errors
 /// When it is not reached, refuses, or does not answer.
-pub async fn ask_stranger(
+pub async fn call_as_non_member(
     identity: &Identity,
     address: &str,
     frame: Frame,
-) -> Result<(Frame, ClusterId), GreetError> {
-    calls::ask_stranger(identity, address, frame).await
+) -> Result<(Frame, ClusterId), HandshakeError> {
+    calls::call_as_non_member(identity, address, frame).await
 }
 
 #[cfg(test)]

@@ -5,12 +5,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use leveret_engine::{BrokerError, Command, Timestamp};
 
 use super::{
-    Agreed, DecidedDone, Done, MetaConsensus, NotDecided, Proposed, Settled, StateMachine,
+    ClusterCallback, ClusterCommandError, MetaConsensus, MetadataEntry, ProposalCallback,
+    ProposalResult, StateMachine, TopologyOutcome,
 };
-use crate::replication::{ClusterCommand, NodeId};
+use crate::ids::NodeId;
+use crate::metadata::ClusterCommand;
 
 /// The number of a node that is alone.
-const ME: NodeId = NodeId(1);
+const STANDALONE_NODE: NodeId = NodeId(1);
 
 /// Every command is applied at once.
 #[derive(Default)]
@@ -30,23 +32,32 @@ impl MetaConsensus for LocalConsensus {
         let _ = self.machine.set(machine);
     }
 
-    fn propose(&self, command: Command, now: Timestamp, _done: Done) -> Option<Proposed> {
+    fn propose(
+        &self,
+        command: Command,
+        now: Timestamp,
+        _done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let Some(machine) = self.machine() else { return Some(Err(BrokerError::ShuttingDown)) };
         let apply = |command: Command| {
             let offered = machine.offer(&command, now);
-            offered.unwrap_or_else(|| machine.apply(&Agreed::Topology(command), ME, now).settled())
+            offered.unwrap_or_else(|| {
+                machine
+                    .apply(&MetadataEntry::Topology(command), STANDALONE_NODE, now)
+                    .into_topology()
+            })
         };
-        let Settled { outcome, mut next } = apply(command);
+        let TopologyOutcome { outcome, mut next } = apply(command);
         while let Some(command) = next.pop() {
             next.extend(apply(command).next);
         }
         Some(outcome)
     }
 
-    fn decide(&self, command: ClusterCommand, now: Timestamp, done: DecidedDone) {
+    fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
         let Some(machine) = self.machine() else {
-            return done(Err(NotDecided::NotAgreed(BrokerError::ShuttingDown)));
+            return done(Err(ClusterCommandError::NotAgreed(BrokerError::ShuttingDown)));
         };
-        done(machine.apply(&Agreed::Cluster(command), ME, now).decided());
+        done(machine.apply(&MetadataEntry::Cluster(command), STANDALONE_NODE, now).into_cluster());
     }
 }

@@ -6,18 +6,20 @@ use leveret_engine::{
     QueueId, Seq, SeqRange, Table, Timestamp, Value,
 };
 
-use super::metadata::alteration;
-use super::stored::{AT, SESSION, entries};
+use super::metadata::isr_change;
+use super::stored::{AT, PRODUCER, entries};
 use super::{PROTOCOL, check};
-use crate::replication::wire::proxy::{
-    Ask, Done, How, Messages, Subscriber, Tell, Told, Transient,
-};
-use crate::replication::wire::{
-    ClusterId, Frame, Hello, Nonce, PAYLOAD_BYTES_MAX, Proof, Refused, Side,
-};
+use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ReplicaId};
+use crate::metadata::{MetadataEvent, TimedEvent};
 use crate::replication::{
-    Ack, Append, Cfg, Conflict, Dated, Epoch, Incarnation, Message, NodeId, Notice, Part, PartAck,
-    Position, ReplicaId, Stale,
+    Ack, Append, Conflict, ReplicaMessage, SnapshotAck, SnapshotPart, StaleEpoch,
+};
+use crate::wire::proxy::{
+    DeliveryBatch, ProxyEvent, ProxyRequest, ProxyResponse, RemoteConsumerSpec, SettleAction,
+    SettledRange, TransientUpdate,
+};
+use crate::wire::{
+    AuthProof, ClusterId, Frame, HandshakeRefusal, Hello, Nonce, PAYLOAD_BYTES_MAX, Side,
 };
 
 const STREAM: u32 = 0x0102_0304;
@@ -58,18 +60,19 @@ fn handshake() -> Vec<Frame> {
         now: Timestamp(1_700_000_000_123),
         nonce: Nonce([5; 32]),
     };
-    let proof =
-        |side| Frame::Proof(Proof::new(b"secret", cluster, side, Nonce([1; 32]), Nonce([2; 32])));
+    let proof = |side| {
+        Frame::Proof(AuthProof::new(b"secret", cluster, side, Nonce([1; 32]), Nonce([2; 32])))
+    };
     let name = || "rabbit@b".into();
     let refusals = [
-        Refused::Version { name: name(), oldest: 1, newest: 2, ours: 3 },
-        Refused::Cluster { name: name(), theirs: ClusterId(1), ours: cluster },
-        Refused::Secret { name: name() },
-        Refused::Unknown { name: name(), node },
-        Refused::Clock { name: name(), apart_ms: 70_000 },
-        Refused::Name,
-        Refused::NoCluster { name: name() },
-        Refused::SetBack { name: name(), node, has: 5, had: 6 },
+        HandshakeRefusal::Version { name: name(), oldest: 1, newest: 2, ours: 3 },
+        HandshakeRefusal::Cluster { name: name(), theirs: ClusterId(1), ours: cluster },
+        HandshakeRefusal::Secret { name: name() },
+        HandshakeRefusal::Unknown { name: name(), node },
+        HandshakeRefusal::Clock { name: name(), apart_ms: 70_000 },
+        HandshakeRefusal::Name,
+        HandshakeRefusal::NoCluster { name: name() },
+        HandshakeRefusal::SetBack { name: name(), node, has: 5, had: 6 },
     ];
     let mut all = vec![Frame::Hello(hello), proof(Side::Caller), proof(Side::Called)];
     all.extend(refusals.map(Frame::Refused));
@@ -79,18 +82,20 @@ fn handshake() -> Vec<Frame> {
 fn notices() -> Vec<Frame> {
     let (queue, node, to) = (QUEUE, NodeId(2), NodeId(3));
     let notices = [
-        Notice::NodeAdded(node),
-        Notice::NodeUp(node),
-        Notice::NodeDown(node),
-        Notice::NodeLostData(node),
-        Notice::NodeForgotten(node),
-        Notice::LeaderChanged { queue, from: Some(node), to: Some(to) },
-        Notice::UncleanPromotion { queue, to },
-        Notice::InSync { queue, node },
-        Notice::LostSync { queue, node },
-        Notice::QueueLost(queue),
+        MetadataEvent::NodeAdded(node),
+        MetadataEvent::NodeUp(node),
+        MetadataEvent::NodeDown(node),
+        MetadataEvent::NodeLostData(node),
+        MetadataEvent::NodeForgotten(node),
+        MetadataEvent::LeaderChanged { queue, from: Some(node), to: Some(to) },
+        MetadataEvent::UncleanPromotion { queue, to },
+        MetadataEvent::InSync { queue, node },
+        MetadataEvent::LostSync { queue, node },
+        MetadataEvent::QueueLost(queue),
     ];
-    notices.map(|notice| Frame::Notified(vec![Dated { at: Timestamp(1 << 40), notice }])).into()
+    notices
+        .map(|notice| Frame::Notified(vec![TimedEvent { at: Timestamp(1 << 40), notice }]))
+        .into()
 }
 
 #[test]
@@ -99,8 +104,8 @@ fn control_frames_keep_their_released_bytes() {
     let others = vec![
         Frame::Heartbeat { number: 1, incarnation: Incarnation(2), durable: 3 },
         Frame::Heard { number: 300 },
-        Frame::Alter(alteration()),
-        Frame::Transient(Transient { all: true, number: 7, commands }),
+        Frame::Alter(isr_change()),
+        Frame::Transient(TransientUpdate { all: true, number: 7, commands }),
         Frame::Agreement(vec![1, 2, 255].into()),
         Frame::Alarm(Some("disk".into())),
         Frame::Alarm(None),
@@ -116,8 +121,16 @@ fn replica_messages_keep_their_released_bytes() {
     let [commit, durable, received, lacks_upto] = [6, 8, 9, 4].map(OpIndex);
     let end = Position { epoch: Epoch(30), index: OpIndex(31) };
     let all = [
-        Message::Append(Append { queue, rid, epoch, leader, prev: AT, entries: entries(), commit }),
-        Message::Ack(Ack {
+        ReplicaMessage::Append(Append {
+            queue,
+            rid,
+            epoch,
+            leader,
+            prev: AT,
+            entries: entries(),
+            commit,
+        }),
+        ReplicaMessage::Ack(Ack {
             queue,
             node,
             incarnation,
@@ -128,30 +141,38 @@ fn replica_messages_keep_their_released_bytes() {
             lacks_upto,
             commit,
         }),
-        Message::Conflict(Conflict { queue, node, rid, epoch, prev: AT, end }),
-        Message::Stale(Stale { queue, promised: epoch }),
-        Message::Part(Part {
+        ReplicaMessage::Conflict(Conflict { queue, node, rid, epoch, prev: AT, end }),
+        ReplicaMessage::Stale(StaleEpoch { queue, promised: epoch }),
+        ReplicaMessage::Part(SnapshotPart {
             queue,
             rid,
             epoch,
             leader,
-            cfg: Cfg(10),
+            cfg: ConfigVersion(10),
             at: AT,
             part: 11,
             last: true,
             natural: false,
-            sessions: vec![(SESSION, 77)],
+            sessions: vec![(PRODUCER, 77)],
             state: [1, 2, 255].into(),
         }),
-        Message::PartAck(PartAck { queue, node, rid, epoch, at: AT, next: 12, has: vec![(1, 7)] }),
+        ReplicaMessage::PartAck(SnapshotAck {
+            queue,
+            node,
+            rid,
+            epoch,
+            at: AT,
+            next: 12,
+            has: vec![(1, 7)],
+        }),
     ];
     let unwrap =
         |frame| if let Frame::Copies(mut messages) = frame { messages.pop() } else { None };
     check_frames("replica-messages", &all, |message| Frame::Copies(vec![message]), unwrap);
 }
 
-fn subscriber() -> Box<Subscriber> {
-    Box::new(Subscriber {
+fn subscriber() -> Box<RemoteConsumerSpec> {
+    Box::new(RemoteConsumerSpec {
         id: CONSUMER,
         channel: ChannelKey { connection: ConnectionId(5), number: 1, incarnation: 2 },
         tag: "tag".into(),
@@ -168,30 +189,37 @@ fn subscriber() -> Box<Subscriber> {
 
 #[test]
 fn proxy_requests_keep_their_released_bytes() {
-    let (queue, consumer, request, session) = (QUEUE, CONSUMER, REQUEST, SESSION);
+    let (queue, consumer, request, session) = (QUEUE, CONSUMER, REQUEST, PRODUCER);
     let range = SeqRange { first: Seq::new(2, 70), n: 4 };
-    let hows = [How::Ack, How::Requeue, How::RequeueFailed, How::Reject, How::RejectFailed];
-    let settles = hows.map(|how| Done { consumer: Some(consumer), range, how }).into();
-    let cancel = |hand_over| Ask::Cancel { queue, consumer, untaken: vec![range], hand_over };
+    let hows = [
+        SettleAction::Ack,
+        SettleAction::Requeue,
+        SettleAction::RequeueFailed,
+        SettleAction::Reject,
+        SettleAction::RejectFailed,
+    ];
+    let settles = hows.map(|how| SettledRange { consumer: Some(consumer), range, how }).into();
+    let cancel =
+        |hand_over| ProxyRequest::Cancel { queue, consumer, untaken: vec![range], hand_over };
     let command =
         Box::new(Command::DeleteQueue { vhost: "v".into(), name: "q".into(), id: Some(queue) });
     let all = [
-        Ask::Publish { queue, session, after: 3, first: 4, block: [1, 2, 255].into() },
-        Ask::EndSession { queue, session },
-        Ask::Settle { queue, settles },
-        Ask::Consume { request, queue, consumer: subscriber() },
+        ProxyRequest::Publish { queue, session, after: 3, first: 4, block: [1, 2, 255].into() },
+        ProxyRequest::EndSession { queue, session },
+        ProxyRequest::Settle { queue, settles },
+        ProxyRequest::Consume { request, queue, consumer: subscriber() },
         cancel(HandOver::AtOnce),
         cancel(HandOver::WhenSettled),
-        Ask::Finish { request, queue, consumer },
-        Ask::Room { queue, consumer, bytes: 1 << 20 },
-        Ask::Get { request, queue },
-        Ask::Purge { request, queue },
-        Ask::Apply { request, queue, command },
-        Ask::Counts { request, queue },
-        Ask::StoodDown { queue, reign: Epoch(7), had: vec![range] },
-        Ask::Credit { queue, consumer, limit: 4 },
-        Ask::HeldUp { queue, consumer },
-        Ask::PutBack { queue, consumer, untaken: vec![range] },
+        ProxyRequest::Finish { request, queue, consumer },
+        ProxyRequest::Room { queue, consumer, bytes: 1 << 20 },
+        ProxyRequest::Get { request, queue },
+        ProxyRequest::Purge { request, queue },
+        ProxyRequest::Apply { request, queue, command },
+        ProxyRequest::Counts { request, queue },
+        ProxyRequest::StoodDown { queue, reign: Epoch(7), had: vec![range] },
+        ProxyRequest::Credit { queue, consumer, limit: 4 },
+        ProxyRequest::HeldUp { queue, consumer },
+        ProxyRequest::PutBack { queue, consumer, untaken: vec![range] },
     ];
     let unwrap = |frame| if let Frame::Ask(Epoch(2), ask) = frame { Some(ask) } else { None };
     check_frames("proxy-requests", &all, |ask| Frame::Ask(Epoch(2), ask), unwrap);
@@ -199,8 +227,8 @@ fn proxy_requests_keep_their_released_bytes() {
 
 #[test]
 fn proxy_events_keep_their_released_bytes() {
-    let (queue, consumer, session) = (QUEUE, CONSUMER, SESSION);
-    let messages = Messages {
+    let (queue, consumer, session) = (QUEUE, CONSUMER, PRODUCER);
+    let messages = DeliveryBatch {
         first: Seq::new(1, 9),
         redelivered: true,
         returns: (3, 2),
@@ -208,26 +236,26 @@ fn proxy_events_keep_their_released_bytes() {
         block: [7, 8, 255].into(),
     };
     let responses = [
-        Told::Consuming(Ok(Some(300))),
-        Told::Consuming(Err(BrokerError::ShuttingDown)),
-        Told::Finished,
-        Told::Got(Some((messages.clone(), 3))),
-        Told::Got(None),
-        Told::Purged(5),
-        Told::Applied(Ok(Outcome::Deleted { existed: true })),
-        Told::Applied(Err(BrokerError::Internal("text".into()))),
-        Told::Counts(Some((300, 2))),
+        ProxyResponse::Consuming(Ok(Some(300))),
+        ProxyResponse::Consuming(Err(BrokerError::ShuttingDown)),
+        ProxyResponse::Finished,
+        ProxyResponse::Got(Some((messages.clone(), 3))),
+        ProxyResponse::Got(None),
+        ProxyResponse::Purged(5),
+        ProxyResponse::Applied(Ok(Outcome::Deleted { existed: true })),
+        ProxyResponse::Applied(Err(BrokerError::Internal("text".into()))),
+        ProxyResponse::Counts(Some((300, 2))),
     ];
     let mut all = vec![
-        Tell::Settled { queue, session, first: 4, n: 2, taken: true },
-        Tell::Missing { queue, session },
-        Tell::Leads { queue },
-        Tell::Deliver { queue, consumer, messages },
-        Tell::Cancelled { queue, consumer },
-        Tell::Reply { token: "2.x".into(), block: [9, 255].into() },
-        Tell::Recall { queue, consumer },
+        ProxyEvent::Settled { queue, session, first: 4, n: 2, taken: true },
+        ProxyEvent::Missing { queue, session },
+        ProxyEvent::Leads { queue },
+        ProxyEvent::Deliver { queue, consumer, messages },
+        ProxyEvent::Cancelled { queue, consumer },
+        ProxyEvent::Reply { token: "2.x".into(), block: [9, 255].into() },
+        ProxyEvent::Recall { queue, consumer },
     ];
-    all.extend(responses.map(|told| Tell::Answer { request: REQUEST, queue, told }));
+    all.extend(responses.map(|told| ProxyEvent::Answer { request: REQUEST, queue, told }));
     let unwrap = |frame| if let Frame::Tell(tell) = frame { Some(tell) } else { None };
     check_frames("proxy-events", &all, Frame::Tell, unwrap);
 }

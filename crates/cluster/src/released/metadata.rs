@@ -3,19 +3,20 @@
 use leveret_engine::QueueId;
 
 use super::check_embedded;
-use crate::replication::{
-    Alteration, Cfg, ClusterCommand, Epoch, HaMode, Handover, Incarnation, LeaderRef, Locator,
-    NodeId, NodeRecord, NodeRole, NodeState, Placement, Promote, QueueRecord, ReplicaId,
-    ReplicaRecord, ReplicaRole, StoreMark, SyncMode,
+use crate::ids::{ConfigVersion, DataDirId, Epoch, Incarnation, NodeId, ReplicaId};
+use crate::metadata::{
+    ClusterCommand, HaMode, Handover, IsrChange, LeaderLocator, LeaderRef, NodeInfo, NodeRole,
+    NodeState, Placement, PromotionPolicy, QueueAssignment, ReplicaAssignment, ReplicaRole,
+    SyncMode,
 };
 
-pub(super) fn alteration() -> Alteration {
-    Alteration {
+pub(super) fn isr_change() -> IsrChange {
+    IsrChange {
         queue: QueueId(300),
         leader: NodeId(2),
         incarnation: Incarnation(3),
         epoch: Epoch(4),
-        cfg: Cfg(5),
+        cfg: ConfigVersion(5),
         node: NodeId(6),
         in_sync: true,
         node_incarnation: Incarnation(7),
@@ -31,14 +32,14 @@ fn cluster_commands_keep_their_released_bytes() {
     let all = [
         add(NodeRole::Data),
         add(NodeRole::Witness),
-        C::Register { node, store: StoreMark(1 << 100), durable: 9 },
+        C::Register { node, store: DataDirId(1 << 100), durable: 9 },
         C::NoteDurable { node, incarnation, durable: 10 },
         C::Fence { node, incarnation, lease_over: true },
         C::Unfence { node, incarnation },
         C::Drain { node },
         C::Replace { node },
         C::Forget { node },
-        C::Alter(alteration()),
+        C::Alter(isr_change()),
         C::Transfer { queue, to: node, epoch: Epoch(4), stopped: true },
         C::SetSync { queue, mode: SyncMode::Copy },
         C::SetSync { queue, mode: SyncMode::Natural },
@@ -53,11 +54,11 @@ fn cluster_commands_keep_their_released_bytes() {
 
 #[test]
 fn node_records_keep_their_released_bytes() {
-    let record = |state| NodeRecord {
+    let record = |state| NodeInfo {
         name: "n".into(),
         addresses: vec!["h:1".into()],
         role: NodeRole::Witness,
-        store: Some(StoreMark(1 << 100)),
+        store: Some(DataDirId(1 << 100)),
         incarnation: Incarnation(4),
         state,
         durable: 5,
@@ -71,12 +72,13 @@ fn node_records_keep_their_released_bytes() {
 
 #[test]
 fn queue_records_keep_their_released_bytes() {
-    let replica = |role| ReplicaRecord { node: NodeId(2), rid: ReplicaId(3), role, member: true };
+    let replica =
+        |role| ReplicaAssignment { node: NodeId(2), rid: ReplicaId(3), role, member: true };
     let learners = [SyncMode::Copy, SyncMode::Natural].map(ReplicaRole::Learner);
-    let record = |(mode, handover, locator)| QueueRecord {
+    let record = |(mode, handover, locator)| QueueAssignment {
         epoch: Epoch(4),
         leader: Some(LeaderRef { node: NodeId(2), incarnation: Incarnation(5) }),
-        cfg: Cfg(6),
+        cfg: ConfigVersion(6),
         replicas: [ReplicaRole::InSync, learners[0], learners[1]].map(replica).into(),
         min_in_sync: 7,
         lineage: 8,
@@ -84,18 +86,18 @@ fn queue_records_keep_their_released_bytes() {
         placement: Placement {
             mode,
             sync: SyncMode::Natural,
-            on_failure: Promote::WhenSynced,
-            on_shutdown: Promote::Always,
+            on_failure: PromotionPolicy::WhenSynced,
+            on_shutdown: PromotionPolicy::Always,
             locator,
             quorum: true,
         },
     };
     let variants = [
-        (HaMode::One, Handover::Settled, Locator::ClientLocal),
-        (HaMode::All, Handover::LeaseMayRun, Locator::Balanced),
-        (HaMode::Exactly(2), Handover::EarlierMayRun, Locator::ClientLocal),
-        (HaMode::Nodes(vec!["n".into()]), Handover::Settled, Locator::Balanced),
-        (HaMode::AtFirst(3), Handover::Settled, Locator::ClientLocal),
+        (HaMode::One, Handover::Settled, LeaderLocator::ClientLocal),
+        (HaMode::All, Handover::LeaseMayRun, LeaderLocator::Balanced),
+        (HaMode::Exactly(2), Handover::EarlierMayRun, LeaderLocator::ClientLocal),
+        (HaMode::Nodes(vec!["n".into()]), Handover::Settled, LeaderLocator::Balanced),
+        (HaMode::AtFirst(3), Handover::Settled, LeaderLocator::ClientLocal),
     ];
     check_embedded("queue-records", &variants.map(record));
 }

@@ -3,54 +3,57 @@
 use leveret_engine::OpIndex;
 
 use super::check;
-use crate::replication::stored::{Head, Kept, Life, PartChunk, PartState, read_kept, write_kept};
-use crate::replication::{
-    Entry, Epoch, Incarnation, OpBytes, Origin, Payload, Position, ReplicaId, SessionId,
+use crate::ids::{Epoch, Incarnation, Position, ProducerId, ReplicaId};
+use crate::replication::stored::{
+    CheckpointHead, LogWrite, ReplicaIdentity, SnapshotChunk, SnapshotPayload, decode_writes,
+    encode_writes,
 };
+use crate::replication::{Entry, OpBytes, Payload, PublishRange};
 
-pub(super) const SESSION: SessionId = SessionId { incarnation: Incarnation(13), channel: 14 };
+pub(super) const PRODUCER: ProducerId = ProducerId { incarnation: Incarnation(13), channel: 14 };
 pub(super) const AT: Position = Position { epoch: Epoch(15), index: OpIndex(70_000) };
-const LIFE: Life = Life { rid: ReplicaId(5), lineage: 2, lacks_upto: OpIndex(300) };
+const IDENTITY: ReplicaIdentity =
+    ReplicaIdentity { rid: ReplicaId(5), lineage: 2, lacks_upto: OpIndex(300) };
 
 /// Log entries with every kind of payload.
 pub(super) fn entries() -> Vec<Entry> {
     let op = |origin| Payload::Op(OpBytes { origin, bytes: [0, 255, 10].into() });
-    let origin = Origin { session: SESSION, first: 16, n: 17 };
-    let payloads = [Payload::EpochStart, op(None), op(Some(origin)), Payload::SessionEnd(SESSION)];
+    let origin = PublishRange { session: PRODUCER, first: 16, n: 17 };
+    let payloads = [Payload::EpochStart, op(None), op(Some(origin)), Payload::SessionEnd(PRODUCER)];
     payloads.map(|payload| Entry { epoch: Epoch(18), payload }).into()
 }
 
 #[test]
 fn log_writes_keep_their_released_bytes() {
     let all = [
-        Kept::Begins { life: LIFE, base: AT },
-        Kept::Life(LIFE),
-        Kept::Append { first: OpIndex(7), entries: entries() },
-        Kept::Truncate { first: OpIndex(300) },
-        Kept::Ends,
+        LogWrite::Begins { life: IDENTITY, base: AT },
+        LogWrite::Life(IDENTITY),
+        LogWrite::Append { first: OpIndex(7), entries: entries() },
+        LogWrite::Truncate { first: OpIndex(300) },
+        LogWrite::Ends,
     ];
-    let encode = |kept: &Kept| {
+    let encode = |kept: &LogWrite| {
         let mut bytes = Vec::new();
-        write_kept(std::slice::from_ref(kept), &mut bytes);
+        encode_writes(std::slice::from_ref(kept), &mut bytes);
         bytes
     };
-    check("log-writes", &all, encode, |bytes| read_kept(bytes).unwrap().remove(0));
+    check("log-writes", &all, encode, |bytes| decode_writes(bytes).unwrap().remove(0));
 }
 
 #[test]
 fn checkpoint_heads_keep_their_released_bytes() {
-    let encode = |head: &Head| {
+    let encode = |head: &CheckpointHead| {
         let mut bytes = Vec::new();
         head.write(&mut bytes);
         bytes
     };
-    let head = Head { life: LIFE, base: AT, sessions: vec![(SESSION, 77)] };
-    check("checkpoint-heads", &[head], encode, |bytes| Head::read(bytes).unwrap().0);
+    let head = CheckpointHead { life: IDENTITY, base: AT, sessions: vec![(PRODUCER, 77)] };
+    check("checkpoint-heads", &[head], encode, |bytes| CheckpointHead::read(bytes).unwrap().0);
 }
 
 #[test]
 fn sync_parts_keep_their_released_bytes() {
-    let chunk = PartChunk {
+    let chunk = SnapshotChunk {
         priority: 1,
         first: 300,
         end: 310,
@@ -61,8 +64,9 @@ fn sync_parts_keep_their_released_bytes() {
         flags: 2,
         data: [1, 2, 255].into(),
     };
-    let state = PartState::State([4, 255].into());
-    let all = [PartState::Chunk(chunk), PartState::Gone, state, PartState::Begins];
-    let encode = |part: &PartState| part.to_bytes().to_vec();
-    check("sync-parts", &all, encode, |bytes| PartState::read(bytes).unwrap());
+    let state = SnapshotPayload::State([4, 255].into());
+    let all =
+        [SnapshotPayload::Chunk(chunk), SnapshotPayload::Gone, state, SnapshotPayload::Begins];
+    let encode = |part: &SnapshotPayload| part.to_bytes().to_vec();
+    check("sync-parts", &all, encode, |bytes| SnapshotPayload::read(bytes).unwrap());
 }

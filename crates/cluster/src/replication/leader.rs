@@ -4,20 +4,21 @@
 //! those the agreed record names and, while one is about to be added, that one too (rule R8); one that is about to be
 //! removed counts until that is agreed on (rule R9).
 
-use super::bugs::Bug;
-use super::effects::{Ack, Alteration, Conflict, Effects, Follows, Happened, PartAck, WriteWhat};
-use super::ids::{Cfg, Epoch, NodeId, Position, SessionId};
-use super::log::{Entry, OpBytes, Origin, Payload};
-use super::metadata::{QueueRecord, ReplicaRole, SyncMode};
-use super::peer::{Made, Peer, RESEND_AFTER_MS, Voice};
-use super::replica::{ISR_LAG_MS, NotLeading, Replica, Role};
-use super::sessions::{Admitted, Gap};
+use super::effects::{Effects, NextPart, ReplicaEvent, SnapshotRead, WriteKind};
+use super::log::{Entry, OpBytes, Payload, PublishRange};
+use super::messages::{Ack, Conflict, SnapshotAck};
+use super::producers::{Duplicates, SequenceGap};
+use super::progress::{LeaderHeader, PreparedPart, Progress, RESEND_AFTER_MS};
+use super::replica::{ISR_LAG_MS, NotLeader, Replica, Role};
+use crate::bugs::Bug;
+use crate::ids::{ConfigVersion, Epoch, NodeId, Position, ProducerId};
+use crate::metadata::{IsrChange, QueueAssignment, ReplicaRole, SyncMode};
 use leveret_engine::{OpIndex, Timestamp};
 use std::sync::Arc;
 
 /// How long a mirror that was not taken in is not asked for again, in milliseconds: whoever leads the agreement may not
 /// reach it for long, although this leader does.
-pub(super) const ASK_AGAIN_MS: u64 = 2_000;
+pub(super) const REJOIN_DELAY_MS: u64 = 2_000;
 
 /// What a leader knows in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -25,8 +26,8 @@ pub(super) struct Leader {
     pub(super) epoch: Epoch,
     /// The entry that begins the epoch. Rule R4: nothing is sent, proposed or committed before it is on disk here.
     pub(super) start: OpIndex,
-    pub(super) peers: Box<[Peer]>,
-    pub(super) pending: Option<Box<Pending>>,
+    pub(super) followers: Box<[Progress]>,
+    pub(super) pending: Option<Box<PendingIsrChange>>,
     visible: OpIndex,
     /// What all copies in sync had on disk when they were too few for it to be committed.
     final_upto: OpIndex,
@@ -36,40 +37,50 @@ pub(super) struct Leader {
 
 /// A change of the copies in sync that was asked for. Its outcome is unknown until the record changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Pending {
-    alteration: Alteration,
+pub(super) struct PendingIsrChange {
+    alteration: IsrChange,
     sent_at: Timestamp,
 }
 
 impl Leader {
     /// The states that are being copied.
-    pub(super) fn copied_at(&self) -> impl Iterator<Item = OpIndex> + '_ {
-        self.peers.iter().filter_map(Peer::copied_at)
+    pub(super) fn snapshot_index(&self) -> impl Iterator<Item = OpIndex> + '_ {
+        self.followers.iter().filter_map(Progress::snapshot_index)
     }
 
-    fn peer(&mut self, node: NodeId) -> Option<&mut Peer> {
-        self.peers.iter_mut().find(|peer| peer.node == node)
+    fn follower(&mut self, node: NodeId) -> Option<&mut Progress> {
+        self.followers.iter_mut().find(|follower| follower.node == node)
     }
 
     /// Mirrors that the record does not name any more are forgotten, new ones and those with another life are begun with.
-    fn meet(&mut self, record: &QueueRecord, me: NodeId, now: Timestamp) {
+    fn sync_followers(&mut self, record: &QueueAssignment, me: NodeId, now: Timestamp) {
         let before = OpIndex(self.start.0 - 1);
-        let peers = record.replicas.iter().filter(|replica| replica.node != me).map(|replica| {
-            let known =
-                self.peers.iter().find(|peer| peer.node == replica.node && peer.rid == replica.rid);
-            known.cloned().unwrap_or_else(|| Peer::new(replica.node, replica.rid, before, now))
-        });
-        self.peers = peers.collect();
+        let followers =
+            record.replicas.iter().filter(|replica| replica.node != me).map(|replica| {
+                let assignment = self
+                    .followers
+                    .iter()
+                    .find(|follower| follower.node == replica.node && follower.rid == replica.rid);
+                assignment
+                    .cloned()
+                    .unwrap_or_else(|| Progress::new(replica.node, replica.rid, before, now))
+            });
+        self.followers = followers.collect();
     }
 }
 
 impl Replica {
     /// Begins to lead.
-    pub(super) fn lead(&mut self, record: &Arc<QueueRecord>, now: Timestamp, fx: &mut Effects) {
+    pub(super) fn become_leader(
+        &mut self,
+        record: &Arc<QueueAssignment>,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         let epoch = record.epoch;
         for (index, entry) in self.log.entries() {
             if index > self.commit {
-                self.sessions.log(entry);
+                self.producers.log(entry);
             }
         }
         self.promised = epoch;
@@ -77,46 +88,50 @@ impl Replica {
         let mut leader = Leader {
             epoch,
             start,
-            peers: Box::default(),
+            followers: Box::default(),
             pending: None,
             visible: self.commit,
             final_upto: OpIndex(0),
             oldest_live: OpIndex(0),
         };
-        leader.meet(record, self.node, now);
+        leader.sync_followers(record, self.node, now);
         self.role = Role::Leader(leader);
         let entries = vec![Entry { epoch, payload: Payload::EpochStart }];
-        self.write(WriteWhat::Append { first: start, entries }, fx);
-        fx.happened.push(Happened::Leads { epoch, next: OpIndex(start.0 + 1) });
+        self.write(WriteKind::Append { first: start, entries }, fx);
+        fx.happened.push(ReplicaEvent::Leads { epoch, next: OpIndex(start.0 + 1) });
     }
 
     /// The record has changed, and this copy still leads.
-    pub(super) fn follow_record(
+    pub(super) fn on_assignment_change(
         &mut self,
-        record: &Arc<QueueRecord>,
+        record: &Arc<QueueAssignment>,
         now: Timestamp,
         fx: &mut Effects,
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
         // Whatever was asked for, the record has decided.
         let decided = leader.pending.take_if(|pending| record.cfg > pending.alteration.cfg);
-        leader.meet(record, self.node, now);
-        if let Some(Alteration { node, in_sync: true, .. }) = decided.map(|it| it.alteration)
+        leader.sync_followers(record, self.node, now);
+        if let Some(IsrChange { node, in_sync: true, .. }) = decided.map(|it| it.alteration)
             && !record.is_in_sync(node)
-            && let Some(peer) = leader.peer(node)
+            && let Some(follower) = leader.follower(node)
         {
-            peer.not_before = Some(now.plus(ASK_AGAIN_MS));
+            follower.not_before = Some(now.plus(REJOIN_DELAY_MS));
         }
         // One that is out of sync with all that there is may be gone: it is asked before the agreement is.
-        for peer in leader.peers.iter_mut().filter(|peer| !record.is_in_sync(peer.node)) {
-            if peer.is_level_with(&self.log, self.commit) {
-                peer.rewind();
+        for follower in
+            leader.followers.iter_mut().filter(|follower| !record.is_in_sync(follower.node))
+        {
+            if follower.is_caught_up(&self.log, self.commit) {
+                follower.rewind();
             }
         }
         // Whoever is to get only what is new gets no more of an older copy.
-        for peer in leader.peers.iter_mut().filter(|peer| peer.copied_at().is_some()) {
-            if is_natural(record, peer.node) {
-                peer.begin_again(now);
+        for follower in
+            leader.followers.iter_mut().filter(|follower| follower.snapshot_index().is_some())
+        {
+            if has_manual_sync(record, follower.node) {
+                follower.reset(now);
             }
         }
         self.send_all(now, fx);
@@ -130,11 +145,11 @@ impl Replica {
 
     /// Whether this copy leads, and all copies in sync have received what it had when it began to.
     #[must_use]
-    pub fn is_followed(&self) -> bool {
+    pub fn is_epoch_visible(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.visible >= leader.start)
     }
 
-    pub(super) fn leader_written(&mut self, now: Timestamp, fx: &mut Effects) {
+    pub(super) fn on_leader_durable(&mut self, now: Timestamp, fx: &mut Effects) {
         self.send_all(now, fx);
         self.advance(now, fx);
     }
@@ -143,12 +158,12 @@ impl Replica {
     ///
     /// # Errors
     /// [`Gap`] when those before them are missing.
-    pub fn admit(&self, origin: Origin) -> Result<Admitted, Gap> {
-        let all = Admitted { skip: 0, confirmed: 0 };
+    pub fn admit(&self, origin: PublishRange) -> Result<Duplicates, SequenceGap> {
+        let all = Duplicates { skip: 0, confirmed: 0 };
         if Bug::AppendsResentPublishes.is_planted() {
             return Ok(all);
         }
-        let admitted = self.sessions.admit(origin);
+        let admitted = self.producers.admit(origin);
         if Bug::AcceptsGaps.is_planted() { Ok(admitted.unwrap_or(all)) } else { admitted }
     }
 
@@ -161,7 +176,7 @@ impl Replica {
         op: OpBytes,
         now: Timestamp,
         fx: &mut Effects,
-    ) -> Result<OpIndex, NotLeading> {
+    ) -> Result<OpIndex, NotLeader> {
         self.append_payload(Payload::Op(op), now, fx)
     }
 
@@ -169,12 +184,12 @@ impl Replica {
     ///
     /// # Errors
     /// [`NotLeading`].
-    pub fn end_session(
+    pub fn end_producer(
         &mut self,
-        session: SessionId,
+        session: ProducerId,
         now: Timestamp,
         fx: &mut Effects,
-    ) -> Result<OpIndex, NotLeading> {
+    ) -> Result<OpIndex, NotLeader> {
         self.append_payload(Payload::SessionEnd(session), now, fx)
     }
 
@@ -183,18 +198,18 @@ impl Replica {
         payload: Payload,
         now: Timestamp,
         fx: &mut Effects,
-    ) -> Result<OpIndex, NotLeading> {
-        let Role::Leader(leader) = &mut self.role else { return Err(NotLeading) };
-        for peer in &mut leader.peers {
-            if peer.durable >= self.log.end().index {
+    ) -> Result<OpIndex, NotLeader> {
+        let Role::Leader(leader) = &mut self.role else { return Err(NotLeader) };
+        for follower in &mut leader.followers {
+            if follower.durable >= self.log.end().index {
                 // It has had nothing to do until now.
-                peer.progress_at = now;
+                follower.progress_at = now;
             }
         }
         let entry = Entry { epoch: leader.epoch, payload };
-        self.sessions.log(&entry);
+        self.producers.log(&entry);
         let index = self.log.append(entry.clone());
-        self.write(WriteWhat::Append { first: index, entries: vec![entry] }, fx);
+        self.write(WriteKind::Append { first: index, entries: vec![entry] }, fx);
         self.send_all(now, fx);
         self.advance(now, fx);
         Ok(index)
@@ -202,8 +217,8 @@ impl Replica {
 
     fn send_all(&mut self, now: Timestamp, fx: &mut Effects) {
         let nodes: Vec<_> = match &self.role {
-            Role::Leader(leader) => leader.peers.iter().map(|peer| peer.node).collect(),
-            Role::Mirror(_) => return,
+            Role::Leader(leader) => leader.followers.iter().map(|follower| follower.node).collect(),
+            Role::Follower(_) => return,
         };
         nodes.into_iter().for_each(|node| self.send_to(node, now, fx));
     }
@@ -213,135 +228,140 @@ impl Replica {
         if !self.is_active() {
             return;
         }
-        let voice = self.voice();
-        let natural = self.is_natural(node);
+        let header = self.header();
+        let natural = self.has_manual_sync(node);
         let copies = self
-            .known
+            .assignment
             .as_ref()
             .and_then(|record| record.replica(node))
             .is_some_and(|replica| replica.role == ReplicaRole::Learner(SyncMode::Copy));
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some(peer) = leader.peer(node) else { return };
+        let Some(follower) = leader.follower(node) else { return };
         // A mirror that took only what is new is to have everything now.
-        let lacks = copies && peer.lacks_upto > OpIndex(0) && peer.copied_at().is_none();
-        if !lacks && peer.send(voice, &self.log, now, fx) {
+        let lacks =
+            copies && follower.lacks_upto > OpIndex(0) && follower.snapshot_index().is_none();
+        if !lacks && follower.send(header, &self.log, now, fx) {
             return;
         }
         let Some(epoch) = self.log.epoch_at(self.commit) else { return };
         let at = Position { epoch, index: self.commit };
-        peer.begin_copy(at, self.sessions.written(), now);
+        follower.begin_snapshot(at, self.producers.flatten(), now);
         if natural {
             let state = [].into();
-            let made = Made { at, part: 0, follows: Follows::Nothing, natural, state };
-            peer.send_part(voice, made, now, fx);
+            let prepared = PreparedPart { at, part: 0, follows: NextPart::Nothing, natural, state };
+            follower.send_part(header, prepared, now, fx);
         } else {
-            peer.want_part(now, fx);
+            follower.request_part(now, fx);
         }
     }
 
-    fn voice(&self) -> Voice {
-        let (epoch, cfg) = (self.leads().unwrap_or_default(), self.cfg().unwrap_or_default());
-        Voice { queue: self.queue, epoch, leader: self.node, cfg, commit: self.commit }
+    fn header(&self) -> LeaderHeader {
+        let (epoch, cfg) =
+            (self.leader_epoch().unwrap_or_default(), self.config_version().unwrap_or_default());
+        LeaderHeader { queue: self.queue, epoch, leader: self.node, cfg, commit: self.commit }
     }
 
     /// Whether a mirror gets only what is new.
-    fn is_natural(&self, node: NodeId) -> bool {
-        self.known.as_ref().is_some_and(|record| is_natural(record, node))
+    fn has_manual_sync(&self, node: NodeId) -> bool {
+        self.assignment.as_ref().is_some_and(|record| has_manual_sync(record, node))
     }
 
     /// Whether any mirror is being sent a copy.
     #[must_use]
-    pub fn is_copying(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.copied_at().next().is_some())
+    pub fn is_sending_snapshot(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.snapshot_index().next().is_some())
     }
 
     /// Bytes of a copy that are on their way to a mirror.
     #[must_use]
-    pub fn copying_bytes(&self, node: NodeId) -> usize {
+    pub fn snapshot_bytes_in_flight(&self, node: NodeId) -> usize {
         let Role::Leader(leader) = &self.role else { return 0 };
-        let peer = leader.peers.iter().find(|peer| peer.node == node);
-        peer.map_or(0, Peer::copying_bytes)
+        let follower = leader.followers.iter().find(|follower| follower.node == node);
+        follower.map_or(0, Progress::snapshot_bytes_in_flight)
     }
 
     /// A part that was asked for ([`Effects::supplies`]): `state` is for the mirror's store and queue.
-    pub fn supply(
+    pub fn send_snapshot_part(
         &mut self,
-        supply: &super::Supply,
+        supply: &SnapshotRead,
         state: Arc<[u8]>,
-        follows: Follows,
+        follows: NextPart,
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let super::Supply { node, at, part, .. } = *supply;
-        let voice = self.voice();
+        let SnapshotRead { node, at, part, .. } = *supply;
+        let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };
-        let made = Made { at, part, follows, natural: false, state };
-        if let Some(peer) = leader.peer(node) {
-            peer.send_part(voice, made, now, fx);
+        let prepared = PreparedPart { at, part, follows, natural: false, state };
+        if let Some(follower) = leader.follower(node) {
+            follower.send_part(header, prepared, now, fx);
         }
     }
 
     pub(super) fn on_ack(&mut self, ack: &Ack, now: Timestamp, fx: &mut Effects) {
-        if self.leads() != Some(ack.epoch) {
+        if self.leader_epoch() != Some(ack.epoch) {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
         let log = &self.log;
-        if leader.peer(ack.node).is_some_and(|peer| peer.acked(ack, log, now)) {
+        if leader.follower(ack.node).is_some_and(|follower| follower.on_ack(ack, log, now)) {
             self.send_to(ack.node, now, fx);
             self.advance(now, fx);
         }
     }
 
     pub(super) fn on_conflict(&mut self, conflict: &Conflict, now: Timestamp, fx: &mut Effects) {
-        if self.leads() != Some(conflict.epoch) {
+        if self.leader_epoch() != Some(conflict.epoch) {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
         let log = &self.log;
-        if leader.peer(conflict.node).is_some_and(|peer| peer.conflicted(conflict, log)) {
+        if leader
+            .follower(conflict.node)
+            .is_some_and(|follower| follower.on_conflict(conflict, log))
+        {
             self.send_to(conflict.node, now, fx);
         }
     }
 
-    pub(super) fn on_part_ack(&mut self, ack: &PartAck, now: Timestamp, fx: &mut Effects) {
-        if self.leads() != Some(ack.epoch) {
+    pub(super) fn on_snapshot_ack(&mut self, ack: &SnapshotAck, now: Timestamp, fx: &mut Effects) {
+        if self.leader_epoch() != Some(ack.epoch) {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(peer) = leader.peer(ack.node) {
-            peer.part_acked(ack, now, fx);
+        if let Some(follower) = leader.follower(ack.node) {
+            follower.on_snapshot_ack(ack, now, fx);
         }
     }
 
     /// The connection to a node is new: what was sent over the old one may be lost.
-    pub fn reconnected(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
+    pub fn on_reconnect(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some(peer) = leader.peer(node) else { return };
-        peer.rewind();
-        self.repeat(node, now, fx);
+        let Some(follower) = leader.follower(node) else { return };
+        follower.rewind();
+        self.resend(node, now, fx);
     }
 
     /// Restarts the resend timeout of a follower whose messages still wait for room on its link.
     pub fn postpone_resend(&mut self, node: NodeId, now: Timestamp) {
         if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peer(node)
+            && let Some(follower) = leader.follower(node)
         {
-            peer.sent_at = now;
+            follower.sent_at = now;
         }
     }
 
     /// Sends again what was not answered.
-    fn repeat(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
-        let natural = self.is_natural(node);
+    fn resend(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
+        let natural = self.has_manual_sync(node);
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some(peer) = leader.peer(node) else { return };
-        if peer.copied_at().is_some() && natural {
+        let Some(follower) = leader.follower(node) else { return };
+        if follower.snapshot_index().is_some() && natural {
             // The one part of such a copy is made anew.
-            peer.begin_again(now);
+            follower.reset(now);
         }
-        if peer.copied_at().is_some() {
-            peer.want_part(now, fx);
+        if follower.snapshot_index().is_some() {
+            follower.request_part(now, fx);
         } else {
             self.send_to(node, now, fx);
         }
@@ -357,12 +377,12 @@ impl Replica {
 
     /// For each follower with manual sync, the op up to which it lacks the queue's history. Empty unless this replica leads.
     pub fn manual_sync_starts(&self) -> impl Iterator<Item = OpIndex> + '_ {
-        let peers = match &self.role {
-            Role::Leader(leader) => &*leader.peers,
-            Role::Mirror(_) => &[],
+        let followers = match &self.role {
+            Role::Leader(leader) => &*leader.followers,
+            Role::Follower(_) => &[],
         };
-        let manual = peers.iter().filter(|peer| self.is_natural(peer.node));
-        manual.map(|peer| peer.lacks_upto).filter(|upto| *upto > OpIndex(0))
+        let manual = followers.iter().filter(|follower| self.has_manual_sync(follower.node));
+        manual.map(|follower| follower.lacks_upto).filter(|upto| *upto > OpIndex(0))
     }
 
     /// Looks after mirrors that do not answer. Due at [`Replica::next_deadline`].
@@ -375,26 +395,28 @@ impl Replica {
             pending.sent_at = now;
             fx.alterations.push(pending.alteration);
         }
-        let due = |peer: &&mut Peer| peer.not_before.is_some_and(|at| at <= now);
+        let due = |follower: &&mut Progress| follower.not_before.is_some_and(|at| at <= now);
         let mut again = false;
-        for peer in leader.peers.iter_mut().filter(due) {
-            (peer.not_before, again) = (None, true);
+        for follower in leader.followers.iter_mut().filter(due) {
+            (follower.not_before, again) = (None, true);
         }
         let (log, commit) = (&self.log, self.commit);
-        let late = |peer: &&mut Peer| !peer.is_level_with(log, commit) && peer.resend_at() <= now;
+        let late = |follower: &&mut Progress| {
+            !follower.is_caught_up(log, commit) && follower.resend_at() <= now
+        };
         let mut due = Vec::new();
-        for peer in leader.peers.iter_mut().filter(late) {
-            peer.rewind();
-            due.push(peer.node);
+        for follower in leader.followers.iter_mut().filter(late) {
+            follower.rewind();
+            due.push(follower.node);
         }
-        due.into_iter().for_each(|node| self.repeat(node, now, fx));
+        due.into_iter().for_each(|node| self.resend(node, now, fx));
         if again {
             self.advance(now, fx);
         }
         let Role::Leader(leader) = &self.role else { return };
-        let mut counted = leader.peers.iter().filter(|peer| self.counts(peer.node));
-        let laggard = counted.find(|peer| self.lags(peer, now));
-        if let Some(node) = laggard.map(|peer| peer.node) {
+        let mut counted = leader.followers.iter().filter(|follower| self.is_in_isr(follower.node));
+        let laggard = counted.find(|follower| self.is_lagging(follower, now));
+        if let Some(node) = laggard.map(|follower| follower.node) {
             self.evict(node, now, fx);
         }
     }
@@ -406,33 +428,37 @@ impl Replica {
         if !self.is_active() {
             return None;
         }
-        let late = leader.peers.iter().filter(|peer| !peer.is_level_with(&self.log, self.commit));
+        let late = leader
+            .followers
+            .iter()
+            .filter(|follower| !follower.is_caught_up(&self.log, self.commit));
         // A mirror that is not in sync, or about to be taken out, is only sent things again.
-        let evict = |peer: &Peer| {
-            let behind = peer.durable < self.log.end().index;
-            let due = peer.progress_at.plus(ISR_LAG_MS);
-            (behind && leader.pending.is_none() && self.counts(peer.node)).then_some(due)
+        let evict = |follower: &Progress| {
+            let behind = follower.durable < self.log.end().index;
+            let due = follower.progress_at.plus(ISR_LAG_MS);
+            (behind && leader.pending.is_none() && self.is_in_isr(follower.node)).then_some(due)
         };
-        let resend = late.flat_map(|peer| [Some(peer.resend_at()), evict(peer)]).flatten();
+        let resend =
+            late.flat_map(|follower| [Some(follower.resend_at()), evict(follower)]).flatten();
         let pending = leader.pending.as_ref().map(|pending| pending.sent_at.plus(RESEND_AFTER_MS));
-        let again = leader.peers.iter().filter_map(|peer| peer.not_before);
+        let again = leader.followers.iter().filter_map(|follower| follower.not_before);
         resend.chain(pending).chain(again).min()
     }
 
     /// Whether a mirror has something to do and gets no further.
-    fn lags(&self, peer: &Peer, now: Timestamp) -> bool {
-        peer.durable < self.log.end().index && peer.progress_at.plus(ISR_LAG_MS) <= now
+    fn is_lagging(&self, follower: &Progress, now: Timestamp) -> bool {
+        follower.durable < self.log.end().index && follower.progress_at.plus(ISR_LAG_MS) <= now
     }
 
     /// Whether the record has a node's copy in sync.
-    fn counts(&self, node: NodeId) -> bool {
-        self.known.as_ref().is_some_and(|record| record.is_in_sync(node))
+    fn is_in_isr(&self, node: NodeId) -> bool {
+        self.assignment.as_ref().is_some_and(|record| record.is_in_sync(node))
     }
 
     /// Asks to go on without a mirror. Rule R9: it counts until that is agreed on.
     pub fn evict(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
-        if node != self.node && self.counts(node) {
-            self.ask(node, false, now, fx);
+        if node != self.node && self.is_in_isr(node) {
+            self.propose_isr_change(node, false, now, fx);
             if Bug::ShrinksBeforeAgreed.is_planted() {
                 self.advance(now, fx);
             }
@@ -440,16 +466,22 @@ impl Replica {
     }
 
     /// Asks for a change of the copies in sync; one at a time.
-    fn ask(&mut self, node: NodeId, in_sync: bool, now: Timestamp, fx: &mut Effects) {
+    fn propose_isr_change(
+        &mut self,
+        node: NodeId,
+        in_sync: bool,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
         let active = self.is_active();
-        let Some(cfg) = self.known.as_ref().map(|record| record.cfg) else { return };
+        let Some(cfg) = self.assignment.as_ref().map(|record| record.cfg) else { return };
         let Role::Leader(leader) = &mut self.role else { return };
         if !active || leader.pending.is_some() {
             return;
         }
         let epoch = leader.epoch;
-        let Some(peer) = leader.peer(node) else { return };
-        let alteration = Alteration {
+        let Some(follower) = leader.follower(node) else { return };
+        let alteration = IsrChange {
             queue: self.queue,
             leader: self.node,
             incarnation: self.incarnation,
@@ -457,29 +489,32 @@ impl Replica {
             cfg,
             node,
             in_sync,
-            node_incarnation: peer.incarnation.unwrap_or_default(),
-            rid: peer.rid,
+            node_incarnation: follower.incarnation.unwrap_or_default(),
+            rid: follower.rid,
         };
-        leader.pending = Some(Box::new(Pending { alteration, sent_at: now }));
+        leader.pending = Some(Box::new(PendingIsrChange { alteration, sent_at: now }));
         fx.alterations.push(alteration);
     }
 
     /// Rule R10: a mirror may be in sync when it has on disk all that is committed and the start of this epoch, as its
     /// present process has said in this epoch, and holds every message that is still there.
-    fn may_join(&self, leader: &Leader, peer: &Peer, now: Timestamp) -> bool {
+    fn may_join(&self, leader: &Leader, follower: &Progress, now: Timestamp) -> bool {
         if Bug::JoinsUnconditionally.is_planted() {
             return true;
         }
         // It would be taken out again at once, or has just not been taken in.
-        if self.lags(peer, now) || peer.not_before.is_some() {
+        if self.is_lagging(follower, now) || follower.not_before.is_some() {
             return false;
         }
         let short = Bug::JoinsWithoutEpochStart.is_planted();
         let least = if short { self.commit } else { self.final_upto().max(leader.start) };
-        let whole = peer.lacks_upto == OpIndex(0)
-            || leader.oldest_live > peer.lacks_upto
+        let whole = follower.lacks_upto == OpIndex(0)
+            || leader.oldest_live > follower.lacks_upto
             || Bug::JoinsIncomplete.is_planted();
-        peer.incarnation.is_some() && peer.durable >= least && whole && peer.is_streaming()
+        follower.incarnation.is_some()
+            && follower.durable >= least
+            && whole
+            && follower.is_streaming()
     }
 
     /// Moves what is visible and what is committed on, and asks to add mirrors that have caught up.
@@ -487,27 +522,31 @@ impl Replica {
         if !self.is_active() {
             return;
         }
-        if let Some((visible, commit)) = self.agreed_upto() {
-            if self.known.as_ref().is_some_and(|record| record.has_quorum()) {
-                self.show(visible, fx);
+        if let Some((visible, commit)) = self.isr_watermarks() {
+            if self.assignment.as_ref().is_some_and(|record| record.has_quorum()) {
+                self.advance_visible(visible, fx);
                 self.commit_upto(commit, fx);
             } else {
-                self.make_final(commit, fx);
+                self.advance_final(commit, fx);
             }
         }
         let Role::Leader(leader) = &self.role else { return };
         if leader.pending.is_none() {
-            let joins = |peer: &&Peer| !self.counts(peer.node) && self.may_join(leader, peer, now);
-            if let Some(node) = leader.peers.iter().find(joins).map(|peer| peer.node) {
-                self.ask(node, true, now, fx);
+            let joins = |follower: &&Progress| {
+                !self.is_in_isr(follower.node) && self.may_join(leader, follower, now)
+            };
+            if let Some(node) = leader.followers.iter().find(joins).map(|follower| follower.node) {
+                self.propose_isr_change(node, true, now, fx);
             }
         }
     }
 
     /// Up to where all copies that count have received the log, and up to where they have it on disk; `None` if this one
     /// does not count.
-    fn agreed_upto(&self) -> Option<(OpIndex, OpIndex)> {
-        let (Role::Leader(leader), Some(record)) = (&self.role, &self.known) else { return None };
+    fn isr_watermarks(&self) -> Option<(OpIndex, OpIndex)> {
+        let (Role::Leader(leader), Some(record)) = (&self.role, &self.assignment) else {
+            return None;
+        };
         if !record.is_in_sync(self.node) {
             return None;
         }
@@ -515,33 +554,33 @@ impl Replica {
         let end = self.log.end().index;
         let own = if early { end } else { self.log.durable() };
         let (mut visible, mut commit) = (end, own);
-        for peer in &leader.peers {
-            if self.is_counted(leader, record, peer.node) && !Bug::ConfirmsAlone.is_planted() {
-                visible = visible.min(peer.received);
-                commit = commit.min(peer.durable);
+        for follower in &leader.followers {
+            if self.is_counted(leader, record, follower.node) && !Bug::ConfirmsAlone.is_planted() {
+                visible = visible.min(follower.received);
+                commit = commit.min(follower.durable);
             }
         }
         Some((visible, commit))
     }
 
     /// Rules R8 and R9.
-    fn is_counted(&self, leader: &Leader, record: &QueueRecord, node: NodeId) -> bool {
-        let asked = leader.pending.as_ref().map(|pending| pending.alteration);
-        let asked = asked.filter(|alteration| alteration.node == node);
-        match asked {
+    fn is_counted(&self, leader: &Leader, record: &QueueAssignment, node: NodeId) -> bool {
+        let requested = leader.pending.as_ref().map(|pending| pending.alteration);
+        let requested = requested.filter(|alteration| alteration.node == node);
+        match requested {
             Some(adds) if adds.in_sync => !Bug::IgnoresAdditions.is_planted(),
             Some(_) if Bug::ShrinksBeforeAgreed.is_planted() => false,
             _ => record.is_in_sync(node),
         }
     }
 
-    fn show(&mut self, visible: OpIndex, fx: &mut Effects) {
+    fn advance_visible(&mut self, visible: OpIndex, fx: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         if visible <= leader.visible {
             return;
         }
         leader.visible = visible;
-        fx.happened.push(Happened::Visible(visible));
+        fx.happened.push(ReplicaEvent::Visible(visible));
     }
 
     /// Up to where no later leader undoes the log, so that it may go into a checkpoint. That is what is committed; and
@@ -553,12 +592,12 @@ impl Replica {
         self.commit.max(leader.final_upto)
     }
 
-    fn make_final(&mut self, upto: OpIndex, fx: &mut Effects) {
+    fn advance_final(&mut self, upto: OpIndex, fx: &mut Effects) {
         if let Role::Leader(leader) = &mut self.role
             && upto > leader.final_upto
         {
             leader.final_upto = upto;
-            fx.happened.push(Happened::Final);
+            fx.happened.push(ReplicaEvent::Final);
         }
     }
 
@@ -568,7 +607,7 @@ impl Replica {
         }
         for index in self.commit.0 + 1..=commit.0 {
             let Some(entry) = self.log.get(OpIndex(index)) else { continue };
-            self.sessions.commit(entry);
+            self.producers.commit(entry);
             if let Payload::Op(op) = &entry.payload
                 && let Some(origin) = op.origin
             {
@@ -576,32 +615,32 @@ impl Replica {
             }
         }
         self.commit = commit;
-        fx.happened.push(Happened::Committed(commit));
+        fx.happened.push(ReplicaEvent::Committed(commit));
     }
 
     /// The record that this copy knows, for whoever has to say who leads.
     #[must_use]
-    pub fn record(&self) -> Option<&Arc<QueueRecord>> {
-        self.known.as_ref()
+    pub fn assignment(&self) -> Option<&Arc<QueueAssignment>> {
+        self.assignment.as_ref()
     }
 
     /// The number of the record that this copy knows.
     #[must_use]
-    pub fn cfg(&self) -> Option<Cfg> {
-        self.known.as_ref().map(|record| record.cfg)
+    pub fn config_version(&self) -> Option<ConfigVersion> {
+        self.assignment.as_ref().map(|record| record.cfg)
     }
 }
 
-fn is_natural(record: &QueueRecord, node: NodeId) -> bool {
+fn has_manual_sync(record: &QueueAssignment, node: NodeId) -> bool {
     let natural = ReplicaRole::Learner(SyncMode::Natural);
     record.replica(node).is_some_and(|replica| replica.role == natural)
 }
 
 impl Effects {
     /// Publishes are safe; those that follow one another are told together.
-    fn confirm(&mut self, origin: Origin) {
-        let Origin { session, first, n } = origin;
-        if let Some(Happened::Confirmed { session: last, first: from, n: so_far }) =
+    fn confirm(&mut self, origin: PublishRange) {
+        let PublishRange { session, first, n } = origin;
+        if let Some(ReplicaEvent::Confirmed { session: last, first: from, n: so_far }) =
             self.happened.last_mut()
             && *last == session
             && *from + u64::from(*so_far) == first
@@ -609,6 +648,6 @@ impl Effects {
             *so_far += n;
             return;
         }
-        self.happened.push(Happened::Confirmed { session, first, n });
+        self.happened.push(ReplicaEvent::Confirmed { session, first, n });
     }
 }

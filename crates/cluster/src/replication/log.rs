@@ -3,9 +3,9 @@
 //! Old entries leave once they are committed and stored elsewhere (`retire`); what is not committed may be cut off again
 //! (`truncate`). Writes to disk are told with a ticket and reported as done in their order.
 
-use super::bugs::Bug;
-use super::ids::{Epoch, Position, SessionId};
-use super::shared_bytes;
+use crate::bugs::Bug;
+use crate::ids::{Epoch, Position, ProducerId};
+use crate::shared_bytes;
 use leveret_engine::OpIndex;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -30,7 +30,7 @@ pub enum Payload {
     /// A change of the queue.
     Op(OpBytes),
     /// A session will not publish any more.
-    SessionEnd(SessionId),
+    SessionEnd(ProducerId),
 }
 
 /// A change of the queue, as the engine has encoded it.
@@ -38,7 +38,7 @@ pub enum Payload {
 pub struct OpBytes {
     /// Whose publishes they are, if they are publishes.
     #[serde(with = "with_spare_byte")]
-    pub origin: Option<Origin>,
+    pub origin: Option<PublishRange>,
     /// The op.
     #[serde(with = "shared_bytes")]
     pub bytes: Arc<[u8]>,
@@ -46,7 +46,7 @@ pub struct OpBytes {
 
 /// Data directories of format 3 have a byte behind the origin, which means nothing.
 mod with_spare_byte {
-    use super::Origin;
+    use super::PublishRange;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     pub(super) fn serialize<S: Serializer>(
@@ -58,23 +58,23 @@ mod with_spare_byte {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
-    ) -> Result<Option<Origin>, D::Error> {
+    ) -> Result<Option<PublishRange>, D::Error> {
         <(_, u8)>::deserialize(from).map(|(origin, _)| origin)
     }
 }
 
 /// Which publishes of a session an op has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Origin {
+pub struct PublishRange {
     /// The session.
-    pub session: SessionId,
+    pub session: ProducerId,
     /// The number of the first, counted per session and queue from 1 on.
     pub first: u64,
     /// How many.
     pub n: u32,
 }
 
-impl Origin {
+impl PublishRange {
     /// The number of the last one.
     #[must_use]
     pub const fn last(self) -> u64 {
@@ -101,7 +101,7 @@ impl Entry {
 
 /// One write to the disk. The disk does them in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+pub struct WriteTicket(pub u64);
 
 /// The log.
 ///
@@ -116,7 +116,7 @@ pub struct OpLog {
     bytes: usize,
     durable: OpIndex,
     /// What is being written: with each ticket, up to where the log is durable once it is done.
-    writing: SmallVec<[(Ticket, OpIndex); 1]>,
+    writing: SmallVec<[(WriteTicket, OpIndex); 1]>,
     tickets: u64,
 }
 
@@ -259,7 +259,7 @@ impl OpLog {
     }
 
     /// Lets the entries up to `upto` go: they are committed, and stored elsewhere.
-    pub fn retire(&mut self, upto: OpIndex) {
+    pub fn compact(&mut self, upto: OpIndex) {
         let upto = upto.min(self.end().index);
         let Some(epoch) = self.epoch_at(upto) else { return };
         let n = upto.0 - self.base.index.0;
@@ -284,20 +284,20 @@ impl OpLog {
     }
 
     /// Its writes have tickets behind this one.
-    pub(super) fn skip_tickets(&mut self, upto: Ticket) {
+    pub(super) fn skip_tickets(&mut self, upto: WriteTicket) {
         self.tickets = self.tickets.max(upto.0);
     }
 
     /// A write that makes the log durable up to its present end.
-    pub fn begin_write(&mut self) -> Ticket {
+    pub fn begin_write(&mut self) -> WriteTicket {
         self.tickets += 1;
-        let ticket = Ticket(self.tickets);
+        let ticket = WriteTicket(self.tickets);
         self.writing.push((ticket, self.end().index));
         ticket
     }
 
     /// All writes up to this one are on the platter.
-    pub fn written(&mut self, upto: Ticket) {
+    pub fn mark_durable(&mut self, upto: WriteTicket) {
         let (done, end) = (self.writing.partition_point(|it| it.0 <= upto), self.end().index);
         for (_, index) in self.writing.drain(..done) {
             self.durable = self.durable.max(index.min(end));
@@ -360,12 +360,12 @@ mod tests {
     #[test]
     fn what_retired_is_known_by_its_last_entry_alone() {
         let mut log = log(&[1, 1, 3, 3, 5]);
-        log.retire(OpIndex(3));
+        log.compact(OpIndex(3));
         assert_eq!((log.base(), log.end()), (at(3, 3), at(5, 5)));
         assert!(log.has(at(3, 3)) && log.has(at(3, 4)) && !log.has(at(1, 2)));
         assert_eq!(log.end_of(Epoch(3)), at(3, 4));
         assert_eq!(log.end_of(Epoch(2)), at(3, 3));
-        log.retire(OpIndex(9));
+        log.compact(OpIndex(9));
         assert_eq!((log.base(), log.end(), log.byte_len()), (at(5, 5), at(5, 5), 0));
         assert_eq!(log.end_of(Epoch(9)), at(5, 5));
     }
@@ -379,9 +379,9 @@ mod tests {
         log.truncate(OpIndex(3));
         log.append(entry(2, 7));
         let new = log.begin_write();
-        log.written(old);
+        log.mark_durable(old);
         assert_eq!(log.durable(), OpIndex(2));
-        log.written(new);
+        log.mark_durable(new);
         assert_eq!(log.durable(), OpIndex(3));
         assert!(!log.is_writing());
     }

@@ -4,15 +4,16 @@
 //! The copy is the log and how far it is committed. What the ops mean is the queue's business: it applies what is
 //! committed, and when its copy begins to lead also what is behind that.
 
-use super::bugs::Bug;
-use super::effects::{Ack, Effects, Happened, Message, Stale, Write, WriteWhat};
-use super::ids::{Epoch, Incarnation, NodeId, Position, ReplicaId, SessionId};
+use super::effects::{Effects, ReplicaEvent, Write, WriteKind};
+use super::follower::Follower;
 use super::leader::Leader;
-use super::lease::LEASE_OVER_MS;
-use super::log::{Entry, OpLog, Ticket};
-use super::metadata::{Handover, LeaderRef, QueueRecord};
-use super::mirror::Mirror;
-use super::sessions::{Known, Sessions};
+use super::log::{Entry, OpLog, WriteTicket};
+use super::messages::{Ack, ReplicaMessage, StaleEpoch};
+use super::producers::{ProducerState, ProducerTable};
+use crate::bugs::Bug;
+use crate::ids::{Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
+use crate::liveness::LEASE_OVER_MS;
+use crate::metadata::{Handover, LeaderRef, QueueAssignment};
 use leveret_engine::{OpIndex, QueueId, Timestamp};
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ pub const ISR_LAG_MS: u64 = 2_000;
 
 /// What was found on disk of a copy.
 #[derive(Clone, Debug, Default)]
-pub struct Recovered {
+pub struct RecoveredReplica {
     /// Its life; that of a copy that was never here is in the record of its queue.
     pub rid: ReplicaId,
     /// The history it belongs to.
@@ -30,7 +31,7 @@ pub struct Recovered {
     /// The last entry that went into its checkpoint.
     pub base: Position,
     /// The publishes of each session up to there, as [`Numbers::written`](super::Numbers::written) has them.
-    pub sessions: Vec<(SessionId, u64)>,
+    pub sessions: Vec<(ProducerId, u64)>,
     /// The copy has nothing of what ops up to here have done; 0 is a whole copy.
     pub lacks_upto: OpIndex,
     /// The entries after the base.
@@ -40,7 +41,7 @@ pub struct Recovered {
 /// This copy does not lead: the op has to go to the one that does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this copy does not lead its queue")]
-pub struct NotLeading;
+pub struct NotLeader;
 
 /// One copy of one queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -51,15 +52,15 @@ pub struct Replica {
     pub(super) rid: ReplicaId,
     pub(super) lineage: u32,
     pub(super) log: OpLog,
-    pub(super) sessions: Sessions,
+    pub(super) producers: ProducerTable,
     pub(super) commit: OpIndex,
     pub(super) lacks_upto: OpIndex,
     /// The highest epoch that was heard of: nothing below it is accepted (rule R5).
     pub(super) promised: Epoch,
     /// What is agreed on of the queue, as far as it is known here. Rule R1: a copy does nothing before it knows.
-    pub(super) known: Option<Arc<QueueRecord>>,
+    pub(super) assignment: Option<Arc<QueueAssignment>>,
     /// From when on those who led before the present epoch deliver no more (rule R14).
-    settled_at: Timestamp,
+    deliver_from: Timestamp,
     pub(super) role: Role,
 }
 
@@ -67,7 +68,7 @@ pub struct Replica {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Role {
     Leader(Leader),
-    Mirror(Mirror),
+    Follower(Follower),
 }
 
 impl Replica {
@@ -77,9 +78,9 @@ impl Replica {
         queue: QueueId,
         node: NodeId,
         incarnation: Incarnation,
-        recovered: Recovered,
+        recovered: RecoveredReplica,
     ) -> Self {
-        let Recovered { rid, lineage, base, sessions, lacks_upto, entries } = recovered;
+        let RecoveredReplica { rid, lineage, base, sessions, lacks_upto, entries } = recovered;
         let log = OpLog::recovered(base, entries);
         Self {
             queue,
@@ -89,18 +90,18 @@ impl Replica {
             lineage,
             promised: log.end().epoch,
             log,
-            sessions: Sessions::restored(&sessions),
+            producers: ProducerTable::restored(&sessions),
             commit: base.index,
             lacks_upto,
-            known: None,
-            settled_at: Timestamp(0),
-            role: Role::Mirror(Mirror::default()),
+            assignment: None,
+            deliver_from: Timestamp(0),
+            role: Role::Follower(Follower::default()),
         }
     }
 
     /// The same with tickets behind one that an earlier copy of the queue may have had: the disk may still tell of its writes.
     #[must_use]
-    pub fn writing_after(mut self, ticket: Ticket) -> Self {
+    pub fn with_tickets_after(mut self, ticket: WriteTicket) -> Self {
         self.log.skip_tickets(ticket);
         self
     }
@@ -119,19 +120,19 @@ impl Replica {
 
     /// The epoch in which it leads, if it does.
     #[must_use]
-    pub fn leads(&self) -> Option<Epoch> {
+    pub fn leader_epoch(&self) -> Option<Epoch> {
         if let Role::Leader(leader) = &self.role { Some(leader.epoch) } else { None }
     }
 
     /// From when on those who led before the present epoch deliver no more, by this node's clock (rule R14).
     #[must_use]
-    pub fn settled_at(&self) -> Timestamp {
-        self.settled_at
+    pub fn deliver_from(&self) -> Timestamp {
+        self.deliver_from
     }
 
     /// The life of this copy.
     #[must_use]
-    pub fn rid(&self) -> ReplicaId {
+    pub fn replica_id(&self) -> ReplicaId {
         self.rid
     }
 
@@ -149,26 +150,26 @@ impl Replica {
 
     /// The committed publishes of each session, as a checkpoint has them ([`Numbers::written`](super::Numbers::written)).
     #[must_use]
-    pub fn sessions(&self) -> Vec<(SessionId, u64)> {
-        self.sessions.written()
+    pub fn producer_positions(&self) -> Vec<(ProducerId, u64)> {
+        self.producers.flatten()
     }
 
     /// What the log has of a session. Of a leader.
     #[must_use]
-    pub fn known_of(&self, session: SessionId) -> Known {
-        self.sessions.known(session)
+    pub fn producer_state(&self, session: ProducerId) -> ProducerState {
+        self.producers.state(session)
     }
 
     /// The sessions that have published and have not ended.
-    pub fn open_sessions(&self) -> impl Iterator<Item = SessionId> + '_ {
-        self.sessions.all()
+    pub fn open_producers(&self) -> impl Iterator<Item = ProducerId> + '_ {
+        self.producers.all()
     }
 
     /// Takes what is agreed on of the queue. `registered` is the start of this node that is agreed on: rule R1, a process
     /// that is not the registered one acts on nothing.
-    pub fn learn(
+    pub fn apply_assignment(
         &mut self,
-        record: &Arc<QueueRecord>,
+        record: &Arc<QueueAssignment>,
         registered: Incarnation,
         now: Timestamp,
         fx: &mut Effects,
@@ -176,34 +177,34 @@ impl Replica {
         let unregistered = registered != self.incarnation
             && !Bug::ActsUnregistered.is_planted()
             && !Bug::LeadsAfterRestart.is_planted();
-        let older = self.known.as_ref().is_some_and(|known| known.cfg > record.cfg);
+        let older = self.assignment.as_ref().is_some_and(|assignment| assignment.cfg > record.cfg);
         let Some(mine) = record.replica(self.node).filter(|_| !unregistered && !older) else {
             return;
         };
         if mine.rid != self.rid {
-            self.begin_again(mine.rid, record.lineage, fx);
+            self.reset(mine.rid, record.lineage, fx);
         }
         self.lineage = record.lineage;
         if mine.is_in_sync() && !self.is_ahead_of(record) {
             self.lacks_upto = OpIndex(0);
         }
-        if self.leads().is_some_and(|epoch| epoch < record.epoch) {
+        if self.leader_epoch().is_some_and(|epoch| epoch < record.epoch) {
             self.step_down(fx);
         }
-        if self.leads().is_none() && self.promised < record.epoch {
+        if self.leader_epoch().is_none() && self.promised < record.epoch {
             // Rule R5: the agreed state fences as much as a leader's message does.
             if !Bug::ActsUnregistered.is_planted() {
                 self.promise(record.epoch, fx);
             }
         }
-        self.note_epoch(record, now);
-        let before = self.known.replace(record.clone());
+        self.update_deliver_from(record, now);
+        let before = self.assignment.replace(record.clone());
         let me = LeaderRef { node: self.node, incarnation: self.incarnation };
         let elected = record.leader == Some(me) && self.promised <= record.epoch;
-        if elected && self.leads() != Some(record.epoch) {
-            self.lead(record, now, fx);
-        } else if self.leads().is_some() && before.as_ref() != Some(record) {
-            self.follow_record(record, now, fx);
+        if elected && self.leader_epoch() != Some(record.epoch) {
+            self.become_leader(record, now, fx);
+        } else if self.leader_epoch().is_some() && before.as_ref() != Some(record) {
+            self.on_assignment_change(record, now, fx);
         } else if let Some(leader) = record.leader.filter(|leader| leader.node != self.node)
             && before.is_none()
             && self.log.end() == Position::default()
@@ -214,70 +215,70 @@ impl Replica {
     }
 
     /// Whether a leader has acted on a later record than this one: its word may come long before that of the agreement.
-    fn is_ahead_of(&self, record: &QueueRecord) -> bool {
+    fn is_ahead_of(&self, record: &QueueAssignment) -> bool {
         record.epoch < self.promised
-            || matches!(&self.role, Role::Mirror(mirror) if record.cfg <= mirror.copied_by)
+            || matches!(&self.role, Role::Follower(follower) if record.cfg <= follower.snapshot_config)
     }
 
     /// Notes for how long earlier leaders may deliver, if somebody else leads now.
-    fn note_epoch(&mut self, record: &QueueRecord, now: Timestamp) {
-        let before = self.known.as_ref().map(|known| known.epoch);
+    fn update_deliver_from(&mut self, record: &QueueAssignment, now: Timestamp) {
+        let before = self.assignment.as_ref().map(|assignment| assignment.epoch);
         if before == Some(record.epoch) {
             return;
         }
         let follows = before.map(Epoch::next) == Some(record.epoch);
-        self.settled_at = match record.handover {
+        self.deliver_from = match record.handover {
             Handover::Settled => now,
             // As long as the last one had to wait.
-            Handover::EarlierMayRun if follows => self.settled_at,
+            Handover::EarlierMayRun if follows => self.deliver_from,
             Handover::EarlierMayRun | Handover::LeaseMayRun => now.plus(LEASE_OVER_MS),
         };
     }
 
     /// Everything up to this write is on the platter.
-    pub fn written(&mut self, upto: Ticket, now: Timestamp, fx: &mut Effects) {
+    pub fn on_durable(&mut self, upto: WriteTicket, now: Timestamp, fx: &mut Effects) {
         let before = self.log.durable();
-        self.log.written(upto);
+        self.log.mark_durable(upto);
         match &self.role {
-            Role::Leader(_) => self.leader_written(now, fx),
-            Role::Mirror(_) if self.log.durable() > before => self.ack(fx),
-            Role::Mirror(_) => {}
+            Role::Leader(_) => self.on_leader_durable(now, fx),
+            Role::Follower(_) if self.log.durable() > before => self.ack(fx),
+            Role::Follower(_) => {}
         }
     }
 
     /// Takes a message of another copy. One that is stale, or for another life of this copy, changes nothing.
-    pub fn receive(&mut self, message: Message, now: Timestamp, fx: &mut Effects) {
+    pub fn receive(&mut self, message: ReplicaMessage, now: Timestamp, fx: &mut Effects) {
         match message {
-            Message::Append(append) => self.on_append(append, fx),
-            Message::Part(part) => self.on_part(part, fx),
-            Message::Ack(ack) => self.on_ack(&ack, now, fx),
-            Message::Conflict(conflict) => self.on_conflict(&conflict, now, fx),
-            Message::PartAck(ack) => self.on_part_ack(&ack, now, fx),
-            Message::Stale(stale) => self.on_stale(&stale, fx),
+            ReplicaMessage::Append(append) => self.on_append(append, fx),
+            ReplicaMessage::Part(part) => self.on_snapshot_part(part, fx),
+            ReplicaMessage::Ack(ack) => self.on_ack(&ack, now, fx),
+            ReplicaMessage::Conflict(conflict) => self.on_conflict(&conflict, now, fx),
+            ReplicaMessage::PartAck(ack) => self.on_snapshot_ack(&ack, now, fx),
+            ReplicaMessage::Stale(stale) => self.on_stale(&stale, fx),
         }
     }
 
     /// Lets entries go that are committed and stored elsewhere; not those that have to follow a copy under way, unless the
     /// log has more than `bytes_max` by then: that copy is followed by another one of what it lacks. Answers with what is
     /// left.
-    pub fn retire(&mut self, upto: OpIndex, bytes_max: usize) -> OpIndex {
+    pub fn compact(&mut self, upto: OpIndex, bytes_max: usize) -> OpIndex {
         let mut upto = upto.min(self.commit);
         if let Role::Leader(leader) = &self.role
             && self.log.byte_len() <= bytes_max
         {
             // Where some of them are gone already, the others are of no use.
-            let followed = leader.copied_at().filter(|at| *at >= self.log.base().index);
+            let followed = leader.snapshot_index().filter(|at| *at >= self.log.base().index);
             upto = followed.fold(upto, OpIndex::min);
         }
         if upto > self.log.base().index {
-            self.log.retire(upto);
+            self.log.compact(upto);
         }
         self.log.base().index
     }
 
     /// Somebody knows of a later epoch.
-    fn on_stale(&mut self, stale: &Stale, fx: &mut Effects) {
-        if self.leads().is_some_and(|epoch| epoch < stale.promised) {
+    fn on_stale(&mut self, stale: &StaleEpoch, fx: &mut Effects) {
+        if self.leader_epoch().is_some_and(|epoch| epoch < stale.promised) {
             self.promise(stale.promised, fx);
         }
     }
@@ -286,45 +287,45 @@ impl Replica {
     pub(super) fn promise(&mut self, epoch: Epoch, fx: &mut Effects) {
         self.step_down(fx);
         self.promised = epoch;
-        self.role = Role::Mirror(Mirror::default());
+        self.role = Role::Follower(Follower::default());
     }
 
     fn step_down(&mut self, fx: &mut Effects) {
-        if self.leads().is_some() {
-            self.role = Role::Mirror(Mirror::default());
-            self.sessions.forget_uncommitted();
-            fx.happened.push(Happened::Deposed);
+        if self.leader_epoch().is_some() {
+            self.role = Role::Follower(Follower::default());
+            self.producers.forget_uncommitted();
+            fx.happened.push(ReplicaEvent::Deposed);
         }
     }
 
     /// The copy has a new life: what it held is not a part of it.
-    fn begin_again(&mut self, rid: ReplicaId, lineage: u32, fx: &mut Effects) {
+    fn reset(&mut self, rid: ReplicaId, lineage: u32, fx: &mut Effects) {
         self.step_down(fx);
         if lineage > self.lineage && self.rid != ReplicaId::default() {
             // Rule R13: set aside, so that an operator may look at it.
-            fx.happened.push(Happened::Quarantined { rid: self.rid });
+            fx.happened.push(ReplicaEvent::Quarantined { rid: self.rid });
         }
         self.rid = rid;
         if self.log.end() != Position::default() {
             self.log.reset(Position::default());
-            self.write(WriteWhat::Replace { base: Position::default() }, fx);
+            self.write(WriteKind::Replace { base: Position::default() }, fx);
         }
-        self.sessions = Sessions::default();
+        self.producers = ProducerTable::default();
         self.commit = OpIndex(0);
         self.lacks_upto = OpIndex(0);
-        self.role = Role::Mirror(Mirror::default());
+        self.role = Role::Follower(Follower::default());
     }
 
-    pub(super) fn write(&mut self, what: WriteWhat, fx: &mut Effects) {
+    pub(super) fn write(&mut self, what: WriteKind, fx: &mut Effects) {
         let ticket = self.log.begin_write();
         fx.writes.push(Write { ticket, what });
     }
 
     /// Says how far this mirror is. Rule R7: on disk is only what the disk has said so of.
     pub(super) fn ack(&self, fx: &mut Effects) {
-        let Role::Mirror(mirror) = &self.role else { return };
-        if let Some(leader) = mirror.leader.filter(|_| mirror.matched > OpIndex(0)) {
-            self.ack_to(leader, mirror.matched, fx);
+        let Role::Follower(follower) = &self.role else { return };
+        if let Some(leader) = follower.leader.filter(|_| follower.matched > OpIndex(0)) {
+            self.ack_to(leader, follower.matched, fx);
         }
     }
 
@@ -342,6 +343,6 @@ impl Replica {
             lacks_upto: self.lacks_upto,
             commit: self.commit,
         };
-        fx.sends.push((leader, Message::Ack(ack)));
+        fx.sends.push((leader, ReplicaMessage::Ack(ack)));
     }
 }

@@ -11,12 +11,13 @@
 
 mod producers;
 
+pub use crate::renamed::stored::*;
 pub use producers::Producers;
 
-use super::ids::{Position, ReplicaId, SessionId};
 use super::log::{Entry, Payload};
-use super::replica::Recovered;
-use super::shared_bytes;
+use super::replica::RecoveredReplica;
+use crate::ids::{Position, ProducerId, ReplicaId};
+use crate::shared_bytes;
 use leveret_engine::OpIndex;
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,7 @@ use std::sync::Arc;
 
 /// Which life of a copy something belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Life {
+pub struct ReplicaIdentity {
     /// The copy.
     pub rid: ReplicaId,
     /// The history it belongs to.
@@ -36,16 +37,16 @@ pub struct Life {
 
 /// What a group commit keeps of one copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kept {
+pub enum LogWrite {
     /// The queue is a copy from here on. What it did before, up to `base`, stands in ops of its own.
     Begins {
         /// The copy.
-        life: Life,
+        life: ReplicaIdentity,
         /// The last op before.
         base: Position,
     },
     /// Something of its life has changed.
-    Life(Life),
+    Life(ReplicaIdentity),
     /// Entries that follow one another.
     Append {
         /// The index of the first.
@@ -64,20 +65,20 @@ pub enum Kept {
 
 /// What stands before the queue's state in the checkpoint of a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct CheckpointHead {
     /// The copy.
-    pub life: Life,
+    pub life: ReplicaIdentity,
     /// Where the log goes on.
     pub base: Position,
     /// The committed publishes of each session, as [`Numbers::written`](super::Numbers::written) has them.
-    pub sessions: Vec<(SessionId, u64)>,
+    pub sessions: Vec<(ProducerId, u64)>,
 }
 
 /// What one part of a copy on its way to a mirror holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PartState {
+pub enum SnapshotPayload {
     /// A chunk of messages.
-    Chunk(PartChunk),
+    Chunk(SnapshotChunk),
     /// A chunk that is gone meanwhile: nothing that was in it is to be told.
     Gone,
     /// The queue's state, with the last part.
@@ -88,7 +89,7 @@ pub enum PartState {
 
 /// A chunk of messages, as the leader's store has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartChunk {
+pub struct SnapshotChunk {
     /// The priority level.
     pub priority: u8,
     /// The position of its first message.
@@ -113,17 +114,17 @@ pub struct PartChunk {
 /// Bytes that are none of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the replica data is corrupt or has an unknown format")]
-pub struct Unreadable;
+pub struct ReplicaDecodeError;
 
 /// Ops of so many bytes are told by [`write_kept`]: smaller ones are not worth it.
 const LARGE_OP: usize = 4096;
 
 /// Appends the bytes of what a group commit keeps of one copy. Says where there the large ops are, and of which entries.
-pub fn write_kept(kept: &[Kept], out: &mut Vec<u8>) -> Vec<(Position, Range<usize>)> {
+pub fn encode_writes(kept: &[LogWrite], out: &mut Vec<u8>) -> Vec<(Position, Range<usize>)> {
     // Only a value that does not know its length fails, and this is none.
-    let runs = postcard::serialize_with_flavor(kept, Noting { out, runs: Vec::new() });
+    let runs = postcard::serialize_with_flavor(kept, SpanRecorder { out, runs: Vec::new() });
     let entries = kept.iter().flat_map(|kept| match kept {
-        Kept::Append { first, entries } => (first.0..).zip(entries.as_slice()),
+        LogWrite::Append { first, entries } => (first.0..).zip(entries.as_slice()),
         _ => (0..).zip(&[][..]),
     });
     let large = entries.filter_map(|(index, entry)| match &entry.payload {
@@ -136,12 +137,12 @@ pub fn write_kept(kept: &[Kept], out: &mut Vec<u8>) -> Vec<(Position, Range<usiz
 }
 
 /// Notes where long runs of bytes come to lie. Of what is kept only ops are any.
-struct Noting<'a> {
+struct SpanRecorder<'a> {
     out: &'a mut Vec<u8>,
     runs: Vec<Range<usize>>,
 }
 
-impl Flavor for Noting<'_> {
+impl Flavor for SpanRecorder<'_> {
     type Output = Vec<Range<usize>>;
 
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
@@ -167,14 +168,14 @@ impl Flavor for Noting<'_> {
 ///
 /// # Errors
 /// [`Unreadable`].
-pub fn read_kept(bytes: &[u8]) -> Result<Vec<Kept>, Unreadable> {
+pub fn decode_writes(bytes: &[u8]) -> Result<Vec<LogWrite>, ReplicaDecodeError> {
     match postcard::take_from_bytes(bytes) {
         Ok((kept, [])) => Ok(kept),
-        _ => Err(Unreadable),
+        _ => Err(ReplicaDecodeError),
     }
 }
 
-impl Head {
+impl CheckpointHead {
     /// Appends its bytes.
     pub fn write(&self, out: &mut Vec<u8>) {
         write(self, out);
@@ -184,12 +185,12 @@ impl Head {
     ///
     /// # Errors
     /// [`Unreadable`].
-    pub fn read(bytes: &[u8]) -> Result<(Self, &[u8]), Unreadable> {
-        postcard::take_from_bytes(bytes).map_err(|_| Unreadable)
+    pub fn read(bytes: &[u8]) -> Result<(Self, &[u8]), ReplicaDecodeError> {
+        postcard::take_from_bytes(bytes).map_err(|_| ReplicaDecodeError)
     }
 }
 
-impl PartState {
+impl SnapshotPayload {
     /// Its bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Arc<[u8]> {
@@ -202,10 +203,10 @@ impl PartState {
     ///
     /// # Errors
     /// [`Unreadable`].
-    pub fn read(bytes: &[u8]) -> Result<Self, Unreadable> {
+    pub fn read(bytes: &[u8]) -> Result<Self, ReplicaDecodeError> {
         match postcard::take_from_bytes(bytes) {
             Ok((state, [])) => Ok(state),
-            _ => Err(Unreadable),
+            _ => Err(ReplicaDecodeError),
         }
     }
 }
@@ -219,35 +220,35 @@ fn write<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
 
 /// A copy as a start finds it: first its checkpoint, then what the group commits keep, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FoundCopy {
-    head: Head,
+pub struct ReplicaRecovery {
+    head: CheckpointHead,
     entries: Vec<Entry>,
 }
 
-impl FoundCopy {
+impl ReplicaRecovery {
     /// A copy of which there is a checkpoint.
     #[must_use]
-    pub fn with_head(head: Head) -> Self {
+    pub fn with_head(head: CheckpointHead) -> Self {
         Self { head, entries: Vec::new() }
     }
 
     /// A copy that begins in a group commit.
     #[must_use]
-    pub fn beginning(life: Life, base: Position) -> Self {
-        Self::with_head(Head { life, base, sessions: Vec::new() })
+    pub fn starting_at(life: ReplicaIdentity, base: Position) -> Self {
+        Self::with_head(CheckpointHead { life, base, sessions: Vec::new() })
     }
 
     /// Takes in what is kept of it; not [`Kept::Ends`].
-    pub fn take(&mut self, kept: Kept) {
+    pub fn replay(&mut self, kept: LogWrite) {
         match kept {
-            Kept::Begins { life, base } if base.index > self.head.base.index => {
-                *self = Self::beginning(life, base);
+            LogWrite::Begins { life, base } if base.index > self.head.base.index => {
+                *self = Self::starting_at(life, base);
             }
             // The checkpoint is of a later time.
-            Kept::Begins { .. } | Kept::Ends => {}
-            Kept::Life(life) => self.head.life = life,
-            Kept::Append { first, entries } => self.append(first, entries),
-            Kept::Truncate { first } => {
+            LogWrite::Begins { .. } | LogWrite::Ends => {}
+            LogWrite::Life(life) => self.head.life = life,
+            LogWrite::Append { first, entries } => self.append(first, entries),
+            LogWrite::Truncate { first } => {
                 let keep = first.0.saturating_sub(self.head.base.index.0 + 1);
                 self.entries.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
             }
@@ -279,74 +280,74 @@ impl FoundCopy {
 
     /// The life it has.
     #[must_use]
-    pub fn life(&self) -> Life {
+    pub fn identity(&self) -> ReplicaIdentity {
         self.head.life
     }
 
     /// What a [`Replica`](super::Replica) begins with.
     #[must_use]
-    pub fn recovered(self) -> Recovered {
-        let Head { life, base, sessions } = self.head;
-        let Life { rid, lineage, lacks_upto } = life;
-        Recovered { rid, lineage, base, sessions, lacks_upto, entries: self.entries }
+    pub fn finish(self) -> RecoveredReplica {
+        let CheckpointHead { life, base, sessions } = self.head;
+        let ReplicaIdentity { rid, lineage, lacks_upto } = life;
+        RecoveredReplica { rid, lineage, base, sessions, lacks_upto, entries: self.entries }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::ids::Epoch;
     use super::super::log::OpBytes;
     use super::*;
+    use crate::ids::Epoch;
 
     fn at(epoch: u64, index: u64) -> Position {
         Position { epoch: Epoch(epoch), index: OpIndex(index) }
     }
 
-    fn append(epoch: u64, first: u64, n: usize) -> Kept {
+    fn append(epoch: u64, first: u64, n: usize) -> LogWrite {
         let entry = Entry { epoch: Epoch(epoch), payload: Payload::EpochStart };
-        Kept::Append { first: OpIndex(first), entries: vec![entry; n] }
+        LogWrite::Append { first: OpIndex(first), entries: vec![entry; n] }
     }
 
-    fn epochs(copy: &FoundCopy) -> Vec<(u64, u64)> {
+    fn epochs(copy: &ReplicaRecovery) -> Vec<(u64, u64)> {
         copy.entries().map(|(index, entry)| (index.0, entry.epoch.0)).collect()
     }
 
     #[test]
     fn what_was_cut_off_does_not_come_back() {
-        let mut copy = FoundCopy::beginning(Life::default(), at(0, 4));
-        for kept in [append(1, 5, 3), Kept::Truncate { first: OpIndex(6) }, append(2, 6, 1)] {
-            copy.take(kept);
+        let mut copy = ReplicaRecovery::starting_at(ReplicaIdentity::default(), at(0, 4));
+        for kept in [append(1, 5, 3), LogWrite::Truncate { first: OpIndex(6) }, append(2, 6, 1)] {
+            copy.replay(kept);
         }
         assert_eq!(epochs(&copy), [(5, 1), (6, 2)]);
     }
 
     #[test]
     fn the_tail_of_a_log_that_was_replaced_is_left_out() {
-        let mut copy = FoundCopy::beginning(Life::default(), at(2, 6));
-        copy.take(append(1, 9, 2));
+        let mut copy = ReplicaRecovery::starting_at(ReplicaIdentity::default(), at(2, 6));
+        copy.replay(append(1, 9, 2));
         assert_eq!(epochs(&copy), []);
     }
 
     #[test]
     fn of_a_log_only_what_is_behind_the_checkpoint_counts() {
-        let head = Head { base: at(2, 6), ..Head::default() };
-        let mut copy = FoundCopy::with_head(head);
-        let life = Life { rid: ReplicaId(9), ..Life::default() };
+        let head = CheckpointHead { base: at(2, 6), ..CheckpointHead::default() };
+        let mut copy = ReplicaRecovery::with_head(head);
+        let life = ReplicaIdentity { rid: ReplicaId(9), ..ReplicaIdentity::default() };
         let kept = [
-            Kept::Begins { life, base: at(0, 4) },
+            LogWrite::Begins { life, base: at(0, 4) },
             append(1, 5, 3),
-            Kept::Truncate { first: OpIndex(6) },
+            LogWrite::Truncate { first: OpIndex(6) },
             append(2, 6, 2),
             append(2, 8, 1),
         ];
         let mut bytes = vec![7];
-        write_kept(&kept, &mut bytes);
-        for kept in read_kept(&bytes[1..]).unwrap() {
-            copy.take(kept);
+        encode_writes(&kept, &mut bytes);
+        for kept in decode_writes(&bytes[1..]).unwrap() {
+            copy.replay(kept);
         }
         assert_eq!(epochs(&copy), [(7, 2), (8, 2)]);
-        assert_eq!(copy.life(), Life::default());
-        assert_eq!(read_kept(&bytes), Err(Unreadable));
+        assert_eq!(copy.identity(), ReplicaIdentity::default());
+        assert_eq!(decode_writes(&bytes), Err(ReplicaDecodeError));
     }
 
     #[test]
@@ -357,10 +358,10 @@ mod tests {
         };
         let (small, large) = (entry(2, vec![1; 100]), entry(3, vec![2; LARGE_OP]));
         let entries = vec![small, large, entry(3, vec![3; 2 * LARGE_OP])];
-        let kept = [Kept::Append { first: OpIndex(7), entries }, Kept::Ends];
+        let kept = [LogWrite::Append { first: OpIndex(7), entries }, LogWrite::Ends];
         let mut bytes = vec![9; 5];
-        let told = write_kept(&kept, &mut bytes);
-        assert_eq!(read_kept(&bytes[5..]).unwrap(), kept);
+        let told = encode_writes(&kept, &mut bytes);
+        assert_eq!(decode_writes(&bytes[5..]).unwrap(), kept);
         let positions = told.iter().map(|(position, _)| *position);
         assert_eq!(positions.collect::<Vec<_>>(), [at(3, 8), at(3, 9)]);
         let ops = told.into_iter().map(|(_, op)| bytes[op].to_vec());

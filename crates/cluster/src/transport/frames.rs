@@ -9,19 +9,19 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, timeout};
 
-use super::calls::{DEAD_AFTER, LOOK_EVERY};
-use super::greet::Greeted;
+use super::calls::{LINK_TIMEOUT, PROBE_INTERVAL};
+use super::handshake::Connection;
 use super::stream::{StreamError, write};
-use super::{Frames, Transport};
-use crate::replication::wire::{Frame, PAYLOAD_BYTES_MAX};
-use crate::replication::{Incarnation, NodeId};
+use super::{FrameHandler, Transport};
+use crate::ids::{Incarnation, NodeId};
+use crate::wire::{Frame, PAYLOAD_BYTES_MAX};
 
 /// Encoded bytes for one node beyond which no more frames are taken for it until they are written. A node that stops reading
 /// is disconnected after [`DEAD_AFTER`].
 const OUTBOX_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes that the buffer of a connection keeps when it is empty.
-const KEPT_BYTES: usize = 1 << 20;
+const IDLE_BUFFER_BYTES: usize = 1 << 20;
 
 /// Bytes of which a connection has to take some within [`DEAD_AFTER`]; a slow network may need longer for all that waits.
 const PIECE_BYTES: usize = 1 << 20;
@@ -40,7 +40,7 @@ struct Inner {
     /// Whether a frame could not be encoded.
     broken: bool,
     /// The task that waits for room.
-    filler: Option<Waker>,
+    sender_waker: Option<Waker>,
     /// The protocol version of the connection.
     version: u16,
 }
@@ -54,7 +54,7 @@ impl Outbox {
     /// It is not any more; what waits is dropped.
     pub(super) fn close(&self) {
         let before = std::mem::take(&mut *self.inner.lock());
-        before.filler.into_iter().for_each(Waker::wake);
+        before.sender_waker.into_iter().for_each(Waker::wake);
     }
 
     /// Whether it takes no more frames now; `waker` is woken when it does.
@@ -62,7 +62,7 @@ impl Outbox {
         let mut inner = self.inner.lock();
         let is_full = inner.bytes.len() >= OUTBOX_BYTES_MAX;
         if is_full {
-            inner.filler = Some(waker.clone());
+            inner.sender_waker = Some(waker.clone());
         }
         is_full
     }
@@ -86,17 +86,17 @@ impl Outbox {
     fn take(&self, mut empty: Vec<u8>) -> Result<Vec<u8>, StreamError> {
         let mut inner = self.inner.lock();
         if inner.broken {
-            return Err(StreamError::Silent);
+            return Err(StreamError::TimedOut);
         }
         empty.clear();
-        empty.shrink_to(KEPT_BYTES);
-        inner.filler.take().into_iter().for_each(Waker::wake);
+        empty.shrink_to(IDLE_BUFFER_BYTES);
+        inner.sender_waker.take().into_iter().for_each(Waker::wake);
         Ok(std::mem::replace(&mut inner.bytes, empty))
     }
 }
 
 /// Puts what is to be sent where it waits for its connection.
-pub(super) async fn distribute(transport: Weak<Transport>, frames: Arc<dyn Frames>) {
+pub(super) async fn distribute(transport: Weak<Transport>, frames: Arc<dyn FrameHandler>) {
     loop {
         let taken = poll_fn(|context| {
             let full = transport.upgrade().map(|it| full_outboxes(&it, context.waker()));
@@ -126,10 +126,10 @@ fn full_outboxes(transport: &Transport, waker: &Waker) -> Vec<NodeId> {
 }
 
 /// Sends what waits until the connection ends, or the other side no longer says that it is there.
-pub(super) async fn send(connection: Greeted, outbox: &Outbox) -> StreamError {
+pub(super) async fn send(connection: Connection, outbox: &Outbox) -> StreamError {
     let version = connection.version();
-    let Greeted { mut reader, mut writer, .. } = connection;
-    let mut look = tokio::time::interval(LOOK_EVERY);
+    let Connection { mut reader, mut writer, .. } = connection;
+    let mut look = tokio::time::interval(PROBE_INTERVAL);
     // After a long write the other side is given time to answer.
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut asked, mut heard) = (0_u64, 0);
@@ -152,16 +152,16 @@ pub(super) async fn send(connection: Greeted, outbox: &Outbox) -> StreamError {
                 Err(error) => return error,
             },
             _ = look.tick() => {
-                if LOOK_EVERY * u32::try_from(asked - heard).unwrap_or(u32::MAX) > DEAD_AFTER {
-                    return StreamError::Silent;
+                if PROBE_INTERVAL * u32::try_from(asked - heard).unwrap_or(u32::MAX) > LINK_TIMEOUT {
+                    return StreamError::TimedOut;
                 }
                 asked += 1;
                 let incarnation = Incarnation::default();
                 let alive = Frame::Heartbeat { number: asked, incarnation, durable };
-                match timeout(DEAD_AFTER, write(&mut writer, version, &alive, 0)).await {
+                match timeout(LINK_TIMEOUT, write(&mut writer, version, &alive, 0)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => return error,
-                    Err(_) => return StreamError::Silent,
+                    Err(_) => return StreamError::TimedOut,
                 }
             }
         }
@@ -174,24 +174,24 @@ async fn write_pieces<W: AsyncWrite + Unpin>(
     bytes: &[u8],
 ) -> Result<(), StreamError> {
     for piece in bytes.chunks(PIECE_BYTES) {
-        let written = timeout(DEAD_AFTER, async {
+        let written = timeout(LINK_TIMEOUT, async {
             writer.write_all(piece).await?;
             writer.flush().await
         });
-        written.await.map_err(|_| StreamError::Silent)??;
+        written.await.map_err(|_| StreamError::TimedOut)??;
     }
     Ok(())
 }
 
 /// Takes what comes over a connection until it ends.
 pub(super) async fn receive(
-    connection: Greeted,
+    connection: Connection,
     from: NodeId,
-    frames: Arc<dyn Frames>,
+    frames: Arc<dyn FrameHandler>,
 ) -> StreamError {
     let version = connection.version();
-    let Greeted { mut reader, mut writer, .. } = connection;
-    let heard = Heard { from, frames: &*frames };
+    let Connection { mut reader, mut writer, .. } = connection;
+    let heard = ReceiveGuard { from, frames: &*frames };
     loop {
         match reader.next(PAYLOAD_BYTES_MAX).await {
             Ok((Frame::Heartbeat { number, .. }, _)) => {
@@ -207,12 +207,12 @@ pub(super) async fn receive(
 }
 
 /// That frames come from a node. It is silent when this is gone, also when the task is aborted.
-struct Heard<'a> {
+struct ReceiveGuard<'a> {
     from: NodeId,
-    frames: &'a dyn Frames,
+    frames: &'a dyn FrameHandler,
 }
 
-impl Drop for Heard<'_> {
+impl Drop for ReceiveGuard<'_> {
     fn drop(&mut self) {
         self.frames.silent(self.from);
     }
@@ -226,7 +226,7 @@ mod tests {
     use tokio::io::AsyncReadExt as _;
 
     use super::*;
-    use crate::replication::wire::VERSION;
+    use crate::wire::VERSION;
 
     #[test]
     fn a_full_outbox_keeps_its_frames_and_wakes_the_sender_when_it_has_room() {
@@ -254,7 +254,7 @@ mod tests {
         let slow = tokio::spawn(async move {
             let mut piece = vec![0; PIECE_BYTES];
             for _ in 0..PIECES {
-                tokio::time::sleep(DEAD_AFTER / 2).await;
+                tokio::time::sleep(LINK_TIMEOUT / 2).await;
                 far.read_exact(&mut piece).await.unwrap();
             }
             far
@@ -262,6 +262,6 @@ mod tests {
         write_pieces(&mut near, &bytes).await.unwrap();
         let _not_read = slow.await.unwrap();
         let written = write_pieces(&mut near, &bytes).await;
-        assert!(matches!(written, Err(StreamError::Silent)), "{written:?}");
+        assert!(matches!(written, Err(StreamError::TimedOut)), "{written:?}");
     }
 }

@@ -6,13 +6,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::Stream;
-use crate::replication::wire::{Frame, VERSION, WireError};
+use crate::wire::{Frame, VERSION, WireError};
 
 /// Bytes that are read at a time, at most.
 const READ_BYTES: usize = 64 << 10;
 
 /// Bytes that the buffer keeps when it is empty.
-const KEPT_BYTES: usize = 1 << 20;
+const IDLE_BUFFER_BYTES: usize = 1 << 20;
 
 /// One half of a connection.
 pub(super) type Reader = Box<dyn AsyncRead + Send + Unpin>;
@@ -45,7 +45,7 @@ pub(super) enum StreamError {
     #[error("it has closed the connection")]
     Closed,
     #[error("it does not answer")]
-    Silent,
+    TimedOut,
 }
 
 /// The reading end.
@@ -79,7 +79,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.buffer.drain(..self.done);
             self.done = 0;
             if self.buffer.is_empty() {
-                self.buffer.shrink_to(KEPT_BYTES);
+                self.buffer.shrink_to(IDLE_BUFFER_BYTES);
             }
             self.buffer.reserve(READ_BYTES);
             let n = (&mut self.socket).take(READ_BYTES as u64).read_buf(&mut self.buffer).await?;
@@ -91,7 +91,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 }
 
 /// Writes one frame of a greeting; these are the same in every protocol version.
-pub(super) async fn write_greeting<W: AsyncWrite + Unpin>(
+pub(super) async fn write_handshake<W: AsyncWrite + Unpin>(
     socket: &mut W,
     frame: &Frame,
     stream: u32,

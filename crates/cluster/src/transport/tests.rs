@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::replication::wire::CLOCK_SKEW_MAX_MS;
+use crate::wire::CLOCK_SKEW_MAX_MS;
 
 /// How long anything may take on a slow day.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const CLUSTER: ClusterId = ClusterId(7);
 const NOW: u64 = 1_000_000;
@@ -40,12 +40,12 @@ struct Echo;
 /// How far nodes have the log.
 const LOG: u64 = 70;
 
-impl Calls for Echo {
-    fn refuses(&self, theirs: &Hello) -> Option<Refused> {
+impl CallHandler for Echo {
+    fn refuses(&self, theirs: &Hello) -> Option<HandshakeRefusal> {
         let (name, node, has) = (theirs.name.clone(), theirs.node, theirs.log);
         match node {
-            NodeId(9) => Some(Refused::Unknown { name, node }),
-            NodeId(8) => Some(Refused::SetBack { name, node, has, had: LOG + 1 }),
+            NodeId(9) => Some(HandshakeRefusal::Unknown { name, node }),
+            NodeId(8) => Some(HandshakeRefusal::SetBack { name, node, has, had: LOG + 1 }),
             _ => None,
         }
     }
@@ -60,46 +60,46 @@ impl Calls for Echo {
 
 /// What a node is told, and what it has to send.
 struct Mailbox {
-    told: mpsc::Sender<Told>,
+    told: mpsc::Sender<Event>,
     to_send: Mutex<Vec<(NodeId, Frame)>>,
     waker: Mutex<Option<Waker>>,
 }
 
 #[derive(Debug, PartialEq)]
-enum Told {
+enum Event {
     Frame(NodeId, Frame),
     Up(NodeId, Incarnation),
     Down(NodeId),
     Silent(NodeId),
 }
 
-impl Frames for Mailbox {
+impl FrameHandler for Mailbox {
     fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
         *self.waker.lock() = Some(waker.clone());
         std::mem::take(&mut *self.to_send.lock())
     }
 
     fn frame(&self, from: NodeId, frame: Frame) {
-        self.told.try_send(Told::Frame(from, frame)).unwrap();
+        self.told.try_send(Event::Frame(from, frame)).unwrap();
     }
 
     fn up(&self, node: NodeId, incarnation: Incarnation) {
         // The test may be over.
-        let _ = self.told.try_send(Told::Up(node, incarnation));
+        let _ = self.told.try_send(Event::Up(node, incarnation));
     }
 
     fn silent(&self, node: NodeId) {
-        let _ = self.told.try_send(Told::Silent(node));
+        let _ = self.told.try_send(Event::Silent(node));
     }
 
     fn down(&self, node: NodeId) {
-        let _ = self.told.try_send(Told::Down(node));
+        let _ = self.told.try_send(Event::Down(node));
     }
 }
 
 impl Mailbox {
-    fn new() -> (Arc<Self>, mpsc::Receiver<Told>) {
-        let (tell, told) = mpsc::channel(TOLD_MAX);
+    fn new() -> (Arc<Self>, mpsc::Receiver<Event>) {
+        let (tell, told) = mpsc::channel(EVENTS_MAX);
         (Arc::new(Self { told: tell, to_send: Mutex::default(), waker: Mutex::default() }), told)
     }
 
@@ -112,13 +112,13 @@ impl Mailbox {
 }
 
 /// More than any test is told.
-const TOLD_MAX: usize = 1000;
+const EVENTS_MAX: usize = 1000;
 
 struct Node {
     transport: Arc<Transport>,
     address: String,
     frames: Arc<Mailbox>,
-    told: mpsc::Receiver<Told>,
+    told: mpsc::Receiver<Event>,
 }
 
 /// Not a heartbeat of the connection: agreement's bytes.
@@ -142,7 +142,7 @@ async fn listen(address: &str) -> TcpListener {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, free).await.expect("the address stays in use")
+    tokio::time::timeout(TIMEOUT, free).await.expect("the address stays in use")
 }
 
 async fn start_at(identity: Identity, address: &str) -> Node {
@@ -150,41 +150,41 @@ async fn start_at(identity: Identity, address: &str) -> Node {
     let listener = listen(address).await;
     let address = listener.local_addr().unwrap().to_string();
     transport.listen(listener);
-    transport.answer_with(Arc::new(Echo));
+    transport.set_call_handler(Arc::new(Echo));
     let (frames, told) = Mailbox::new();
     let node = transport.identity().node.0;
-    transport.exchange(Incarnation(10 * node), Arc::clone(&frames) as _);
+    transport.start_frames(Incarnation(10 * node), Arc::clone(&frames) as _);
     Node { transport, address, frames, told }
 }
 
 impl Node {
-    async fn told(&mut self) -> Told {
-        tokio::time::timeout(PATIENCE, self.told.recv()).await.expect("nothing is told").unwrap()
+    async fn told(&mut self) -> Event {
+        tokio::time::timeout(TIMEOUT, self.told.recv()).await.expect("nothing is told").unwrap()
     }
 
     /// Asks until there is an answer.
-    async fn asks(&self, to: u64, number: u64) -> Frame {
+    async fn requests(&self, to: u64, number: u64) -> Frame {
         let asked = async {
             loop {
                 let (incarnation, durable) = (Incarnation(1), 0);
                 let frame = Frame::Heartbeat { number, incarnation, durable };
-                match self.transport.call(NodeId(to), frame, PATIENCE).await {
+                match self.transport.call(NodeId(to), frame, TIMEOUT).await {
                     Ok(answer) => return answer,
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, asked).await.expect("no answer")
+        tokio::time::timeout(TIMEOUT, asked).await.expect("no answer")
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_ask_and_are_answered() {
     let (a, b) = (start(identity(1)).await, start(identity(2)).await);
-    a.transport.reach(NodeId(2), &b.address);
-    assert_eq!(a.asks(2, 5).await, Frame::Heard { number: 105 });
-    assert_eq!(a.asks(2, 6).await, Frame::Heard { number: 106 });
-    let nowhere = a.transport.call(NodeId(3), Frame::Heard { number: 1 }, PATIENCE).await;
+    a.transport.add_peer(NodeId(2), &b.address);
+    assert_eq!(a.requests(2, 5).await, Frame::Heard { number: 105 });
+    assert_eq!(a.requests(2, 6).await, Frame::Heard { number: 106 });
+    let nowhere = a.transport.call(NodeId(3), Frame::Heard { number: 1 }, TIMEOUT).await;
     assert_eq!(nowhere, Err(CallError::NoWay(NodeId(3))));
     assert_eq!(a.transport.connected(), [NodeId(2)]);
 }
@@ -192,23 +192,23 @@ async fn nodes_ask_and_are_answered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_come_in_order_after_a_node_is_up_and_it_is_down_when_the_other_ends() {
     let (mut a, mut b) = (start(identity(1)).await, start(identity(2)).await);
-    a.transport.reach(NodeId(2), &b.address);
-    assert_eq!(a.told().await, Told::Up(NodeId(2), Incarnation(20)));
+    a.transport.add_peer(NodeId(2), &b.address);
+    assert_eq!(a.told().await, Event::Up(NodeId(2), Incarnation(20)));
     for number in 0..100 {
         a.frames.send(2, number);
     }
     for number in 0..100 {
-        assert_eq!(b.told().await, Told::Frame(NodeId(1), beat(number)));
+        assert_eq!(b.told().await, Event::Frame(NodeId(1), beat(number)));
     }
-    b.transport.end();
+    b.transport.shutdown();
     drop(b.transport);
-    assert_eq!(a.told().await, Told::Down(NodeId(2)));
-    assert_eq!(b.told.recv().await, Some(Told::Silent(NodeId(1))));
+    assert_eq!(a.told().await, Event::Down(NodeId(2)));
+    assert_eq!(b.told.recv().await, Some(Event::Silent(NodeId(1))));
     // It comes again in its place.
     let mut again = start_at(identity(2), &b.address).await;
-    assert_eq!(a.told().await, Told::Up(NodeId(2), Incarnation(20)));
+    assert_eq!(a.told().await, Event::Up(NodeId(2), Incarnation(20)));
     a.frames.send(2, 7);
-    assert_eq!(again.told().await, Told::Frame(NodeId(1), beat(7)));
+    assert_eq!(again.told().await, Event::Frame(NodeId(1), beat(7)));
 }
 
 #[tokio::test]
@@ -217,12 +217,13 @@ async fn a_node_that_is_reached_just_as_frames_begin_gets_them_over_one_connecti
     for _ in 0..1_000 {
         let (transport, (frames, _)) = (Transport::new(identity(1)), Mailbox::new());
         std::thread::scope(|threads| {
-            threads
-                .spawn(|| (2..2 + NODES).for_each(|node| transport.reach(NodeId(node), "nowhere")));
+            threads.spawn(|| {
+                (2..2 + NODES).for_each(|node| transport.add_peer(NodeId(node), "nowhere"))
+            });
             while transport.peers.lock().is_empty() {
                 std::thread::yield_now();
             }
-            transport.exchange(Incarnation(1), Arc::clone(&frames) as _);
+            transport.start_frames(Incarnation(1), Arc::clone(&frames) as _);
         });
         // This test, the transport, who distributes them, and one sender for each node.
         assert_eq!(Arc::strong_count(&frames) as u64, 3 + NODES);
@@ -235,7 +236,8 @@ async fn refused(other: impl FnOnce(&mut Identity)) -> String {
     let mut identity = identity(3);
     other(&mut identity);
     let hello = identity.hello(Incarnation(1), LOG);
-    let called = greet::call(&identity, hello, Class::Calls, &a.address, |_| Ok(())).await;
+    let called =
+        handshake::connect(&identity, hello, ConnectionKind::Calls, &a.address, |_| Ok(())).await;
     called.err().expect("it is not refused").to_string()
 }
 
@@ -260,13 +262,14 @@ async fn who_belongs_to_no_cluster_may_ask_one_and_learns_which_it_is() {
     let stranger =
         Identity { cluster: ClusterId::default(), node: NodeId::default(), ..identity(0) };
     let frame = Frame::Heartbeat { number: 4, incarnation: Incarnation(0), durable: 0 };
-    let answered = ask_stranger(&stranger, &a.address, frame.clone()).await.unwrap();
+    let answered = call_as_non_member(&stranger, &a.address, frame.clone()).await.unwrap();
     assert_eq!(answered, (Frame::Heard { number: 4 }, CLUSTER));
     let alone = start(stranger.clone()).await;
-    let refused = ask_stranger(&stranger, &alone.address, frame).await.unwrap_err();
-    let no_cluster = |refused: &Refused| matches!(refused, Refused::NoCluster { .. });
+    let refused = call_as_non_member(&stranger, &alone.address, frame).await.unwrap_err();
+    let no_cluster =
+        |refused: &HandshakeRefusal| matches!(refused, HandshakeRefusal::NoCluster { .. });
     assert!(
-        matches!(&refused, GreetError::Refused { refused, .. } if no_cluster(refused)),
+        matches!(&refused, HandshakeError::Refused { refused, .. } if no_cluster(refused)),
         "{refused}"
     );
 }
@@ -274,17 +277,23 @@ async fn who_belongs_to_no_cluster_may_ask_one_and_learns_which_it_is() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_looks_for_another_node_disturbs_no_connection() {
     let (mut a, b) = (start(identity(1)).await, start(identity(2)).await);
-    a.transport.reach(NodeId(2), &b.address);
-    assert_eq!(a.told().await, Told::Up(NodeId(2), Incarnation(20)));
-    assert_eq!(a.asks(2, 5).await, Frame::Heard { number: 105 });
+    a.transport.add_peer(NodeId(2), &b.address);
+    assert_eq!(a.told().await, Event::Up(NodeId(2), Incarnation(20)));
+    assert_eq!(a.requests(2, 5).await, Frame::Heard { number: 105 });
     // Node 3 was there before, and node 1 does not know yet that it is gone.
     let hello = a.transport.hello();
-    let wanted = a.transport.wants(NodeId(3));
-    let called =
-        greet::call(a.transport.identity(), hello, Class::Frames, &b.address, wanted).await;
+    let check_peer = a.transport.peer_check(NodeId(3));
+    let called = handshake::connect(
+        a.transport.identity(),
+        hello,
+        ConnectionKind::Frames,
+        &b.address,
+        check_peer,
+    )
+    .await;
     let error = called.err().expect("another node is there").to_string();
     assert!(error.contains("node 2 is there, and not node 3"), "{error}");
     a.frames.send(2, 7);
-    assert_eq!(a.asks(2, 6).await, Frame::Heard { number: 106 });
+    assert_eq!(a.requests(2, 6).await, Frame::Heard { number: 106 });
     assert!(a.told.try_recv().is_err(), "the connection has ended");
 }

@@ -14,24 +14,23 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::answers::Answers;
+use super::handler::RequestHandler;
 use super::shared::Shared;
-use crate::consensus::agreed::Agreed;
-use crate::consensus::bytes::{Batch, Stamped};
-use crate::replication::wire::{Frame, LevelReport};
-use crate::replication::{
-    ClusterCommand, FeatureLevel, Incarnation, NodeId, NodeRecord, NodeState,
-};
+use crate::consensus::encoding::{Batch, StampedEntry};
+use crate::consensus::state::MetadataEntry;
+use crate::ids::{Incarnation, NodeId};
+use crate::metadata::{ClusterCommand, FeatureLevel, NodeInfo, NodeState};
 use crate::transport::{CallError, Transport};
+use crate::wire::{Frame, LevelReport};
 
 /// How often the Raft leader checks whether the level can rise.
-const CHECK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a member may take to report. A member that takes longer holds the level back until the next check.
-const REPORT_WITHIN: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long one attempt may block joins and registrations. It is abandoned then, and repeated at the next check.
-const RAISE_WITHIN: Duration = Duration::from_secs(5);
+const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a member keeps the cluster below the highest feature level of this build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,7 +80,7 @@ impl LocalLevel {
 
     /// Waits while the level is being raised, if `batch` adds or registers a node. Hold the guard until it is appended.
     pub(super) async fn admit(&self, batch: &Batch) -> Option<RwLockReadGuard<'_, ()>> {
-        if batch.has_arrival() { Some(self.gate.read().await) } else { None }
+        if batch.adds_or_registers_node() { Some(self.gate.read().await) } else { None }
     }
 }
 
@@ -107,7 +106,7 @@ impl Survey {
             let (transport, own) = (Arc::clone(transport), shared.level.report());
             asked.spawn(async move {
                 let is_own = id == transport.identity().node;
-                let report = if is_own { Ok(own) } else { ask(&transport, id).await };
+                let report = if is_own { Ok(own) } else { request(&transport, id).await };
                 (id, node.incarnation, blocker(&node, report))
             });
         }
@@ -124,8 +123,8 @@ impl Survey {
     }
 }
 
-async fn ask(transport: &Transport, node: NodeId) -> Result<LevelReport, LevelBlocker> {
-    match transport.call(node, Frame::LevelQuery, REPORT_WITHIN).await {
+async fn request(transport: &Transport, node: NodeId) -> Result<LevelReport, LevelBlocker> {
+    match transport.call(node, Frame::LevelQuery, REPORT_TIMEOUT).await {
         Ok(Frame::LevelReport(report)) => Ok(report),
         Err(CallError::OldProtocol(_)) => Err(LevelBlocker::OlderRelease),
         Ok(_) | Err(_) => Err(LevelBlocker::Unreachable),
@@ -133,7 +132,7 @@ async fn ask(transport: &Transport, node: NodeId) -> Result<LevelReport, LevelBl
 }
 
 /// A report counts only if it comes from the incarnation that the Raft state lists as up.
-fn blocker(node: &NodeRecord, report: Result<LevelReport, LevelBlocker>) -> Option<LevelBlocker> {
+fn blocker(node: &NodeInfo, report: Result<LevelReport, LevelBlocker>) -> Option<LevelBlocker> {
     let is_up = node.state == NodeState::Up;
     match report {
         Err(LevelBlocker::Unreachable) if !is_up => Some(LevelBlocker::NotUp),
@@ -147,7 +146,7 @@ fn blocker(node: &NodeRecord, report: Result<LevelReport, LevelBlocker>) -> Opti
 
 /// Runs on every member, and raises the level while that member is the Raft leader.
 pub(super) struct LevelRaiser {
-    answers: Answers,
+    handler: RequestHandler,
     transport: Arc<Transport>,
     /// The blockers that were logged last.
     logged: Vec<(NodeId, LevelBlocker)>,
@@ -156,13 +155,13 @@ pub(super) struct LevelRaiser {
 impl LevelRaiser {
     /// From now on this process reports as `incarnation`.
     pub(super) fn new(
-        answers: Answers,
+        handler: RequestHandler,
         transport: Arc<Transport>,
         incarnation: Incarnation,
     ) -> Self {
-        let is_first = answers.shared.level.incarnation.set(incarnation).is_ok();
+        let is_first = handler.shared.level.incarnation.set(incarnation).is_ok();
         assert!(is_first, "a process registers once");
-        Self { answers, transport, logged: Vec::new() }
+        Self { handler, transport, logged: Vec::new() }
     }
 
     /// Logs the level and each change of it. Ends when the level is the highest one of this build.
@@ -170,17 +169,17 @@ impl LevelRaiser {
         let mut logged = None;
         while logged != Some(FeatureLevel::SUPPORTED) {
             self.check().await;
-            let level = self.answers.shared.feature_level();
+            let level = self.handler.shared.feature_level();
             if let Some(level) = level.filter(|level| logged != Some(*level)) {
                 logged = Some(level);
                 self.log_level(level);
             }
-            sleep(CHECK_EVERY).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 
     fn log_level(&self, level: FeatureLevel) {
-        let LevelReport { supported, max, .. } = self.answers.shared.level.report();
+        let LevelReport { supported, max, .. } = self.handler.shared.level.report();
         info!(%supported, "the cluster feature level is {level}");
         if max < level {
             warn!(
@@ -192,15 +191,15 @@ impl LevelRaiser {
 
     /// Raises the level if this node is the Raft leader and every member allows it.
     pub(super) async fn check(&mut self) {
-        if !self.answers.leads() {
+        if !self.handler.is_leader() {
             return;
         }
-        let Some(survey) = Survey::take(&self.answers.shared, &self.transport).await else {
+        let Some(survey) = Survey::take(&self.handler.shared, &self.transport).await else {
             return;
         };
         if survey.blockers.is_empty() {
             // A failed attempt is repeated at the next check, here or on the next leader.
-            let _ = timeout(RAISE_WITHIN, self.raise()).await;
+            let _ = timeout(RAISE_TIMEOUT, self.raise()).await;
         }
         for (node, blocker) in survey.blockers.iter().filter(|it| !self.logged.contains(it)) {
             info!(%node, "the cluster feature level cannot rise yet: the node {blocker}");
@@ -209,11 +208,11 @@ impl LevelRaiser {
     }
 
     async fn raise(&self) -> Option<()> {
-        let _no_arrivals = self.answers.shared.level.gate.write().await;
+        let _no_arrivals = self.handler.shared.level.gate.write().await;
         // Once this empty entry is applied, so is every join and registration before it.
         self.append(None).await?;
         let Survey { ready, blockers } =
-            Survey::take(&self.answers.shared, &self.transport).await?;
+            Survey::take(&self.handler.shared, &self.transport).await?;
         if !blockers.is_empty() {
             return None;
         }
@@ -223,27 +222,29 @@ impl LevelRaiser {
 
     /// Appends to the log of this leader and waits until the entry is applied. It is never forwarded to another leader.
     async fn append(&self, command: Option<ClusterCommand>) -> Option<()> {
-        let at = (self.answers.clock)();
-        let mut changes = command.map(|it| Stamped { at, change: Agreed::Cluster(it) }).into_iter();
-        let origin = self.answers.shared.uncounted();
-        let batch = Batch::gather(origin, &mut changes, usize::MAX, usize::MAX).ok()?;
-        self.answers.raft.client_write(batch).await.ok().map(drop)
+        let at = (self.handler.clock)();
+        let mut changes =
+            command.map(|it| StampedEntry { at, change: MetadataEntry::Cluster(it) }).into_iter();
+        let batch_id = self.handler.shared.unnumbered_batch_id();
+        let batch = Batch::collect(batch_id, &mut changes, usize::MAX, usize::MAX).ok()?;
+        self.handler.raft.client_write(batch).await.ok().map(drop)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::{Changes, Metadata, NodeRole, StoreMark};
+    use crate::ids::DataDirId;
+    use crate::metadata::{Metadata, MetadataChanges, NodeRole};
 
     #[test]
     fn only_a_report_of_the_current_incarnation_of_a_running_node_counts() {
         let (mut metadata, node) = (Metadata::default(), NodeId(1));
         let mut after = |command| {
-            metadata.apply(&command, &mut Changes::default()).unwrap();
+            metadata.apply(&command, &mut MetadataChanges::default()).unwrap();
             metadata.node(node).unwrap().clone()
         };
-        let register = || ClusterCommand::Register { node, store: StoreMark(1), durable: 0 };
+        let register = || ClusterCommand::Register { node, store: DataDirId(1), durable: 0 };
         let unregistered = LocalLevel::default().report();
         let first = LevelReport { incarnation: Incarnation(1), ..unregistered };
         let (name, addresses) = ("witness".into(), Vec::new());

@@ -14,12 +14,12 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
-use super::reached::Reached;
 use super::types::{
-    Config, EntryOf, Log, StorageError, StorageIOError, Trouble, Vote, ballot, entry_bytes, log_id,
-    place, read_entry, vote,
+    Config, RaftDataError, RaftEntry, RaftLogId, StorageError, StorageIOError, Vote, entry_bytes,
+    log_id, read_entry, stored_log_id, stored_vote, vote,
 };
-use crate::consensus::bytes;
+use super::watermarks::LogWatermarks;
+use crate::consensus::encoding;
 
 /// Entries that are kept in memory for openraft, which reads what it has just written to apply it.
 const RECENT_MAX: usize = 16;
@@ -29,16 +29,16 @@ const RECENT_MAX: usize = 16;
 pub(super) struct LogStore {
     store: Arc<dyn MetaStore>,
     recent: Arc<Mutex<Recent>>,
-    reached: Arc<Reached>,
+    watermarks: Arc<LogWatermarks>,
 }
 
 /// The last entries that were appended, without a hole.
 #[derive(Default)]
-struct Recent(VecDeque<EntryOf>);
+struct Recent(VecDeque<RaftEntry>);
 
 impl Recent {
-    fn push(&mut self, entry: EntryOf) {
-        let follows = |last: &EntryOf| last.log_id.index + 1 == entry.log_id.index;
+    fn push(&mut self, entry: RaftEntry) {
+        let follows = |last: &RaftEntry| last.log_id.index + 1 == entry.log_id.index;
         if !self.0.back().is_none_or(follows) {
             self.0.clear();
         }
@@ -49,7 +49,7 @@ impl Recent {
     }
 
     /// The entries of `from..until`, if all of them are here.
-    fn range(&self, from: u64, until: u64) -> Option<Vec<EntryOf>> {
+    fn range(&self, from: u64, until: u64) -> Option<Vec<RaftEntry>> {
         let first = self.0.front()?.log_id.index;
         let (start, end) = (from.checked_sub(first)? as usize, until.checked_sub(first)? as usize);
         (start < end && end <= self.0.len()).then(|| self.0.range(start..end).cloned().collect())
@@ -58,29 +58,32 @@ impl Recent {
 
 impl LogStore {
     /// The log as it is kept. What it says of how far nodes have it goes to `reached`, from now on.
-    pub(super) fn open(store: Arc<dyn MetaStore>, reached: Arc<Reached>) -> Result<Self, Trouble> {
-        let log = Self { store, recent: Arc::default(), reached };
-        log.read(0, u64::MAX)?.iter().for_each(|entry| log.reached.read(entry));
+    pub(super) fn open(
+        store: Arc<dyn MetaStore>,
+        watermarks: Arc<LogWatermarks>,
+    ) -> Result<Self, RaftDataError> {
+        let log = Self { store, recent: Arc::default(), watermarks };
+        log.read(0, u64::MAX)?.iter().for_each(|entry| log.watermarks.observe(entry));
         Ok(log)
     }
 
-    fn write(&self, entries: &[EntryOf]) -> Result<(), Trouble> {
+    fn write(&self, entries: &[RaftEntry]) -> Result<(), RaftDataError> {
         let Some(first) = entries.first() else { return Ok(()) };
         let bytes = entries.iter().map(entry_bytes).collect::<Result<Vec<_>, _>>()?;
         let bytes: Vec<&[u8]> = bytes.iter().map(Vec::as_slice).collect();
         Ok(self.store.append(first.log_id.index, &bytes)?)
     }
 
-    fn read(&self, from: u64, until: u64) -> Result<Vec<EntryOf>, Trouble> {
+    fn read(&self, from: u64, until: u64) -> Result<Vec<RaftEntry>, RaftDataError> {
         if let Some(entries) = self.recent.lock().range(from, until) {
             return Ok(entries);
         }
         self.store.read(from, until)?.iter().map(|(_, bytes)| read_entry(bytes)).collect()
     }
 
-    pub(super) fn state(&self) -> Result<LogState<Config>, Trouble> {
+    pub(super) fn state(&self) -> Result<LogState<Config>, RaftDataError> {
         let purged = self.store.get(MetaKey::Purged)?;
-        let purged = purged.map(|bytes| bytes::read_value(&bytes)).transpose()?.map(log_id);
+        let purged = purged.map(|bytes| encoding::read_value(&bytes)).transpose()?.map(log_id);
         let last = self.store.last()?.map(|(_, bytes)| read_entry(&bytes)).transpose()?;
         let last = last.map(|entry| entry.log_id).or(purged);
         Ok(LogState { last_purged_log_id: purged, last_log_id: last })
@@ -91,7 +94,7 @@ impl RaftLogReader<Config> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<EntryOf>, StorageError> {
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         let from = match range.start_bound() {
             Bound::Included(at) => *at,
             Bound::Excluded(at) => at + 1,
@@ -118,16 +121,16 @@ impl RaftLogStorage<Config> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let save = || -> Result<(), Trouble> {
-            Ok(self.store.put(MetaKey::Vote, &bytes::value(&ballot(vote))?)?)
+        let save = || -> Result<(), RaftDataError> {
+            Ok(self.store.put(MetaKey::Vote, &encoding::value(&stored_vote(vote))?)?)
         };
         Ok(save().map_err(StorageIOError::write_vote)?)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let read = || -> Result<Option<Vote>, Trouble> {
+        let read = || -> Result<Option<Vote>, RaftDataError> {
             if let Some(kept) = self.store.get(MetaKey::Vote)? {
-                return Ok(Some(vote(bytes::read_value(&kept)?)));
+                return Ok(Some(vote(encoding::read_value(&kept)?)));
             }
             // After a repair of a broker that is alone a log may have lost its vote: terms go on from its end.
             let last = self.state()?.last_log_id.map(|last| last.leader_id);
@@ -142,14 +145,14 @@ impl RaftLogStorage<Config> for LogStore {
         flushed: LogFlushed<Config>,
     ) -> Result<(), StorageError>
     where
-        I: IntoIterator<Item = EntryOf> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<_> = entries.into_iter().collect();
         self.write(&entries).map_err(StorageIOError::write_logs)?;
         let mut recent = self.recent.lock();
         for entry in entries {
-            self.reached.read(&entry);
+            self.watermarks.observe(&entry);
             recent.push(entry);
         }
         drop(recent);
@@ -157,16 +160,16 @@ impl RaftLogStorage<Config> for LogStore {
         Ok(())
     }
 
-    async fn truncate(&mut self, log: Log) -> Result<(), StorageError> {
+    async fn truncate(&mut self, log: RaftLogId) -> Result<(), StorageError> {
         self.recent.lock().0.clear();
-        let done = self.store.truncate(log.index).map_err(Trouble::from);
+        let done = self.store.truncate(log.index).map_err(RaftDataError::from);
         Ok(done.map_err(StorageIOError::write_logs)?)
     }
 
-    async fn purge(&mut self, log: Log) -> Result<(), StorageError> {
+    async fn purge(&mut self, log: RaftLogId) -> Result<(), StorageError> {
         self.recent.lock().0.retain(|entry| entry.log_id.index > log.index);
-        let purge = || -> Result<(), Trouble> {
-            Ok(self.store.purge(log.index, &bytes::value(&place(&log))?)?)
+        let purge = || -> Result<(), RaftDataError> {
+            Ok(self.store.purge(log.index, &encoding::value(&stored_log_id(&log))?)?)
         };
         Ok(purge().map_err(StorageIOError::write_logs)?)
     }

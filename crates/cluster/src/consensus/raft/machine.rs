@@ -7,42 +7,45 @@ use leveret_store::{MetaSnapshot, MetaStore};
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 
-use super::shared::{Kept, Refused, Shared};
+use super::shared::{ApplyError, Shared, SnapshotSource};
 use super::types::{
-    Config, EntryOf, Log, Meta, StorageError, StorageIOError, Stored, Trouble, meta,
-    snapshot_header, snapshot_meta,
+    Config, RaftDataError, RaftEntry, RaftLogId, RaftMembership, RaftSnapshotMeta, StorageError,
+    StorageIOError, meta, snapshot_header, snapshot_meta,
 };
-use crate::consensus::bytes;
+use crate::consensus::encoding;
 
 /// openraft's state machine.
-pub(super) struct Machine {
+pub(super) struct RaftMachine {
     shared: Arc<Shared>,
     /// Not among what is shared: the store is closed when the thread of the agreement ends, whoever still knows
     /// the agreement.
     store: Arc<dyn MetaStore>,
-    last: Option<Log>,
-    members: Stored,
+    last: Option<RaftLogId>,
+    members: RaftMembership,
 }
 
-impl Machine {
+impl RaftMachine {
     /// The machine as the newest snapshot has it.
-    pub(super) fn open(shared: Arc<Shared>, store: Arc<dyn MetaStore>) -> Result<Self, Trouble> {
-        let mut machine = Self { shared, store, last: None, members: Stored::default() };
+    pub(super) fn open(
+        shared: Arc<Shared>,
+        store: Arc<dyn MetaStore>,
+    ) -> Result<Self, RaftDataError> {
+        let mut machine = Self { shared, store, last: None, members: RaftMembership::default() };
         if let Some(snapshot) = machine.store.snapshot()? {
-            machine.follow(&snapshot_meta(&snapshot)?);
+            machine.restore_position(&snapshot_meta(&snapshot)?);
             machine.shared.restore(&snapshot.data)?;
         }
         Ok(machine)
     }
 
-    fn follow(&mut self, meta: &Meta) {
-        self.shared.reached.has(meta.last_log_id.map_or(0, |last| last.index));
+    fn restore_position(&mut self, meta: &RaftSnapshotMeta) {
+        self.shared.watermarks.advance_own(meta.last_log_id.map_or(0, |last| last.index));
         self.last = meta.last_log_id;
         self.shared.entry_applied(self.last.map_or(0, |last| last.index));
         self.members = meta.last_membership.clone();
     }
 
-    fn apply_entry(&mut self, entry: EntryOf) -> Result<(), StorageError> {
+    fn apply_entry(&mut self, entry: RaftEntry) -> Result<(), StorageError> {
         let log = entry.log_id;
         match entry.payload {
             EntryPayload::Blank => {}
@@ -51,7 +54,7 @@ impl Machine {
                 .apply(log.index, &batch)
                 .map_err(|error| StorageIOError::apply(log, AnyError::new(&error)))?,
             EntryPayload::Membership(members) => {
-                self.members = Stored::new(Some(log), members);
+                self.members = RaftMembership::new(Some(log), members);
             }
         }
         self.last = Some(log);
@@ -60,24 +63,24 @@ impl Machine {
     }
 }
 
-impl RaftStateMachine<Config> for Machine {
+impl RaftStateMachine<Config> for RaftMachine {
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<Log>, Stored), StorageError> {
+    async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, RaftMembership), StorageError> {
         Ok((self.last, self.members.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>, StorageError>
     where
-        I: IntoIterator<Item = EntryOf> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.shared.somebody().await;
+        self.shared.wait_until_attached().await;
         entries.into_iter().map(|entry| self.apply_entry(entry)).collect()
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        self.shared.somebody().await;
+        self.shared.wait_until_attached().await;
         Builder {
             shared: Arc::clone(&self.shared),
             store: Arc::clone(&self.store),
@@ -92,21 +95,21 @@ impl RaftStateMachine<Config> for Machine {
 
     async fn install_snapshot(
         &mut self,
-        meta: &Meta,
+        meta: &RaftSnapshotMeta,
         data: Box<Vec<u8>>,
     ) -> Result<(), StorageError> {
         let signature = Some(meta.signature());
-        self.shared.somebody().await;
+        self.shared.wait_until_attached().await;
         self.shared
-            .install(&data, || keep(&*self.store, meta, Vec::clone(&data)))
-            .inspect_err(|trouble| self.shared.fail(trouble))
+            .install(&data, || store_snapshot(&*self.store, meta, Vec::clone(&data)))
+            .inspect_err(|error| self.shared.fail(error))
             .map_err(|error| StorageIOError::write_snapshot(signature, error))?;
-        self.follow(meta);
+        self.restore_position(meta);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Config>>, StorageError> {
-        let read = || -> Result<_, Trouble> {
+        let read = || -> Result<_, RaftDataError> {
             let Some(kept) = self.store.snapshot()? else { return Ok(None) };
             Ok(Some(Snapshot { meta: snapshot_meta(&kept)?, snapshot: Box::new(kept.data) }))
         };
@@ -114,7 +117,11 @@ impl RaftStateMachine<Config> for Machine {
     }
 }
 
-fn keep(store: &dyn MetaStore, meta: &Meta, data: Vec<u8>) -> Result<(), Trouble> {
+fn store_snapshot(
+    store: &dyn MetaStore,
+    meta: &RaftSnapshotMeta,
+    data: Vec<u8>,
+) -> Result<(), RaftDataError> {
     let header = snapshot_header(meta.last_log_id, &meta.last_membership)?;
     store.put_snapshot(&MetaSnapshot { header, data })?;
     Ok(())
@@ -124,21 +131,21 @@ fn keep(store: &dyn MetaStore, meta: &Meta, data: Vec<u8>) -> Result<(), Trouble
 pub(super) struct Builder {
     shared: Arc<Shared>,
     store: Arc<dyn MetaStore>,
-    kept: Option<Result<Kept, Refused>>,
-    meta: Meta,
+    kept: Option<Result<SnapshotSource, ApplyError>>,
+    meta: RaftSnapshotMeta,
 }
 
 impl RaftSnapshotBuilder<Config> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Config>, StorageError> {
         let signature = || Some(self.meta.signature());
-        let kept = self.kept.take().unwrap_or(Err(Refused::Nobody));
-        let Kept { state, applied, reached } = kept
+        let kept = self.kept.take().unwrap_or(Err(ApplyError::Unattached));
+        let SnapshotSource { state, applied, watermarks } = kept
             .map_err(|error| StorageIOError::write_snapshot(signature(), AnyError::new(&error)))?;
-        let data = bytes::snapshot(&state, &applied, &reached)
-            .map_err(Trouble::from)
+        let data = encoding::snapshot(&state, &applied, &watermarks)
+            .map_err(RaftDataError::from)
             .map_err(|error| StorageIOError::write_snapshot(signature(), error))?;
-        self.shared.note_snapshot(data.len());
-        keep(&*self.store, &self.meta, data.clone())
+        self.shared.record_snapshot_size(data.len());
+        store_snapshot(&*self.store, &self.meta, data.clone())
             .map_err(|error| StorageIOError::write_snapshot(signature(), error))?;
         Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(data) })
     }

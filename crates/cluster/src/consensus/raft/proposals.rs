@@ -16,13 +16,17 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::leader::{Leader, Unsettled};
+use super::barrier::ApplyBarrier;
+use super::leader::{LeaderClient, WriteError};
 use super::shared::Shared;
-use super::spread::Held;
-use crate::consensus::agreed::{Agreed, Answer};
-use crate::consensus::bytes::{Batch, Stamped};
-use crate::consensus::{DecidedDone, Done, NotDecided, Proposed, Settled, StateMachine};
-use crate::replication::{ClusterCommand, NodeId};
+use crate::consensus::encoding::{Batch, StampedEntry};
+use crate::consensus::state::{ApplyResult, MetadataEntry};
+use crate::consensus::{
+    ClusterCallback, ClusterCommandError, ProposalCallback, ProposalResult, StateMachine,
+    TopologyOutcome,
+};
+use crate::ids::NodeId;
+use crate::metadata::ClusterCommand;
 
 /// Commands of one group, at most: applying them takes a millisecond or so, in which nobody else is
 /// answered.
@@ -36,7 +40,7 @@ const GROUP_BYTES_MAX: usize = 1 << 20;
 const WAITING_MAX: usize = 1 << 20;
 
 /// How long a group is proposed before those who wait are told that nobody knows what comes of it.
-const SETTLED_WITHIN: Duration = Duration::from_secs(15);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The proposals that wait, and their end of the thread that agrees.
 #[derive(Default)]
@@ -47,14 +51,14 @@ pub(super) struct Proposals {
     moved: Notify,
     to: Mutex<Option<NodeId>>,
     /// Whether this node lets another one lead.
-    yields: AtomicBool,
-    figures: Mutex<AgreementView>,
-    standing: Mutex<Standing>,
+    is_transferring: AtomicBool,
+    stats: Mutex<AgreementView>,
+    status: Mutex<RaftStatus>,
 }
 
 /// Who leads the agreement and who votes, as a node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     /// Who leads; nobody while there is no majority, or between two leaders.
     pub leader: Option<NodeId>,
     /// Who votes.
@@ -68,28 +72,28 @@ struct Inner {
 }
 
 struct Pending {
-    stamped: Stamped,
+    stamped: StampedEntry,
     waiter: Waiter,
 }
 
 /// Who is told what came of a change.
 enum Waiter {
-    Topology(Done),
-    Cluster(DecidedDone),
+    Topology(ProposalCallback),
+    Cluster(ClusterCallback),
 }
 
 impl Waiter {
     fn refuse(self, error: BrokerError) {
         match self {
             Self::Topology(done) => done(Err(error)),
-            Self::Cluster(done) => done(Err(NotDecided::NotAgreed(error))),
+            Self::Cluster(done) => done(Err(ClusterCommandError::NotAgreed(error))),
         }
     }
 }
 
 impl Pending {
-    fn new(command: Command, at: Timestamp, done: Done) -> Self {
-        let stamped = Stamped { at, change: Agreed::Topology(command) };
+    fn new(command: Command, at: Timestamp, done: ProposalCallback) -> Self {
+        let stamped = StampedEntry { at, change: MetadataEntry::Topology(command) };
         Self { stamped, waiter: Waiter::Topology(done) }
     }
 }
@@ -101,10 +105,10 @@ impl Proposals {
         machine: &Arc<dyn StateMachine>,
         command: Command,
         now: Timestamp,
-        done: Done,
-    ) -> Option<Proposed> {
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         match machine.offer(&command, now) {
-            Some(Settled { outcome, next }) if next.is_empty() => Some(outcome),
+            Some(TopologyOutcome { outcome, next }) if next.is_empty() => Some(outcome),
             Some(settled) => {
                 self.finish(Some(machine), settled, now, done);
                 None
@@ -117,8 +121,8 @@ impl Proposals {
     }
 
     /// Has a change of nodes and copies agreed on.
-    pub(super) fn decide(&self, command: ClusterCommand, now: Timestamp, done: DecidedDone) {
-        let stamped = Stamped { at: now, change: Agreed::Cluster(command) };
+    pub(super) fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
+        let stamped = StampedEntry { at: now, change: MetadataEntry::Cluster(command) };
         self.push(Pending { stamped, waiter: Waiter::Cluster(done) });
     }
 
@@ -143,20 +147,20 @@ impl Proposals {
     pub(super) fn finish(
         self: &Arc<Self>,
         machine: Option<&Arc<dyn StateMachine>>,
-        settled: Settled,
+        settled: TopologyOutcome,
         now: Timestamp,
-        done: Done,
+        done: ProposalCallback,
     ) {
-        let Settled { outcome, mut next } = settled;
+        let TopologyOutcome { outcome, mut next } = settled;
         while let (Some(machine), Some(command)) = (machine, next.pop()) {
             if let Some(settled) = machine.offer(&command, now) {
                 next.extend(settled.next);
                 continue;
             }
             let (this, machine) = (Arc::clone(self), Arc::downgrade(machine));
-            let then = Box::new(move |_: Proposed| {
+            let then = Box::new(move |_: ProposalResult| {
                 let machine = machine.upgrade();
-                this.finish(machine.as_ref(), Settled { outcome, next }, now, done);
+                this.finish(machine.as_ref(), TopologyOutcome { outcome, next }, now, done);
             });
             self.push(Pending::new(command, now, then));
             return;
@@ -198,35 +202,35 @@ impl Proposals {
     }
 
     /// How far agreement is.
-    pub(super) fn figures(&self) -> AgreementView {
-        *self.figures.lock()
+    pub(super) fn stats(&self) -> AgreementView {
+        *self.stats.lock()
     }
 
     /// Another node is to lead, if it is there.
-    pub(super) fn transfer(&self, to: NodeId) {
+    pub(super) fn transfer_leader(&self, to: NodeId) {
         *self.to.lock() = Some(to);
         self.moved.notify_one();
     }
 
     /// Whether this node lets another one lead: it says nothing that would make the others wait for it.
-    pub(super) fn yields(&self) -> bool {
-        self.yields.load(Ordering::Acquire)
+    pub(super) fn is_transferring(&self) -> bool {
+        self.is_transferring.load(Ordering::Acquire)
     }
 
     /// Who leads and who votes.
-    pub(super) fn standing(&self) -> Standing {
-        self.standing.lock().clone()
+    pub(super) fn status(&self) -> RaftStatus {
+        self.status.lock().clone()
     }
 
-    fn note(&self, metrics: &RaftMetrics<u64, BasicNode>, took: Option<Duration>) {
+    fn update_stats(&self, metrics: &RaftMetrics<u64, BasicNode>, took: Option<Duration>) {
         let index = |log: &Option<LogId<u64>>| log.map_or(0, |log| log.index);
-        *self.standing.lock() = Standing {
+        *self.status.lock() = RaftStatus {
             leader: metrics.current_leader.map(NodeId),
             voters: metrics.membership_config.membership().voter_ids().map(NodeId).collect(),
         };
-        let mut figures = self.figures.lock();
-        let seconds = took.map_or(figures.commit_latency_seconds, |took| took.as_secs_f64());
-        *figures = AgreementView {
+        let mut stats = self.stats.lock();
+        let seconds = took.map_or(stats.commit_latency_seconds, |took| took.as_secs_f64());
+        *stats = AgreementView {
             term: metrics.current_term,
             last_written: metrics.last_log_index.unwrap_or(0),
             last_applied: index(&metrics.last_applied),
@@ -241,7 +245,7 @@ impl Proposals {
     /// When it can go on no more, with the reason.
     pub(super) async fn run(
         self: &Arc<Self>,
-        leader: &Leader,
+        leader: &LeaderClient,
         shared: &Arc<Shared>,
     ) -> Result<(), String> {
         let raft = &leader.raft;
@@ -256,7 +260,7 @@ impl Proposals {
                         return Err(fatal.to_string());
                     }
                     changed.map_err(|_| "agreement has stopped".to_owned())?;
-                    self.note(&metrics.borrow(), None);
+                    self.update_stats(&metrics.borrow(), None);
                     if shared.snapshot_is_due() {
                         raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
                     }
@@ -265,25 +269,25 @@ impl Proposals {
                 () = self.moved.notified() => {
                     let to = self.to.lock().take();
                     if let Some(to) = to {
-                        leader.hand_over(to.0, &self.yields).await;
+                        leader.transfer_leadership(to.0, &self.is_transferring).await;
                     }
                     continue;
                 }
             };
             let Some(group) = group else { return Ok(()) };
             #[expect(clippy::disallowed_methods, reason = "IO is timed where it is done")]
-            let begun = Instant::now();
-            self.agree(leader, shared, group).await?;
-            self.note(&raft.metrics().borrow(), Some(begun.elapsed()));
+            let started = Instant::now();
+            self.commit_group(leader, shared, group).await?;
+            self.update_stats(&raft.metrics().borrow(), Some(started.elapsed()));
             if shared.snapshot_is_due() {
                 raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
             }
         }
     }
 
-    async fn agree(
+    async fn commit_group(
         self: &Arc<Self>,
-        leader: &Leader,
+        leader: &LeaderClient,
         shared: &Arc<Shared>,
         group: Vec<Pending>,
     ) -> Result<(), String> {
@@ -293,19 +297,19 @@ impl Proposals {
         let mut waiting = times.into_iter().zip(waiters);
         let mut stamps = stamps.into_iter();
         while stamps.len() > 0 {
-            let (origin, told) = shared.expect();
-            let batch = Batch::gather(origin, &mut stamps, GROUP_COMMANDS_MAX, GROUP_BYTES_MAX);
-            let batch = batch.map_err(|error| Unsettled::Fatal(error.to_string()));
+            let (batch_id, told) = shared.next_batch();
+            let batch = Batch::collect(batch_id, &mut stamps, GROUP_COMMANDS_MAX, GROUP_BYTES_MAX);
+            let batch = batch.map_err(|error| WriteError::Fatal(error.to_string()));
             let written = match batch {
                 Ok(batch) => leader
-                    .write(shared, &batch, told, Some(SETTLED_WITHIN))
+                    .write(shared, &batch, told, Some(PROPOSAL_TIMEOUT))
                     .await
                     .map_err(|unsettled| (unsettled, batch.changes().len())),
                 Err(unsettled) => Err((unsettled, 0)),
             };
             let answers = match written {
                 Ok(answers) => answers,
-                Err((Unsettled::Fatal(reason), _)) => {
+                Err((WriteError::Fatal(reason), _)) => {
                     waiting.for_each(|(_, waiter)| waiter.refuse(BrokerError::ShuttingDown));
                     return Err(reason);
                 }
@@ -319,11 +323,12 @@ impl Proposals {
             let mut settled = Vec::new();
             for (answer, (at, waiter)) in answers.into_iter().zip(&mut waiting) {
                 match waiter {
-                    Waiter::Topology(done) => settled.push((answer.settled(), at, done)),
-                    Waiter::Cluster(done) => done(answer.decided()),
+                    Waiter::Topology(done) => settled.push((answer.into_topology(), at, done)),
+                    Waiter::Cluster(done) => done(answer.into_cluster()),
                 }
             }
-            Held::new(self, shared, settled).until_known(&leader.ways, leader.me);
+            ApplyBarrier::new(self, shared, settled)
+                .release_when_applied(&leader.network, leader.me);
         }
         // The node is gone before what it has proposed was applied.
         waiting.for_each(|(_, waiter)| waiter.refuse(BrokerError::ShuttingDown));
@@ -332,15 +337,15 @@ impl Proposals {
 }
 
 /// Agrees on changes before there are proposals, all or nothing, for as long as it takes.
-pub(super) async fn agree_at_once(
-    leader: &Leader,
+pub(super) async fn commit_now(
+    leader: &LeaderClient,
     shared: &Shared,
-    changes: Vec<Agreed>,
+    changes: Vec<MetadataEntry>,
     at: Timestamp,
-) -> Result<Vec<Answer>, String> {
-    let mut stamps = changes.into_iter().map(|change| Stamped { at, change });
-    let (origin, told) = shared.expect();
-    let batch = Batch::gather(origin, &mut stamps, usize::MAX, usize::MAX);
+) -> Result<Vec<ApplyResult>, String> {
+    let mut stamps = changes.into_iter().map(|change| StampedEntry { at, change });
+    let (batch_id, told) = shared.next_batch();
+    let batch = Batch::collect(batch_id, &mut stamps, usize::MAX, usize::MAX);
     let batch = batch.map_err(|error| error.to_string())?;
     leader.write(shared, &batch, told, None).await.map_err(|error| error.to_string())
 }

@@ -13,12 +13,13 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use super::level::LocalLevel;
-use super::reached::Reached;
-use super::types::Trouble;
+use super::types::RaftDataError;
+use super::watermarks::LogWatermarks;
 use crate::consensus::StateMachine;
-use crate::consensus::agreed::{Agreed, AgreedState, Answer, State};
-use crate::consensus::bytes::{self, Batch, Origin};
-use crate::replication::{ClusterCommand, FeatureLevel, Metadata, NodeId};
+use crate::consensus::encoding::{self, Batch, BatchId};
+use crate::consensus::state::{ApplyResult, MetadataEntry, RaftState, StateSnapshot};
+use crate::ids::NodeId;
+use crate::metadata::{ClusterCommand, FeatureLevel, Metadata};
 
 /// Bytes of log after which a snapshot is made at the earliest. Reading as much again takes less than
 /// 100 ms; a snapshot of a large topology waits for as many bytes as the last one had, so that making them
@@ -36,11 +37,11 @@ pub(super) struct Shared {
     /// Told when there is somebody to apply changes again.
     attached: Notify,
     /// The last batch of each node that was applied.
-    applied: Mutex<BTreeMap<u64, Origin>>,
+    applied: Mutex<BTreeMap<u64, BatchId>>,
     /// The last batch of all, as an entry of the log.
     upto: AtomicU64,
     /// Who waits for what comes of the batch that was proposed here last.
-    waits: Mutex<Option<(Origin, oneshot::Sender<Vec<Answer>>)>>,
+    waiter: Mutex<Option<(BatchId, oneshot::Sender<Vec<ApplyResult>>)>>,
     /// The last entry of any kind that was applied.
     last_entry: AtomicU64,
     /// How long a node may be silent before this one, as the Raft leader, fences it; 0 is the default.
@@ -48,7 +49,7 @@ pub(super) struct Shared {
     /// The time of the last change that was applied, in ms.
     last_at: AtomicU64,
     /// Whether any command has ever been agreed on.
-    commanded: AtomicBool,
+    has_applied_batch: AtomicBool,
     /// Nodes that were fenced while a lease of theirs may have run, and when that was applied here.
     fenced: Mutex<BTreeMap<NodeId, Instant>>,
     /// Bytes of log since the newest snapshot.
@@ -57,7 +58,7 @@ pub(super) struct Shared {
     /// The last batch that was more than notes of how far nodes have the log.
     changed_upto: AtomicU64,
     /// How far nodes have had the log.
-    pub(super) reached: Arc<Reached>,
+    pub(super) watermarks: Arc<LogWatermarks>,
     /// The feature level that this process allows.
     pub(super) level: LocalLevel,
     /// Why this node cannot follow the log any further, once that is so.
@@ -67,19 +68,19 @@ pub(super) struct Shared {
 /// Where changes are applied.
 enum Target {
     /// While the log is read again.
-    Reading(Box<AgreedState>),
+    Replaying(Box<RaftState>),
     /// Between the two.
-    Nobody,
+    Unattached,
     Machine(Weak<dyn StateMachine>),
     /// The node has ended before it was there.
-    Gone,
+    Closed,
 }
 
 /// What is asked of a machine that cannot do it.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refused {
+pub(super) enum ApplyError {
     #[error("there is no topology to apply commands to")]
-    Nobody,
+    Unattached,
     #[error("applying a command has panicked")]
     Panicked,
 }
@@ -87,33 +88,33 @@ pub(super) enum Refused {
 impl Shared {
     /// `me` is this node and `start` counts the starts of its process.
     pub(super) fn new(config: TopologyConfig, me: u64, start: u64) -> Self {
-        let reading = AgreedState::new(config.clone());
+        let reading = RaftState::new(config.clone());
         Self {
             config,
             me: (me, start),
             proposed: AtomicU64::new(0),
-            target: Mutex::new(Target::Reading(Box::new(reading))),
+            target: Mutex::new(Target::Replaying(Box::new(reading))),
             attached: Notify::new(),
             applied: Mutex::default(),
             upto: AtomicU64::new(0),
-            waits: Mutex::default(),
+            waiter: Mutex::default(),
             last_entry: AtomicU64::new(0),
             node_timeout_ms: AtomicU64::new(0),
             last_at: AtomicU64::new(0),
-            commanded: AtomicBool::new(false),
+            has_applied_batch: AtomicBool::new(false),
             fenced: Mutex::default(),
             log_bytes: AtomicU64::new(0),
             snapshot_bytes: AtomicU64::new(0),
             changed_upto: AtomicU64::new(0),
-            reached: Arc::default(),
+            watermarks: Arc::default(),
             level: LocalLevel::default(),
             failure: watch::Sender::new(None),
         }
     }
 
     /// Stops the start or the node, because it cannot use an entry or a snapshot from the Raft leader.
-    pub(super) fn fail(&self, trouble: &Trouble) {
-        let reason = format!("this node cannot follow the Raft leader: {trouble}");
+    pub(super) fn fail(&self, error: &RaftDataError) {
+        let reason = format!("this node cannot follow the Raft leader: {error}");
         self.failure.send_replace(Some(reason));
     }
 
@@ -134,10 +135,10 @@ impl Shared {
     }
 
     /// The state that the log has made, once it is read. It is given away; nothing is applied until somebody is attached.
-    pub(super) fn take_state(&self) -> Option<AgreedState> {
+    pub(super) fn take_state(&self) -> Option<RaftState> {
         let mut target = self.target.lock();
-        match std::mem::replace(&mut *target, Target::Nobody) {
-            Target::Reading(state) => Some(*state),
+        match std::mem::replace(&mut *target, Target::Unattached) {
+            Target::Replaying(state) => Some(*state),
             other => {
                 *target = other;
                 None
@@ -168,18 +169,18 @@ impl Shared {
     /// Nobody will be attached any more: what waits for that goes on without.
     pub(super) fn detach(&self) {
         let mut target = self.target.lock();
-        if matches!(*target, Target::Nobody) {
-            *target = Target::Gone;
+        if matches!(*target, Target::Unattached) {
+            *target = Target::Closed;
         }
         drop(target);
         self.attached.notify_waiters();
     }
 
     /// Waits while the state is on its way from here to who applies changes from then on.
-    pub(super) async fn somebody(&self) {
+    pub(super) async fn wait_until_attached(&self) {
         loop {
             let attached = self.attached.notified();
-            if !matches!(*self.target.lock(), Target::Nobody) {
+            if !matches!(*self.target.lock(), Target::Unattached) {
                 return;
             }
             attached.await;
@@ -195,8 +196,8 @@ impl Shared {
     }
 
     /// Whether any command has ever been agreed on.
-    pub(super) fn is_pristine(&self) -> bool {
-        !self.commanded.load(Ordering::Relaxed)
+    pub(super) fn is_empty(&self) -> bool {
+        !self.has_applied_batch.load(Ordering::Relaxed)
     }
 
     /// Whether the log has grown so long that a snapshot is due. It is said once.
@@ -210,19 +211,19 @@ impl Shared {
     }
 
     /// What the next batch that is proposed here begins with, and where what comes of it is told.
-    pub(super) fn expect(&self) -> (Origin, oneshot::Receiver<Vec<Answer>>) {
+    pub(super) fn next_batch(&self) -> (BatchId, oneshot::Receiver<Vec<ApplyResult>>) {
         let (node, start) = self.me;
         let number = self.proposed.fetch_add(1, Ordering::Relaxed) + 1;
-        let origin = Origin { node, start, number };
+        let batch_id = BatchId { node, start, number };
         let (tell, told) = oneshot::channel();
-        *self.waits.lock() = Some((origin, tell));
-        (origin, told)
+        *self.waiter.lock() = Some((batch_id, tell));
+        (batch_id, told)
     }
 
     /// What a batch begins with that is proposed once, and for which nobody waits.
-    pub(super) fn uncounted(&self) -> Origin {
+    pub(super) fn unnumbered_batch_id(&self) -> BatchId {
         let (node, start) = self.me;
-        Origin { node, start, number: 0 }
+        BatchId { node, start, number: 0 }
     }
 
     /// The last entry of the log that was applied and is more than one of openraft's own.
@@ -236,34 +237,34 @@ impl Shared {
     }
 
     /// Applies a batch, which is the entry `index` of the log.
-    pub(super) fn apply(&self, index: u64, batch: &Batch) -> Result<(), Refused> {
+    pub(super) fn apply(&self, index: u64, batch: &Batch) -> Result<(), ApplyError> {
         self.upto.store(index, Ordering::Relaxed);
-        if !batch.is_notes() {
+        if !batch.has_only_watermarks() {
             self.changed_upto.store(index, Ordering::Relaxed);
         }
-        self.commanded.store(true, Ordering::Relaxed);
+        self.has_applied_batch.store(true, Ordering::Relaxed);
         self.log_bytes.fetch_add(batch.bytes().len() as u64, Ordering::Relaxed);
-        let origin = batch.origin();
-        if !self.is_next(origin) {
+        let batch_id = batch.batch_id();
+        if !self.is_next(batch_id) {
             return Ok(());
         }
-        self.note_fenced(batch);
-        let answers = self.answers(batch)?;
+        self.record_fenced(batch);
+        let answers = self.apply_changes(batch)?;
         if let Some(last) = batch.changes().last() {
             self.last_at.fetch_max(last.at.0, Ordering::Relaxed);
         }
-        let waits = self.waits.lock().take_if(|(waited, _)| *waited == origin);
-        if let Some((_, tell)) = waits {
+        let waiter = self.waiter.lock().take_if(|(waited, _)| *waited == batch_id);
+        if let Some((_, tell)) = waiter {
             // Who waited may have given up.
             let _ = tell.send(answers);
         }
         Ok(())
     }
 
-    fn note_fenced(&self, batch: &Batch) {
+    fn record_fenced(&self, batch: &Batch) {
         use ClusterCommand::Fence;
         for stamped in batch.changes() {
-            if let Agreed::Cluster(Fence { node, lease_over: false, .. }) = stamped.change {
+            if let MetadataEntry::Cluster(Fence { node, lease_over: false, .. }) = stamped.change {
                 #[expect(
                     clippy::disallowed_methods,
                     reason = "a lease ends by the time that passes here"
@@ -281,29 +282,29 @@ impl Shared {
     }
 
     /// Whether a batch has not been applied yet, and none after it.
-    fn is_next(&self, origin: Origin) -> bool {
-        if origin.number == 0 {
+    fn is_next(&self, batch_id: BatchId) -> bool {
+        if batch_id.number == 0 {
             return true;
         }
         let mut applied = self.applied.lock();
-        let last = applied.entry(origin.node).or_default();
-        let next = (origin.start, origin.number) > (last.start, last.number);
+        let last = applied.entry(batch_id.node).or_default();
+        let next = (batch_id.start, batch_id.number) > (last.start, last.number);
         if next {
-            *last = origin;
+            *last = batch_id;
         }
         next
     }
 
-    fn answers(&self, batch: &Batch) -> Result<Vec<Answer>, Refused> {
-        let from = NodeId(batch.origin().node.max(1));
+    fn apply_changes(&self, batch: &Batch) -> Result<Vec<ApplyResult>, ApplyError> {
+        let from = NodeId(batch.batch_id().node.max(1));
         let changes = batch.changes().iter();
         let machine = match &mut *self.target.lock() {
-            Target::Reading(state) => {
+            Target::Replaying(state) => {
                 return Ok(changes.map(|one| state.apply(&one.change, from, one.at)).collect());
             }
-            Target::Nobody => return Err(Refused::Nobody),
+            Target::Unattached => return Err(ApplyError::Unattached),
             Target::Machine(machine) => machine.upgrade(),
-            Target::Gone => None,
+            Target::Closed => None,
         };
         let Some(machine) = machine else {
             // The node is gone, and everybody who waited with it; the log has the changes.
@@ -312,21 +313,25 @@ impl Shared {
         let apply = || changes.map(|one| machine.apply(&one.change, from, one.at)).collect();
         // openraft does not notice that the task is gone; whoever waits for it would wait for ever. Nothing of
         // what the panic may have left half done is used again: it ends the node.
-        catch_unwind(AssertUnwindSafe(apply)).map_err(|_| Refused::Panicked)
+        catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ApplyError::Panicked)
     }
 
-    pub(super) fn state(&self) -> Result<Kept, Refused> {
+    pub(super) fn state(&self) -> Result<SnapshotSource, ApplyError> {
         let state = match &*self.target.lock() {
-            Target::Reading(state) => Some(state.snapshot()),
+            Target::Replaying(state) => Some(state.snapshot()),
             _ => None,
         };
         let state = state.or_else(|| self.machine().map(|machine| machine.snapshot()));
         let applied = self.applied.lock().values().copied().collect();
-        Ok(Kept { state: state.ok_or(Refused::Nobody)?, applied, reached: self.reached.all() })
+        Ok(SnapshotSource {
+            state: state.ok_or(ApplyError::Unattached)?,
+            applied,
+            watermarks: self.watermarks.all(),
+        })
     }
 
     /// Makes the state that a snapshot is of. A node that runs acts on what is different.
-    pub(super) fn restore(&self, data: &[u8]) -> Result<(), Trouble> {
+    pub(super) fn restore(&self, data: &[u8]) -> Result<(), RaftDataError> {
         self.install(data, || Ok(()))
     }
 
@@ -335,43 +340,44 @@ impl Shared {
     pub(super) fn install(
         &self,
         data: &[u8],
-        store: impl FnOnce() -> Result<(), Trouble>,
-    ) -> Result<(), Trouble> {
-        let (state, applied, reached) = bytes::read_snapshot(data)?;
-        let restored = AgreedState::restored(self.config.clone(), &state)?;
+        store: impl FnOnce() -> Result<(), RaftDataError>,
+    ) -> Result<(), RaftDataError> {
+        let (state, applied, watermarks) = encoding::read_snapshot(data)?;
+        let restored = RaftState::from_snapshot(self.config.clone(), &state)?;
         store()?;
-        reached.into_iter().for_each(|(node, last)| self.reached.note(node, last));
+        watermarks.into_iter().for_each(|(node, last)| self.watermarks.record(node, last));
         let machine = self.machine();
         {
             let mut target = self.target.lock();
-            if let Target::Reading(reading) = &mut *target {
+            if let Target::Replaying(reading) = &mut *target {
                 **reading = restored;
             }
         }
         if let Some(machine) = machine {
             let now = Timestamp(self.last_at.load(Ordering::Relaxed));
-            machine.try_restore(&state, now).map_err(Trouble::Diverged)?;
+            machine.try_restore(&state, now).map_err(RaftDataError::Diverged)?;
         }
-        *self.applied.lock() = applied.into_iter().map(|origin| (origin.node, origin)).collect();
+        *self.applied.lock() =
+            applied.into_iter().map(|batch_id| (batch_id.node, batch_id)).collect();
         // What was proposed here and is in the snapshot is not applied any more: nobody knows what came of it.
         let (me, applied) = (self.me.0, self.applied.lock());
         let upto = applied.get(&me).map_or((0, 0), |last| (last.start, last.number));
         drop(applied);
-        self.waits.lock().take_if(|(origin, _)| (origin.start, origin.number) <= upto);
-        self.commanded.store(true, Ordering::Relaxed);
-        self.note_snapshot(data.len());
+        self.waiter.lock().take_if(|(batch_id, _)| (batch_id.start, batch_id.number) <= upto);
+        self.has_applied_batch.store(true, Ordering::Relaxed);
+        self.record_snapshot_size(data.len());
         self.log_bytes.store(0, Ordering::Relaxed);
         Ok(())
     }
 
     /// A snapshot of this size was made.
-    pub(super) fn note_snapshot(&self, bytes: usize) {
+    pub(super) fn record_snapshot_size(&self, bytes: usize) {
         self.snapshot_bytes.store(bytes as u64, Ordering::Relaxed);
     }
 
     /// Looks at nodes and copies, while there is somebody who has them.
     pub(super) fn with_metadata<R>(&self, look: impl FnOnce(&Metadata) -> R) -> Option<R> {
-        if let Target::Reading(state) = &*self.target.lock() {
+        if let Target::Replaying(state) = &*self.target.lock() {
             return Some(look(&state.metadata));
         }
         let (mut look, mut seen) = (Some(look), None);
@@ -383,8 +389,8 @@ impl Shared {
 }
 
 /// What a snapshot is made of.
-pub(super) struct Kept {
-    pub(super) state: State,
-    pub(super) applied: Vec<Origin>,
-    pub(super) reached: bytes::Reached,
+pub(super) struct SnapshotSource {
+    pub(super) state: StateSnapshot,
+    pub(super) applied: Vec<BatchId>,
+    pub(super) watermarks: encoding::WatermarkList,
 }

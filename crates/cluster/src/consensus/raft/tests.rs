@@ -19,21 +19,23 @@ use leveret_engine::topology::default_commands;
 use leveret_store::{MemoryMeta, MetaError, MetaKey, MetaSnapshot};
 
 use super::*;
-use crate::consensus::{Agreed, Answer, Decided, NotDecided, Settled, State};
-use crate::replication::{Metadata, Refusal};
+use crate::consensus::{
+    ApplyResult, ClusterCommandError, ClusterResult, MetadataEntry, StateSnapshot, TopologyOutcome,
+};
+use crate::metadata::{Metadata, MetadataError};
 use leveret_engine::Topology;
 
 /// More answers than any of these tests waits for.
-const ANSWERS: usize = 100_000;
+const CHANNEL_CAPACITY: usize = 100_000;
 
 const NOW: Timestamp = Timestamp(1_000);
 
 /// How long an answer may take on a slow day.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A store that counts its writes, can be held up and can fail.
 #[derive(Default)]
-struct Bench {
+struct TestStore {
     memory: MemoryMeta,
     appends: AtomicUsize,
     held: std::sync::Mutex<()>,
@@ -41,7 +43,7 @@ struct Bench {
     starts: AtomicU64,
 }
 
-impl Bench {
+impl TestStore {
     fn writing(&self) -> Result<(), MetaError> {
         drop(self.held.lock().unwrap());
         if self.fails.load(Ordering::SeqCst) {
@@ -51,7 +53,7 @@ impl Bench {
     }
 }
 
-impl MetaStore for Bench {
+impl MetaStore for TestStore {
     fn append(&self, first: u64, entries: &[&[u8]]) -> Result<(), MetaError> {
         self.writing()?;
         self.appends.fetch_add(1, Ordering::SeqCst);
@@ -89,7 +91,7 @@ impl MetaStore for Bench {
 
 /// A node as far as agreement knows it.
 struct Node {
-    state: Mutex<AgreedState>,
+    state: Mutex<RaftState>,
     panics: AtomicBool,
 }
 
@@ -101,18 +103,18 @@ impl Node {
 }
 
 impl StateMachine for Node {
-    fn offer(&self, command: &Command, now: Timestamp) -> Option<Settled> {
-        self.state.lock().topology.offer(command, now).transpose().map(Settled::from)
+    fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
+        self.state.lock().topology.offer(command, now).transpose().map(TopologyOutcome::from)
     }
-    fn apply(&self, agreed: &Agreed, from: NodeId, now: Timestamp) -> Answer {
+    fn apply(&self, agreed: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
         assert!(!self.panics.load(Ordering::SeqCst), "a defect");
         self.state.lock().apply(agreed, from, now)
     }
-    fn snapshot(&self) -> State {
+    fn snapshot(&self) -> StateSnapshot {
         self.state.lock().snapshot()
     }
-    fn restore(&self, state: &State, _now: Timestamp) {
-        *self.state.lock() = AgreedState::restored(TopologyConfig::default(), state).unwrap();
+    fn restore(&self, state: &StateSnapshot, _now: Timestamp) {
+        *self.state.lock() = RaftState::from_snapshot(TopologyConfig::default(), state).unwrap();
     }
     fn with_metadata(&self, look: &mut dyn FnMut(&Metadata)) {
         look(&self.state.lock().metadata);
@@ -130,9 +132,9 @@ fn first() -> Vec<Command> {
     default_commands(&"/".into(), &"guest".into(), password, Vec::new())
 }
 
-fn try_open(store: &Arc<Bench>, first: Vec<Command>) -> Result<Running, OpenError> {
-    let (tell, failed) = sync_channel(ANSWERS);
-    let opened = RaftConsensus::open(Opening {
+fn try_open(store: &Arc<TestStore>, first: Vec<Command>) -> Result<Running, OpenError> {
+    let (tell, failed) = sync_channel(CHANNEL_CAPACITY);
+    let opened = RaftConsensus::open(RaftOptions {
         store: Arc::clone(store) as _,
         config: TopologyConfig::default(),
         first,
@@ -148,14 +150,14 @@ fn try_open(store: &Arc<Bench>, first: Vec<Command>) -> Result<Running, OpenErro
     Ok(Running { consensus, node, failed })
 }
 
-fn open(store: &Arc<Bench>) -> Running {
+fn open(store: &Arc<TestStore>) -> Running {
     try_open(store, first()).unwrap_or_else(|error| panic!("{error}"))
 }
 
 impl Running {
     /// Proposes and hands over a place where the answer comes.
-    fn propose(&self, command: Command) -> Receiver<Proposed> {
-        let (tell, answer) = sync_channel(ANSWERS);
+    fn propose(&self, command: Command) -> Receiver<ProposalResult> {
+        let (tell, answer) = sync_channel(CHANNEL_CAPACITY);
         let later = tell.clone();
         let done = Box::new(move |proposed| drop(later.send(proposed)));
         if let Some(proposed) = self.consensus.propose(command, NOW, done) {
@@ -165,15 +167,15 @@ impl Running {
     }
 
     #[track_caller]
-    fn does(&self, command: Command) -> Outcome {
-        self.propose(command).recv_timeout(PATIENCE).unwrap().unwrap()
+    fn execute(&self, command: Command) -> Outcome {
+        self.propose(command).recv_timeout(TIMEOUT).unwrap().unwrap()
     }
 
     /// Changes nodes and copies.
-    fn decide(&self, command: ClusterCommand) -> Decided {
+    fn decide(&self, command: ClusterCommand) -> ClusterResult {
         let (tell, answer) = sync_channel(1);
         self.consensus.decide(command, NOW, Box::new(move |decided| drop(tell.send(decided))));
-        answer.recv_timeout(PATIENCE).unwrap()
+        answer.recv_timeout(TIMEOUT).unwrap()
     }
 
     fn commands(&self) -> Vec<Command> {
@@ -201,10 +203,10 @@ fn declare(name: &str) -> Command {
 
 #[test]
 fn a_new_node_begins_with_the_first_commands_and_only_once() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     assert!(running.node.with(|t| t.user("guest").is_some()));
-    running.does(Command::DeleteUser { name: "guest".into() });
+    running.execute(Command::DeleteUser { name: "guest".into() });
     drop(running);
     let running = open(&store);
     assert!(running.node.with(|t| t.user("guest").is_none()));
@@ -213,31 +215,31 @@ fn a_new_node_begins_with_the_first_commands_and_only_once() {
 
 #[test]
 fn first_commands_that_are_refused_are_an_error_with_the_reason() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let error = try_open(&store, vec![declare("without a vhost")]).err().unwrap();
     assert!(matches!(error, OpenError::First(BrokerError::NoSuchRecord { .. })), "{error}");
 }
 
 #[test]
 fn what_was_answered_is_there_when_it_is_opened_again() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     for n in 0..50 {
-        running.does(declare(&format!("q{n}")));
+        running.execute(declare(&format!("q{n}")));
     }
-    running.does(Command::DeleteQueue { vhost: "/".into(), name: "q7".into(), id: None });
+    running.execute(Command::DeleteQueue { vhost: "/".into(), name: "q7".into(), id: None });
     let before = running.commands();
     drop(running);
     let running = open(&store);
     assert_eq!(running.commands(), before);
-    running.does(declare("more"));
+    running.execute(declare("more"));
     drop(running);
     assert_eq!(open(&store).commands().len(), before.len() + 1);
 }
 
 #[test]
 fn what_is_transient_costs_no_write_and_is_answered_at_once() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     let before = store.appends.load(Ordering::SeqCst);
     let transient = Command::DeclareQueue(QueueDeclare { durable: false, ..queue("t") });
@@ -249,7 +251,7 @@ fn what_is_transient_costs_no_write_and_is_answered_at_once() {
 
 #[test]
 fn proposals_that_come_during_a_write_share_the_next() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     let before = store.appends.load(Ordering::SeqCst);
     let held = store.held.lock().unwrap();
@@ -259,7 +261,7 @@ fn proposals_that_come_during_a_write_share_the_next() {
     assert_eq!(running.node.with(Topology::n_queues), 0);
     drop(held);
     for answer in answers {
-        answer.recv_timeout(PATIENCE).unwrap().unwrap();
+        answer.recv_timeout(TIMEOUT).unwrap().unwrap();
     }
     let writes = store.appends.load(Ordering::SeqCst) - before;
     assert!(writes <= 2, "{writes} writes for 64 queues");
@@ -267,7 +269,7 @@ fn proposals_that_come_during_a_write_share_the_next() {
 
 #[test]
 fn a_command_that_no_longer_fits_is_refused_now_and_when_it_is_read_again() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     let held = store.held.lock().unwrap();
     let bind = Command::Bind(BindingSpec {
@@ -278,15 +280,15 @@ fn a_command_that_no_longer_fits_is_refused_now_and_when_it_is_read_again() {
         arguments: Table::new(),
     });
     drop(held);
-    running.does(declare("q"));
+    running.execute(declare("q"));
     let held = store.held.lock().unwrap();
     // Both fit while they are offered; the first takes the queue away that the second needs.
     let gone =
         running.propose(Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
     let bound = running.propose(bind);
     drop(held);
-    assert_eq!(gone.recv_timeout(PATIENCE).unwrap(), Ok(Outcome::Deleted { existed: true }));
-    let refused = bound.recv_timeout(PATIENCE).unwrap().unwrap_err();
+    assert_eq!(gone.recv_timeout(TIMEOUT).unwrap(), Ok(Outcome::Deleted { existed: true }));
+    let refused = bound.recv_timeout(TIMEOUT).unwrap().unwrap_err();
     assert!(matches!(refused, BrokerError::NotFound(_)), "{refused}");
     let before = running.commands();
     drop(running);
@@ -295,9 +297,9 @@ fn a_command_that_no_longer_fits_is_refused_now_and_when_it_is_read_again() {
 
 #[test]
 fn who_unbinds_the_last_binding_is_answered_after_the_exchange_is_gone() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
-    running.does(Command::DeclareExchange(ExchangeDeclare {
+    running.execute(Command::DeclareExchange(ExchangeDeclare {
         vhost: "/".into(),
         name: "x".into(),
         kind: "fanout".into(),
@@ -307,7 +309,7 @@ fn who_unbinds_the_last_binding_is_answered_after_the_exchange_is_gone() {
         arguments: Table::new(),
         user: "guest".into(),
     }));
-    running.does(Command::DeclareQueue(QueueDeclare { durable: false, ..queue("t") }));
+    running.execute(Command::DeclareQueue(QueueDeclare { durable: false, ..queue("t") }));
     let binding = BindingSpec {
         vhost: "/".into(),
         source: "x".into(),
@@ -315,8 +317,8 @@ fn who_unbinds_the_last_binding_is_answered_after_the_exchange_is_gone() {
         key: b""[..].into(),
         arguments: Table::new(),
     };
-    running.does(Command::Bind(binding.clone()));
-    assert_eq!(running.does(Command::Unbind(binding)), Outcome::Unbound { existed: true });
+    running.execute(Command::Bind(binding.clone()));
+    assert_eq!(running.execute(Command::Unbind(binding)), Outcome::Unbound { existed: true });
     assert!(running.node.with(|t| t.exchange("/", "x").is_none()));
     drop(running);
     assert!(open(&store).node.with(|t| t.exchange("/", "x").is_none()));
@@ -324,24 +326,24 @@ fn who_unbinds_the_last_binding_is_answered_after_the_exchange_is_gone() {
 
 #[test]
 fn a_long_log_becomes_a_snapshot_and_is_read_from_there() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     let padding = "x".repeat(200);
     let mut round = 0;
     while store.snapshot().unwrap().is_none() {
         let name = |n| format!("{padding}-{n}");
         let answers: Vec<_> = (0..500).map(|n| running.propose(declare(&name(n)))).collect();
-        answers.into_iter().for_each(|answer| drop(answer.recv_timeout(PATIENCE).unwrap()));
+        answers.into_iter().for_each(|answer| drop(answer.recv_timeout(TIMEOUT).unwrap()));
         let delete = |n| Command::DeleteQueue { vhost: "/".into(), name: name(n).into(), id: None };
         let answers: Vec<_> = (1..500).map(|n| running.propose(delete(n))).collect();
-        answers.into_iter().for_each(|answer| drop(answer.recv_timeout(PATIENCE).unwrap()));
+        answers.into_iter().for_each(|answer| drop(answer.recv_timeout(TIMEOUT).unwrap()));
         round += 1;
         assert!(round < 100, "no snapshot after {round} rounds");
     }
     // What the snapshot has leaves the log soon afterwards.
     let mut turns = 0;
     while !store.read(0, 1).unwrap().is_empty() {
-        running.does(declare(&format!("turn-{turns}")));
+        running.execute(declare(&format!("turn-{turns}")));
         turns += 1;
         assert!(turns < 10_000, "what the snapshot has is still in the log");
     }
@@ -349,27 +351,27 @@ fn a_long_log_becomes_a_snapshot_and_is_read_from_there() {
     drop(running);
     let running = open(&store);
     assert_eq!(running.commands(), before);
-    running.does(declare("more"));
+    running.execute(declare("more"));
 }
 
 #[test]
 fn a_log_without_its_vote_goes_on() {
-    let store = Arc::new(Bench::default());
-    open(&store).does(declare("before"));
-    open(&store).does(declare("between"));
-    let left = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
+    open(&store).execute(declare("before"));
+    open(&store).execute(declare("between"));
+    let left = Arc::new(TestStore::default());
     left.starts.store(2, Ordering::SeqCst);
     let entries = store.read(0, u64::MAX).unwrap();
     let entries: Vec<&[u8]> = entries.iter().map(|(_, entry)| entry.as_slice()).collect();
     left.append(0, &entries).unwrap();
     let running = open(&left);
-    running.does(declare("after"));
+    running.execute(declare("after"));
     assert_eq!(running.node.with(Topology::n_queues), 3);
 }
 
 #[test]
 fn what_waits_when_it_ends_is_refused_and_what_was_written_is_kept() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     let held = store.held.lock().unwrap();
     let answers: Vec<_> = (0..10).map(|n| running.propose(declare(&format!("q{n}")))).collect();
@@ -380,14 +382,14 @@ fn what_waits_when_it_ends_is_refused_and_what_was_written_is_kept() {
     });
     ending.unwrap();
     let outcomes: Vec<_> =
-        answers.into_iter().map(|answer| answer.recv_timeout(PATIENCE).unwrap()).collect();
+        answers.into_iter().map(|answer| answer.recv_timeout(TIMEOUT).unwrap()).collect();
     let kept = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
     assert!(
         outcomes
             .iter()
             .all(|outcome| { outcome.is_ok() || *outcome == Err(BrokerError::ShuttingDown) })
     );
-    let late = running.propose(declare("late")).recv_timeout(PATIENCE).unwrap();
+    let late = running.propose(declare("late")).recv_timeout(TIMEOUT).unwrap();
     assert_eq!(late, Err(BrokerError::ShuttingDown));
     drop(running);
     assert_eq!(open(&store).node.with(Topology::n_queues), kept as u64);
@@ -395,14 +397,14 @@ fn what_waits_when_it_ends_is_refused_and_what_was_written_is_kept() {
 
 #[test]
 fn a_disk_that_fails_ends_it_and_nobody_is_told_that_it_was_done() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     store.fails.store(true, Ordering::SeqCst);
-    let answer = running.propose(declare("q")).recv_timeout(PATIENCE).unwrap();
+    let answer = running.propose(declare("q")).recv_timeout(TIMEOUT).unwrap();
     assert_eq!(answer, Err(BrokerError::ShuttingDown));
-    let reason = running.failed.recv_timeout(PATIENCE).unwrap();
+    let reason = running.failed.recv_timeout(TIMEOUT).unwrap();
     assert!(reason.contains("the disk is gone"), "{reason}");
-    let late = running.propose(declare("r")).recv_timeout(PATIENCE).unwrap();
+    let late = running.propose(declare("r")).recv_timeout(TIMEOUT).unwrap();
     assert_eq!(late, Err(BrokerError::ShuttingDown));
     store.fails.store(false, Ordering::SeqCst);
     drop(running);
@@ -411,18 +413,18 @@ fn a_disk_that_fails_ends_it_and_nobody_is_told_that_it_was_done() {
 
 #[test]
 fn a_defect_in_the_machine_ends_it() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
     running.node.panics.store(true, Ordering::SeqCst);
-    let answer = running.propose(declare("q")).recv_timeout(PATIENCE).unwrap();
+    let answer = running.propose(declare("q")).recv_timeout(TIMEOUT).unwrap();
     assert_eq!(answer, Err(BrokerError::ShuttingDown));
-    let reason = running.failed.recv_timeout(PATIENCE).unwrap();
+    let reason = running.failed.recv_timeout(TIMEOUT).unwrap();
     assert!(reason.contains("has panicked"), "{reason}");
 }
 
 #[test]
 fn a_disk_that_fails_at_the_start_is_an_error_with_the_reason() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     store.fails.store(true, Ordering::SeqCst);
     let error = try_open(&store, first()).err().unwrap().to_string();
     assert!(error.contains("the disk is gone"), "{error}");
@@ -430,10 +432,10 @@ fn a_disk_that_fails_at_the_start_is_an_error_with_the_reason() {
 
 #[test]
 fn the_last_reference_may_be_dropped_by_an_answer() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let Running { consensus, node, failed } = open(&store);
     let held = store.held.lock().unwrap();
-    let (tell, answered) = sync_channel(ANSWERS);
+    let (tell, answered) = sync_channel(CHANNEL_CAPACITY);
     let last = Arc::clone(&consensus);
     let done = Box::new(move |_| {
         drop(last);
@@ -442,26 +444,29 @@ fn the_last_reference_may_be_dropped_by_an_answer() {
     assert!(consensus.propose(declare("q"), NOW, done).is_none());
     drop(consensus);
     drop(held);
-    answered.recv_timeout(PATIENCE).unwrap();
+    answered.recv_timeout(TIMEOUT).unwrap();
     // It ends by itself.
-    assert!(failed.recv_timeout(PATIENCE).is_err(), "ended with a failure");
+    assert!(failed.recv_timeout(TIMEOUT).is_err(), "ended with a failure");
     drop(node);
 }
 
 #[test]
 fn nodes_and_copies_are_agreed_on_in_the_same_log() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let running = open(&store);
-    running.does(declare("before"));
+    running.execute(declare("before"));
     let (name, addresses): (Arc<str>, _) = ("rabbit@a".into(), vec!["a:25672".into()]);
     let add = ClusterCommand::AddNode { name, addresses, role: NodeRole::Data };
-    assert_eq!(running.decide(add.clone()), Ok(Reply::Added(NodeId(1))));
+    assert_eq!(running.decide(add.clone()), Ok(ClusterReply::Added(NodeId(1))));
     let refused = running.decide(add);
-    assert!(matches!(refused, Err(NotDecided::Refused(Refusal::NameTaken(_)))), "{refused:?}");
-    let (node, mark) = (NodeId(1), StoreMark(7));
+    assert!(
+        matches!(refused, Err(ClusterCommandError::Refused(MetadataError::NameTaken(_)))),
+        "{refused:?}"
+    );
+    let (node, mark) = (NodeId(1), DataDirId(7));
     let registered = running.decide(ClusterCommand::Register { node, store: mark, durable: 0 });
-    assert!(matches!(registered, Ok(Reply::Registered(_))), "{registered:?}");
-    running.does(declare("after"));
+    assert!(matches!(registered, Ok(ClusterReply::Registered(_))), "{registered:?}");
+    running.execute(declare("after"));
     // What was there before the cluster has a record, and so has what is declared in it.
     let before = running.node.snapshot();
     assert_eq!(before.metadata.queues().count(), 2);

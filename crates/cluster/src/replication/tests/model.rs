@@ -7,8 +7,8 @@
 mod search;
 mod world;
 
-use super::super::bugs::Bug;
-use search::{Bounds, Found, breadth_first, random_walks};
+use crate::bugs::Bug;
+use search::{Bounds, SearchResult, breadth_first, random_walks};
 use world::{Action, World};
 
 /// What may happen how often.
@@ -36,7 +36,7 @@ fn no_random_walk_loses_a_committed_entry() {
 
 /// A walk with a bug ends in a violation.
 fn walks_find(bug: Bug, bounds: &Bounds) {
-    let found: Vec<Found> = [2, 3]
+    let found: Vec<SearchResult> = [2, 3]
         .into_iter()
         .map(|in_sync| random_walks(&World::new(in_sync, Some(bug)), bounds, 1, 20_000, 80))
         .collect();
@@ -94,7 +94,7 @@ fn follow(start: &World, schedule: &[Step]) -> Result<(), String> {
                 }
             }
             Step::Decide => {
-                let packet = world.alteration().expect("a leader has asked for something");
+                let packet = world.isr_change().expect("a leader has asked for something");
                 world = world.after(Action::Deliver(packet), &LARGE)?;
             }
         }

@@ -5,7 +5,6 @@
 //! The copies, the agreed state, leases, the controller and sessions are the real ones; agreement itself is modelled as one
 //! list of commands that a majority can reach. The same seed is the same run, event for event.
 
-mod agreement;
 mod checker;
 mod clients;
 mod content;
@@ -13,25 +12,26 @@ mod disk;
 mod faults;
 mod network;
 mod process;
+mod raft;
 mod world;
 
-use super::super::bugs::Bug;
-use checker::Figures;
-use world::{Ended, Setting, run};
+use crate::bugs::Bug;
+use checker::RunStats;
+use world::{RunResult, Scenario, run};
 
 /// Runs seeds with the real rules.
 fn seeds(from: u64, n: u64) {
-    let mut all = Figures::default();
+    let mut all = RunStats::default();
     for seed in from..from + n {
-        let Ended { violation, figures, story, .. } = run(Setting::of(seed, None));
-        assert!(violation.is_none(), "seed {seed}: {}\n{story}", violation.unwrap());
-        all.add(figures);
+        let RunResult { violation, stats, trace, .. } = run(Scenario::of(seed, None));
+        assert!(violation.is_none(), "seed {seed}: {}\n{trace}", violation.unwrap());
+        all.add(stats);
     }
     // A run in which nothing happens proves nothing.
     let n = usize::try_from(n).unwrap();
-    let Figures { confirmed, epochs, copies, lost_disks, redelivered, .. } = all;
+    let RunStats { confirmed, epochs, snapshots, lost_disks, redelivered, .. } = all;
     assert!(confirmed > 50 * n && epochs > 2 * n && redelivered > n, "{all:?}");
-    assert!(copies > n / 20 && lost_disks > n / 20, "{all:?}");
+    assert!(snapshots > n / 20 && lost_disks > n / 20, "{all:?}");
     eprintln!("{n} seeds: {all:?}");
 }
 
@@ -43,9 +43,9 @@ fn what_was_confirmed_is_delivered_whatever_fails() {
 #[test]
 fn the_same_seed_is_the_same_run() {
     for seed in [3, 4] {
-        let (once, again) = (run(Setting::of(seed, None)), run(Setting::of(seed, None)));
+        let (once, again) = (run(Scenario::of(seed, None)), run(Scenario::of(seed, None)));
         assert_eq!(once.history, again.history);
-        assert_ne!(once.history, run(Setting::of(seed + 10, None)).history);
+        assert_ne!(once.history, run(Scenario::of(seed + 10, None)).history);
     }
 }
 
@@ -57,7 +57,7 @@ fn count(variable: &str, otherwise: u64) -> u64 {
 /// The seed and the violation at which a bug is found; `hint` is where it was found last.
 fn find(bug: Bug, hint: u64, seeds_max: u64) -> Option<(u64, String)> {
     std::iter::once(hint).chain(0..seeds_max).find_map(|seed| {
-        let ended = run(Setting::of(seed, Some(bug)));
+        let ended = run(Scenario::of(seed, Some(bug)));
         ended.violation.map(|violation| (seed, violation))
     })
 }

@@ -19,19 +19,22 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{Bench, NOW, declare, first, open};
-use crate::consensus::bytes::{self, Ballot, Batch, Place, Stamped};
-use crate::consensus::raft::alive::Alive;
-use crate::consensus::raft::answers::Answers;
-use crate::consensus::raft::leader::Leader;
+use super::{NOW, TestStore, declare, first, open};
+use crate::consensus::encoding::{self, Batch, StampedEntry, StoredLogId, StoredVote};
+use crate::consensus::raft::handler::RequestHandler;
+use crate::consensus::raft::heartbeat::HeartbeatTask;
+use crate::consensus::raft::leader::LeaderClient;
 use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::machine::Machine;
-use crate::consensus::raft::network::{Kept, Sent, Ways as Network};
-use crate::consensus::raft::proposals::agree_at_once;
+use crate::consensus::raft::machine::RaftMachine;
+use crate::consensus::raft::network::{AppendRange, MatchIndex, Network};
+use crate::consensus::raft::proposals::commit_now;
 use crate::consensus::raft::shared::Shared;
-use crate::consensus::raft::types::{Config, Stored, Vote, log_id, place, snapshot_header};
-use crate::consensus::{Agreed, AgreedState, Answer};
-use crate::replication::{ClusterCommand, Incarnation, NodeId, NodeRole, StoreMark};
+use crate::consensus::raft::types::{
+    Config, RaftMembership, Vote, log_id, snapshot_header, stored_log_id,
+};
+use crate::consensus::{ApplyResult, MetadataEntry, RaftState};
+use crate::ids::{DataDirId, Incarnation, NodeId};
+use crate::metadata::{ClusterCommand, NodeRole};
 
 const NODES: u64 = 3;
 
@@ -39,10 +42,10 @@ const NODES: u64 = 3;
 const ROUNDS: u32 = 150;
 
 /// How long a proposal is waited for, in virtual time: it may be nobody's to answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a group whose network is well takes to agree, at most, in virtual time.
-const HEALED: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The way between nodes, and who is reached by it.
 struct Router {
@@ -74,28 +77,33 @@ impl Router {
 
 /// The ways from one node.
 #[derive(Clone)]
-struct Ways {
+struct SimNetwork {
     router: Arc<Router>,
     me: u64,
 }
 
-impl RaftNetworkFactory<Config> for Ways {
-    type Network = Way;
+impl RaftNetworkFactory<Config> for SimNetwork {
+    type Network = SimClient;
 
-    async fn new_client(&mut self, target: u64, _node: &BasicNode) -> Way {
-        Way { router: Arc::clone(&self.router), me: self.me, target, kept: Kept::default() }
+    async fn new_client(&mut self, target: u64, _node: &BasicNode) -> SimClient {
+        SimClient {
+            router: Arc::clone(&self.router),
+            me: self.me,
+            target,
+            kept: MatchIndex::default(),
+        }
     }
 }
 
 /// The way from one node to another.
-struct Way {
+struct SimClient {
     router: Arc<Router>,
     me: u64,
     target: u64,
-    kept: Kept,
+    kept: MatchIndex,
 }
 
-impl Way {
+impl SimClient {
     /// There and back; what fails on the way back has been done all the same.
     async fn call<T, E, F>(&self, work: impl FnOnce(Raft<Config>) -> F) -> Result<T, Unreachable>
     where
@@ -110,15 +118,15 @@ impl Way {
     }
 }
 
-impl RaftNetwork<Config> for Way {
+impl RaftNetwork<Config> for SimClient {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Config>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
-        let sent = Sent::of(&rpc);
+        let sent = AppendRange::of(&rpc);
         let answer = self.call(async move |raft| raft.append_entries(rpc).await).await?;
-        if self.kept.is_less_by(sent, &answer) {
+        if self.kept.detect_rollback(sent, &answer) {
             return Err(Unreachable::new(&Cut(self.target, self.me)).into());
         }
         Ok(answer)
@@ -196,11 +204,11 @@ impl Group {
         let store = Arc::clone(&self.stores[&node]);
         let shared = Arc::new(Shared::new(TopologyConfig::default(), node, self.starts));
         self.starts += 1;
-        let log = LogStore::open(Arc::clone(&store) as _, Arc::clone(&shared.reached)).unwrap();
-        let machine = Machine::open(Arc::clone(&shared), store).unwrap();
-        let ways = Ways { router: Arc::clone(&self.router), me: node };
+        let log = LogStore::open(Arc::clone(&store) as _, Arc::clone(&shared.watermarks)).unwrap();
+        let machine = RaftMachine::open(Arc::clone(&shared), store).unwrap();
+        let network = SimNetwork { router: Arc::clone(&self.router), me: node };
         let config = Arc::new(config().validate().unwrap());
-        let raft = Raft::new(node, config, ways, log, machine).await.unwrap();
+        let raft = Raft::new(node, config, network, log, machine).await.unwrap();
         self.router.rafts.lock().insert(node, raft);
         self.shared.insert(node, shared);
     }
@@ -212,12 +220,11 @@ impl Group {
             if raft.current_leader().await != Some(node) {
                 continue;
             }
-            let changes = commands.iter().cloned().map(Agreed::Topology).collect();
-            let leader = Leader { raft, ways: Network(None), me: node };
-            let agreed = agree_at_once(&leader, &self.shared[&node], changes, NOW);
-            if let Ok(Ok(answers)) = tokio::time::timeout(PATIENCE, agreed).await {
-                let refused =
-                    |answer: &Answer| matches!(answer, Answer::Topology(of) if of.outcome.is_err());
+            let changes = commands.iter().cloned().map(MetadataEntry::Topology).collect();
+            let leader = LeaderClient { raft, network: Network(None), me: node };
+            let agreed = commit_now(&leader, &self.shared[&node], changes, NOW);
+            if let Ok(Ok(answers)) = tokio::time::timeout(TIMEOUT, agreed).await {
+                let refused = |answer: &ApplyResult| matches!(answer, ApplyResult::Topology(of) if of.outcome.is_err());
                 assert!(!answers.iter().any(refused), "{answers:?}");
                 return true;
             }
@@ -233,8 +240,8 @@ impl Group {
             0 => drop(self.router.cut.lock().insert((node, other))),
             1 => self.router.cut.lock().extend([(node, other), (other, node)]),
             2 => {
-                let ways = (1..=NODES).flat_map(|third| [(node, third), (third, node)]);
-                self.router.cut.lock().extend(ways);
+                let network = (1..=NODES).flat_map(|third| [(node, third), (third, node)]);
+                self.router.cut.lock().extend(network);
             }
             3..6 => self.router.cut.lock().clear(),
             6 | 7 => {
@@ -252,7 +259,7 @@ impl Group {
     /// All is well again: what every node has after it has caught up.
     async fn settle(&mut self) -> Vec<Topology> {
         self.router.cut.lock().clear();
-        let deadline = tokio::time::timeout(HEALED, async {
+        let deadline = tokio::time::timeout(RECOVERY_TIMEOUT, async {
             while !self.propose(&[declare("last")]).await {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -263,7 +270,7 @@ impl Group {
         let last = (1..=NODES).map(|node| applied(&self.raft(node))).max().unwrap();
         for node in 1..=NODES {
             let raft = self.raft(node);
-            raft.wait(Some(HEALED)).applied_index_at_least(last, "level").await.unwrap();
+            raft.wait(Some(RECOVERY_TIMEOUT)).applied_index_at_least(last, "level").await.unwrap();
         }
         (1..=NODES).map(|node| self.shared[&node].take_state().unwrap().topology).collect()
     }
@@ -328,7 +335,7 @@ fn a_node_whose_disk_is_set_back_ends_no_other() {
         }
         group
             .raft(old)
-            .wait(Some(HEALED))
+            .wait(Some(RECOVERY_TIMEOUT))
             .applied_index_at_least(Some(before + 5), "level")
             .await
             .unwrap();
@@ -354,12 +361,12 @@ fn what_one_node_of_a_group_has_is_that_of_a_broker_that_is_alone() {
             assert!(group.propose(&[declare(&format!("q{n}"))]).await);
         }
         let leader = group.raft(1).current_leader().await.unwrap();
-        let way = Leader { raft: group.raft(leader), ways: Network(None), me: leader };
-        let note = Agreed::Cluster(ClusterCommand::NoteLog { node: NodeId(3), last: 5 });
-        agree_at_once(&way, &group.shared[&leader], vec![note], NOW).await.unwrap();
+        let way = LeaderClient { raft: group.raft(leader), network: Network(None), me: leader };
+        let note = MetadataEntry::Cluster(ClusterCommand::NoteLog { node: NodeId(3), last: 5 });
+        commit_now(&way, &group.shared[&leader], vec![note], NOW).await.unwrap();
         let last = group.raft(leader).metrics().borrow().last_log_index;
         for node in 1..=NODES {
-            let wait = group.raft(node).wait(Some(HEALED));
+            let wait = group.raft(node).wait(Some(RECOVERY_TIMEOUT));
             wait.applied_index_at_least(last, "level").await.unwrap();
         }
         group.raft(2).shutdown().await.unwrap();
@@ -367,7 +374,7 @@ fn what_one_node_of_a_group_has_is_that_of_a_broker_that_is_alone() {
     };
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let store = builder.enable_time().start_paused(true).build().unwrap().block_on(run);
-    let bench = Arc::new(Bench { memory: (*store).clone(), ..Bench::default() });
+    let bench = Arc::new(TestStore { memory: (*store).clone(), ..TestStore::default() });
     // Twice: the second time nothing is left to be done.
     for start in 0..2 {
         let running = open(&bench);
@@ -376,30 +383,31 @@ fn what_one_node_of_a_group_has_is_that_of_a_broker_that_is_alone() {
             .with(|topology| topology.vhosts().map(|vhost| vhost.queues().count()).sum::<usize>());
         assert_eq!(n, 5 + start);
         // Another node 3 may join it one day, with an empty log.
-        assert_eq!(running.consensus.shared.reached.of(3), 0);
-        running.does(declare(&format!("alone-{start}")));
+        assert_eq!(running.consensus.shared.watermarks.get(3), 0);
+        running.execute(declare(&format!("alone-{start}")));
     }
 }
 
 /// What a node of a cluster has kept in which these take part.
-fn kept_by_node(members: Membership<u64, BasicNode>) -> MemoryMeta {
-    let mut state = AgreedState::new(TopologyConfig::default());
+fn store_with_membership(members: Membership<u64, BasicNode>) -> MemoryMeta {
+    let mut state = RaftState::new(TopologyConfig::default());
     for command in first() {
-        state.apply(&Agreed::Topology(command), NodeId(1), NOW);
+        state.apply(&MetadataEntry::Topology(command), NodeId(1), NOW);
     }
     for (id, node) in members.nodes() {
         let (name, addresses) = (format!("n{id}").into(), vec![node.addr.as_str().into()]);
         let add = ClusterCommand::AddNode { name, addresses, role: NodeRole::Data };
-        state.apply(&Agreed::Cluster(add), NodeId(1), NOW);
+        state.apply(&MetadataEntry::Cluster(add), NodeId(1), NOW);
     }
-    let end = log_id(Place { term: 1, node: 1, index: 9 });
-    let header = snapshot_header(Some(end), &Stored::new(Some(end), members)).unwrap();
-    let data = bytes::snapshot(&state.snapshot(), &[], &Vec::new()).unwrap();
-    let (mark, ballot) = (place(&end), Ballot { term: 2, node: 1, committed: false });
+    let end = log_id(StoredLogId { term: 1, node: 1, index: 9 });
+    let header = snapshot_header(Some(end), &RaftMembership::new(Some(end), members)).unwrap();
+    let data = encoding::snapshot(&state.snapshot(), &[], &Vec::new()).unwrap();
+    let (mark, stored_vote) =
+        (stored_log_id(&end), StoredVote { term: 2, node: 1, committed: false });
     let store = MemoryMeta::default();
     store.put_snapshot(&MetaSnapshot { header, data }).unwrap();
-    store.purge(end.index, &bytes::value(&mark).unwrap()).unwrap();
-    store.put(MetaKey::Vote, &bytes::value(&ballot).unwrap()).unwrap();
+    store.purge(end.index, &encoding::value(&mark).unwrap()).unwrap();
+    store.put(MetaKey::Vote, &encoding::value(&stored_vote).unwrap()).unwrap();
     store
 }
 
@@ -411,8 +419,8 @@ fn members(n: u64, voters: Vec<BTreeSet<u64>>) -> Membership<u64, BasicNode> {
 
 #[test]
 fn what_a_node_of_two_has_is_that_of_a_broker_that_is_alone_too() {
-    let memory = kept_by_node(members(2, vec![[1].into()]));
-    let bench = Arc::new(Bench { memory, ..Bench::default() });
+    let memory = store_with_membership(members(2, vec![[1].into()]));
+    let bench = Arc::new(TestStore { memory, ..TestStore::default() });
     for _ in 0..2 {
         let running = open(&bench);
         assert_eq!(running.node.state.lock().metadata.nodes().count(), 0);
@@ -427,16 +435,16 @@ fn a_change_of_who_votes_is_ended_by_the_next_leader() {
         for node in 1..=NODES {
             group.raft(node).shutdown().await.unwrap();
             // Node 1 voted alone, and ended when the others were to vote as well.
-            let kept = kept_by_node(members(NODES, vec![[1].into(), [1, 2, 3].into()]));
+            let kept = store_with_membership(members(NODES, vec![[1].into(), [1, 2, 3].into()]));
             group.stores.insert(node, Arc::new(kept));
         }
         for node in 1..=NODES {
             group.start(node).await;
         }
-        let wait = group.raft(1).wait(Some(HEALED));
+        let wait = group.raft(1).wait(Some(RECOVERY_TIMEOUT));
         let led = wait.metrics(|metrics| metrics.current_leader.is_some(), "a leader").await;
         let me = led.unwrap().current_leader.unwrap();
-        let answers = Answers {
+        let handler = RequestHandler {
             raft: group.raft(me),
             shared: Arc::clone(&group.shared[&me]),
             proposals: Arc::default(),
@@ -445,9 +453,9 @@ fn a_change_of_who_votes_is_ended_by_the_next_leader() {
             clock: Arc::new(|| NOW),
             arrived: Arc::default(),
         };
-        let alive = Alive {
-            answers,
-            ways: Network(None),
+        let alive = HeartbeatTask {
+            handler,
+            network: Network(None),
             incarnation: Incarnation(1),
             durable: Arc::new(|| 0),
             lease: Arc::default(),
@@ -459,7 +467,7 @@ fn a_change_of_who_votes_is_ended_by_the_next_leader() {
             metrics.membership_config.membership().get_joint_config().len() == 1
         };
         for node in 1..=NODES {
-            let wait = group.raft(node).wait(Some(HEALED));
+            let wait = group.raft(node).wait(Some(RECOVERY_TIMEOUT));
             wait.metrics(ended, "the change has ended").await.unwrap();
         }
     });
@@ -469,17 +477,17 @@ fn a_change_of_who_votes_is_ended_by_the_next_leader() {
 fn who_was_fenced_early_counts_as_serving_clients_until_its_lease_is_over() {
     in_virtual_time(async {
         let shared = Shared::new(TopologyConfig::default(), 2, 1);
-        let (node, incarnation, store) = (NodeId(1), Incarnation(1), StoreMark(1));
+        let (node, incarnation, store) = (NodeId(1), Incarnation(1), DataDirId(1));
         let (name, addresses) = ("n1".into(), Vec::new());
         let commands = [
             ClusterCommand::AddNode { name, addresses, role: NodeRole::Data },
             ClusterCommand::Register { node, store, durable: 0 },
             ClusterCommand::Fence { node, incarnation, lease_over: false },
         ];
-        let changes = commands.into_iter().map(Agreed::Cluster);
-        let mut stamps = changes.map(|change| Stamped { at: NOW, change });
-        let origin = shared.uncounted();
-        let batch = Batch::gather(origin, &mut stamps, usize::MAX, usize::MAX).unwrap();
+        let changes = commands.into_iter().map(MetadataEntry::Cluster);
+        let mut stamps = changes.map(|change| StampedEntry { at: NOW, change });
+        let batch_id = shared.unnumbered_batch_id();
+        let batch = Batch::collect(batch_id, &mut stamps, usize::MAX, usize::MAX).unwrap();
         shared.apply(1, &batch).unwrap();
         let lease = Duration::from_secs(2);
         assert!(shared.may_serve(node, lease));
@@ -499,25 +507,25 @@ fn every_node_knows_how_far_another_one_had_the_log_also_after_a_snapshot() {
         let leader = group.raft(1).current_leader().await.unwrap();
         let has = group.raft(leader).metrics().borrow().last_log_index.unwrap();
         let note = ClusterCommand::NoteLog { node: NodeId(3), last: has + 1 };
-        for change in [Agreed::Topology(declare("q")), Agreed::Cluster(note)] {
+        for change in [MetadataEntry::Topology(declare("q")), MetadataEntry::Cluster(note)] {
             let raft = group.raft(leader);
-            let way = Leader { raft, ways: Network(None), me: leader };
-            agree_at_once(&way, &group.shared[&leader], vec![change], NOW).await.unwrap();
+            let way = LeaderClient { raft, network: Network(None), me: leader };
+            commit_now(&way, &group.shared[&leader], vec![change], NOW).await.unwrap();
         }
         for node in [1, 2] {
-            let wait = group.raft(node).wait(Some(HEALED));
+            let wait = group.raft(node).wait(Some(RECOVERY_TIMEOUT));
             wait.applied_index_at_least(Some(has + 2), "level").await.unwrap();
             group.raft(node).trigger().snapshot().await.unwrap();
-            let wait = group.raft(node).wait(Some(HEALED));
+            let wait = group.raft(node).wait(Some(RECOVERY_TIMEOUT));
             wait.metrics(|metrics| metrics.snapshot.is_some(), "a snapshot").await.unwrap();
             group.raft(node).shutdown().await.unwrap();
             group.start(node).await;
-            assert_eq!(group.shared[&node].reached.of(3), has + 1);
+            assert_eq!(group.shared[&node].watermarks.get(3), has + 1);
         }
         group.raft(3).shutdown().await.unwrap();
         group.stores.insert(3, old);
         group.start(3).await;
-        assert!(group.shared[&3].reached.own().load(Ordering::Acquire) < has + 1);
+        assert!(group.shared[&3].watermarks.own_index().load(Ordering::Acquire) < has + 1);
     };
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(run);

@@ -7,13 +7,13 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::consensus::bytes::{Ballot, Batch, Origin, Stamped};
-use crate::consensus::raft::messages::{self, Answered, Question};
-use crate::replication::Changes;
-use crate::replication::wire::{ClusterId, Frame, Hello, Refused, VERSION, VERSION_MAX};
-use crate::transport::{BoxFuture, Calls, Identity};
+use crate::consensus::encoding::{Batch, BatchId, StampedEntry, StoredVote};
+use crate::consensus::raft::messages::{self, RaftRequest, RaftResponse};
+use crate::metadata::MetadataChanges;
+use crate::transport::{BoxFuture, CallHandler, Identity};
+use crate::wire::{ClusterId, Frame, HandshakeRefusal, Hello, VERSION, VERSION_MAX};
 
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Release {
@@ -29,7 +29,7 @@ struct Cluster {
 }
 
 struct Host {
-    store: Arc<Bench>,
+    store: Arc<TestStore>,
     address: String,
     others: Vec<(NodeId, Arc<str>)>,
     process: Option<(Running, Arc<Transport>)>,
@@ -66,7 +66,8 @@ impl Cluster {
         let others = self.machines.first().map_or_else(Vec::new, |seed| {
             let stranger = identity(0, 0, &format!("n{node}"));
             let (name, address) = (Arc::clone(&stranger.name), address.as_str().into());
-            let joined = join(&stranger, &seed.address, Join { name, address, role: role(node) });
+            let joined =
+                join(&stranger, &seed.address, JoinRequest { name, address, role: role(node) });
             self.runtime.block_on(joined).unwrap().0.others
         });
         self.machines.push(Host { store: Arc::default(), address, others, process: None });
@@ -89,7 +90,7 @@ impl Cluster {
 
     fn stop(&mut self, node: u64) {
         if let Some((running, transport)) = self.machines[node as usize - 1].process.take() {
-            transport.end();
+            transport.shutdown();
             running.consensus.shutdown();
         }
     }
@@ -100,16 +101,16 @@ impl Cluster {
         let transport = Transport::offering(identity(7, node, &format!("n{node}")), version);
         transport.listen(listener);
         let host = &mut self.machines[node as usize - 1];
-        let member = Member {
+        let member = MemberConfig {
             transport: Arc::clone(&transport),
             address: host.address.as_str().into(),
             role: role(node),
             others: host.others.clone(),
-            store: StoreMark(node.into()),
+            store: DataDirId(node.into()),
             durable: Arc::new(|| 0),
         };
         let (tell, failed) = sync_channel(1);
-        let opening = Opening {
+        let opening = RaftOptions {
             store: Arc::clone(&host.store) as _,
             config: TopologyConfig::default(),
             first: first(),
@@ -118,7 +119,7 @@ impl Cluster {
             failed: Box::new(move |reason| drop(tell.send(reason))),
         };
         let max = if release == Release::New { FeatureLevel(u8::MAX) } else { FeatureLevel::V0 };
-        let Opened { state, consensus, .. } =
+        let OpenedRaft { state, consensus, .. } =
             RaftConsensus::open_with_level_max(opening, max).unwrap();
         let node = Arc::new(Node { state: Mutex::new(state), panics: AtomicBool::new(false) });
         consensus.attach(Arc::downgrade(&node) as _);
@@ -142,16 +143,16 @@ impl Cluster {
             loop {
                 match look().await {
                     Some(found) => return found,
-                    None => tokio::time::sleep(LOOK_EVERY).await,
+                    None => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };
-        let found = self.runtime.block_on(async { tokio::time::timeout(PATIENCE, found).await });
+        let found = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, found).await });
         found.unwrap_or_else(|_| panic!("never true: {what}"))
     }
 
     /// Waits until node 1 reports exactly one blocker, and checks that every log is still readable by 0.1.0.
-    fn is_held_back_by(&self, node: u64, blocker: LevelBlocker) {
+    fn assert_blocked_by(&self, node: u64, blocker: LevelBlocker) {
         self.wait(&format!("node {node} {blocker}"), async || {
             let blockers = self.running(1).consensus.feature_level_blockers().await;
             (blockers == [(NodeId(node), blocker)]).then_some(())
@@ -165,23 +166,23 @@ impl Cluster {
     fn caller(&self, identity: Identity, version: u16) -> Arc<Transport> {
         let _in_runtime = self.runtime.enter();
         let transport = Transport::offering(identity, version);
-        transport.answer_with(Arc::new(Mute));
-        transport.reach(NodeId(1), &self.host(1).address);
+        transport.set_call_handler(Arc::new(NoopHandler));
+        transport.add_peer(NodeId(1), &self.host(1).address);
         transport
     }
 
-    fn ask(&self, caller: &Transport, question: &Question) -> Answered {
+    fn request(&self, caller: &Transport, request: &RaftRequest) -> RaftResponse {
         self.wait("node 1 answers", async || {
-            let frame = messages::frame(question).unwrap();
-            messages::read(&caller.call(NodeId(1), frame, PATIENCE).await.ok()?).unwrap()
+            let frame = messages::frame(request).unwrap();
+            messages::read(&caller.call(NodeId(1), frame, TIMEOUT).await.ok()?).unwrap()
         })
     }
 }
 
-struct Mute;
+struct NoopHandler;
 
-impl Calls for Mute {
-    fn refuses(&self, _: &Hello) -> Option<Refused> {
+impl CallHandler for NoopHandler {
+    fn refuses(&self, _: &Hello) -> Option<HandshakeRefusal> {
         None
     }
 
@@ -203,19 +204,19 @@ fn the_level_rises_only_when_every_member_is_up_upgraded_and_not_held() {
     let mut cluster = Cluster::new(3, Release::Old);
     cluster.restart(1, Release::New);
     cluster.restart(2, Release::New);
-    cluster.is_held_back_by(3, LevelBlocker::OlderRelease);
+    cluster.assert_blocked_by(3, LevelBlocker::OlderRelease);
     // Node 2 has reported its support, and is rolled back.
     cluster.restart(2, Release::Old);
     cluster.restart(3, Release::New);
-    cluster.is_held_back_by(2, LevelBlocker::OlderRelease);
+    cluster.assert_blocked_by(2, LevelBlocker::OlderRelease);
     cluster.restart(2, Release::Held);
-    cluster.is_held_back_by(2, LevelBlocker::Held(FeatureLevel::V0));
+    cluster.assert_blocked_by(2, LevelBlocker::Held(FeatureLevel::V0));
     // A held cluster of new nodes admits an old one again.
     cluster.restart(3, Release::Old);
     cluster.running(2).consensus.set_feature_level_max(FeatureLevel::V1);
-    cluster.is_held_back_by(3, LevelBlocker::OlderRelease);
+    cluster.assert_blocked_by(3, LevelBlocker::OlderRelease);
     cluster.stop(3);
-    cluster.is_held_back_by(3, LevelBlocker::Unreachable);
+    cluster.assert_blocked_by(3, LevelBlocker::Unreachable);
     cluster.restart(3, Release::New);
     let has_risen = |node| cluster.level(node) == FeatureLevel::V1;
     cluster.wait("the level rises", async || (1..=3).all(has_risen).then_some(()));
@@ -225,10 +226,10 @@ fn the_level_rises_only_when_every_member_is_up_upgraded_and_not_held() {
 fn an_older_release_cannot_join_once_the_level_has_risen() {
     let cluster = Cluster::new(1, Release::New);
     let old = cluster.caller(identity(0, 0, "old"), VERSION);
-    let join = Join { name: "old".into(), address: "".into(), role: NodeRole::Data };
-    let answered = cluster.ask(&old, &Question::Join(join));
+    let join = JoinRequest { name: "old".into(), address: "".into(), role: NodeRole::Data };
+    let answered = cluster.request(&old, &RaftRequest::Join(join));
     let is_clear = |text: &str| text.contains("feature level 1") && text.contains("upgrade");
-    assert!(matches!(&answered, Answered::Refused(text) if is_clear(text)), "{answered:?}");
+    assert!(matches!(&answered, RaftResponse::Refused(text) if is_clear(text)), "{answered:?}");
     assert_eq!(cluster.running(1).node.state.lock().metadata.nodes().count(), 1);
 }
 
@@ -236,26 +237,27 @@ fn an_older_release_cannot_join_once_the_level_has_risen() {
 fn an_older_release_that_connected_before_the_rise_cannot_register_after_it() {
     let cluster = Cluster::new(1, Release::Held);
     let old = cluster.caller(identity(7, 2, "n2"), VERSION);
-    assert!(matches!(cluster.ask(&old, &Question::Applied(0)), Answered::Noted));
+    assert!(matches!(cluster.request(&old, &RaftRequest::AwaitApplied(0)), RaftResponse::Done));
     cluster.running(1).consensus.set_feature_level_max(FeatureLevel::V1);
     cluster.wait("the level rises", async || (cluster.level(1) == FeatureLevel::V1).then_some(()));
-    let register = ClusterCommand::Register { node: NodeId(2), store: StoreMark(2), durable: 0 };
-    let mut changes = [Stamped { at: NOW, change: Agreed::Cluster(register) }].into_iter();
-    let batch = Batch::gather(Origin::default(), &mut changes, 1, usize::MAX).unwrap();
-    let answered = cluster.ask(&old, &Question::Propose(batch.bytes().into()));
+    let register = ClusterCommand::Register { node: NodeId(2), store: DataDirId(2), durable: 0 };
+    let mut changes =
+        [StampedEntry { at: NOW, change: MetadataEntry::Cluster(register) }].into_iter();
+    let batch = Batch::collect(BatchId::default(), &mut changes, 1, usize::MAX).unwrap();
+    let answered = cluster.request(&old, &RaftRequest::Propose(batch.bytes().into()));
     let is_clear = |text: &str| text.contains("feature level 1");
-    assert!(matches!(&answered, Answered::Refused(text) if is_clear(text)), "{answered:?}");
+    assert!(matches!(&answered, RaftResponse::Refused(text) if is_clear(text)), "{answered:?}");
 }
 
 #[test]
 fn an_entry_that_cannot_be_decoded_stops_a_running_node() {
     let cluster = Cluster::new(1, Release::New);
     let leader = cluster.caller(identity(7, 2, "n2"), VERSION_MAX);
-    let ballot = Ballot { term: 9, node: 2, committed: true };
+    let stored_vote = StoredVote { term: 9, node: 2, committed: true };
     let entries = vec![[200, 0, 0].into()];
-    let append = Question::Append { ballot, prev: None, entries, commit: None };
-    assert!(matches!(cluster.ask(&leader, &append), Answered::Refused(_)));
-    let reason = cluster.running(1).failed.recv_timeout(PATIENCE).unwrap();
+    let append = RaftRequest::Append { stored_vote, prev: None, entries, commit: None };
+    assert!(matches!(cluster.request(&leader, &append), RaftResponse::Refused(_)));
+    let reason = cluster.running(1).failed.recv_timeout(TIMEOUT).unwrap();
     assert!(reason.contains("version 200 of the format is not known"), "{reason}");
 }
 
@@ -266,16 +268,16 @@ fn a_raise_is_refused_after_a_member_has_joined_or_restarted() {
         addresses: Vec::new(),
         role: NodeRole::Data,
     };
-    let restart = ClusterCommand::Register { node: NodeId(1), store: StoreMark(1), durable: 0 };
+    let restart = ClusterCommand::Register { node: NodeId(1), store: DataDirId(1), durable: 0 };
     for (between, node) in [(add("b"), 2), (restart, 1)] {
-        let (mut metadata, mut changes) = (Metadata::default(), Changes::default());
+        let (mut metadata, mut changes) = (Metadata::default(), MetadataChanges::default());
         metadata.apply(&add("a"), &mut changes).unwrap();
         let (level, members) = (FeatureLevel::V1, metadata.incarnations());
         metadata.apply(&between, &mut changes).unwrap();
         let raise = ClusterCommand::RaiseFeatureLevel { level, members };
         assert_eq!(
             metadata.apply(&raise, &mut changes),
-            Err(Refusal::OldIncarnation(NodeId(node)))
+            Err(MetadataError::OldIncarnation(NodeId(node)))
         );
         assert_eq!(metadata.feature_level(), FeatureLevel::V0);
     }

@@ -6,14 +6,17 @@ use std::fmt::Debug;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::consensus::bytes::{Ballot, Place};
-use crate::consensus::raft::messages::{Answered, Join, Joined, Question, frame, read};
+use crate::consensus::encoding::{StoredLogId, StoredVote};
+use crate::consensus::raft::messages::{
+    JoinRequest, JoinResponse, RaftRequest, RaftResponse, frame, read,
+};
+use crate::ids::NodeId;
+use crate::metadata::NodeRole;
 use crate::released::{PROTOCOL, check};
-use crate::replication::wire::{Frame, PAYLOAD_BYTES_MAX, Run};
-use crate::replication::{NodeId, NodeRole};
+use crate::wire::{Frame, OpaqueBytes, PAYLOAD_BYTES_MAX};
 
-const BALLOT: Ballot = Ballot { term: 300, node: 2, committed: true };
-const LAST: Option<Place> = Some(Place { term: 7, node: 3, index: 100_000 });
+const VOTE: StoredVote = StoredVote { term: 300, node: 2, committed: true };
+const LAST: Option<StoredLogId> = Some(StoredLogId { term: 7, node: 3, index: 100_000 });
 
 fn check_messages<T: Debug + Serialize + DeserializeOwned>(file: &str, samples: &[T]) {
     let encode = |sample: &T| {
@@ -30,18 +33,22 @@ fn check_messages<T: Debug + Serialize + DeserializeOwned>(file: &str, samples: 
 
 #[test]
 fn raft_requests_keep_their_released_bytes() {
-    let (short, long) = (Run::from(vec![1, 255]), Run::from(vec![2, 3, 4]));
-    let commit = Some(Place { term: 6, node: 1, index: 99_999 });
+    let (short, long) = (OpaqueBytes::from(vec![1, 255]), OpaqueBytes::from(vec![2, 3, 4]));
+    let commit = Some(StoredLogId { term: 6, node: 1, index: 99_999 });
     let entries = vec![short.clone(), long.clone()];
     let all = [
-        Question::Append { ballot: BALLOT, prev: LAST, entries, commit },
-        Question::Vote { ballot: BALLOT, last: LAST },
-        Question::Snapshot { ballot: BALLOT, header: short.clone(), data: long },
-        Question::Propose(short),
-        Question::Join(Join { name: "n".into(), address: "h:1".into(), role: NodeRole::Witness }),
-        Question::Lead,
-        Question::Transfer(3),
-        Question::Applied(300),
+        RaftRequest::Append { stored_vote: VOTE, prev: LAST, entries, commit },
+        RaftRequest::Vote { stored_vote: VOTE, last: LAST },
+        RaftRequest::Snapshot { stored_vote: VOTE, header: short.clone(), data: long },
+        RaftRequest::Propose(short),
+        RaftRequest::Join(JoinRequest {
+            name: "n".into(),
+            address: "h:1".into(),
+            role: NodeRole::Witness,
+        }),
+        RaftRequest::TimeoutNow,
+        RaftRequest::TransferLeader(3),
+        RaftRequest::AwaitApplied(300),
     ];
     check_messages("raft-requests", &all);
 }
@@ -49,18 +56,21 @@ fn raft_requests_keep_their_released_bytes() {
 #[test]
 fn raft_responses_keep_their_released_bytes() {
     let all = [
-        Answered::Appended,
-        Answered::AppendedUpto(LAST),
-        Answered::Conflict,
-        Answered::HigherVote(BALLOT),
-        Answered::Voted { ballot: BALLOT, granted: false, last: LAST },
-        Answered::Installed(BALLOT),
-        Answered::Agreed,
-        Answered::NotLeading,
-        Answered::Joined(Joined { node: NodeId(2), others: vec![(NodeId(1), "h:1".into())] }),
-        Answered::Refused("reason".into()),
-        Answered::Noted,
-        Answered::Heard { number: 300, agreed: Some(5) },
+        RaftResponse::Appended,
+        RaftResponse::AppendedUpto(LAST),
+        RaftResponse::Conflict,
+        RaftResponse::HigherVote(VOTE),
+        RaftResponse::Voted { stored_vote: VOTE, granted: false, last: LAST },
+        RaftResponse::Installed(VOTE),
+        RaftResponse::Committed,
+        RaftResponse::NotLeader,
+        RaftResponse::Joined(JoinResponse {
+            node: NodeId(2),
+            others: vec![(NodeId(1), "h:1".into())],
+        }),
+        RaftResponse::Refused("reason".into()),
+        RaftResponse::Done,
+        RaftResponse::HeartbeatAck { number: 300, agreed: Some(5) },
     ];
     check_messages("raft-responses", &all);
 }

@@ -8,7 +8,7 @@ use std::mem::discriminant;
 use std::path::Path;
 
 use super::*;
-use crate::consensus::bytes::{self, Batch};
+use crate::consensus::encoding::{self, Batch};
 
 /// The variants of `ClusterCommand` at level 0.
 const N_CLUSTER_COMMANDS: usize = 16;
@@ -23,32 +23,32 @@ fn recorded_log() -> Vec<Batch> {
     batches.iter().map(|bytes| Batch::decode(bytes).unwrap()).collect()
 }
 
-fn snapshot_bytes(state: &AgreedState) -> Vec<u8> {
-    bytes::snapshot(&state.snapshot(), &[], &Vec::new()).unwrap()
+fn snapshot_bytes(state: &RaftState) -> Vec<u8> {
+    encoding::snapshot(&state.snapshot(), &[], &Vec::new()).unwrap()
 }
 
 /// Applies a batch; returns whether it took effect, and its line of the golden file: that, and the checksum of a snapshot.
-fn apply(state: &mut AgreedState, batch: &Batch) -> (bool, String) {
+fn apply(state: &mut RaftState, batch: &Batch) -> (bool, String) {
     let [stamped] = batch.changes() else { panic!("{batch:?}") };
-    let is_applied = match state.apply(&stamped.change, NodeId(batch.origin().node), stamped.at) {
-        Answer::Topology(settled) => settled.outcome.is_ok(),
-        Answer::Cluster(reply) => reply.is_ok(),
+    let is_applied = match state.apply(&stamped.change, NodeId(batch.batch_id().node), stamped.at) {
+        ApplyResult::Topology(settled) => settled.outcome.is_ok(),
+        ApplyResult::Cluster(reply) => reply.is_ok(),
     };
     let sign = if is_applied { '+' } else { '-' };
     (is_applied, format!("{sign}{:08x}", crc32c::crc32c(&snapshot_bytes(state))))
 }
 
 /// Replays the log; `between` may replace the state after each entry.
-fn replay(mut between: impl FnMut(&mut AgreedState)) {
+fn replay(mut between: impl FnMut(&mut RaftState)) {
     let (log, golden) = (recorded_log(), String::from_utf8(fixture("level-0-states.txt")).unwrap());
     assert_eq!(golden.split_whitespace().count(), log.len());
-    let mut state = AgreedState::new(TopologyConfig::default());
+    let mut state = RaftState::new(TopologyConfig::default());
     let mut applied = HashSet::new();
     for (index, (batch, expected)) in log.iter().zip(golden.split_whitespace()).enumerate() {
         let (is_applied, found) = apply(&mut state, batch);
         let change = &batch.changes()[0].change;
         assert_eq!(found, expected, "entry {index} has another effect than in 0.1.0: {change:?}");
-        if let (true, Agreed::Cluster(command)) = (is_applied, change) {
+        if let (true, MetadataEntry::Cluster(command)) = (is_applied, change) {
             applied.insert(discriminant(command));
         }
         between(&mut state);
@@ -64,7 +64,7 @@ fn a_recorded_log_leads_to_the_recorded_states() {
 #[test]
 fn a_snapshot_at_any_entry_loads_and_leads_to_the_same_states() {
     replay(|state| {
-        let (read, ..) = bytes::read_snapshot(&snapshot_bytes(state)).unwrap();
-        *state = AgreedState::restored(TopologyConfig::default(), &read).unwrap();
+        let (read, ..) = encoding::read_snapshot(&snapshot_bytes(state)).unwrap();
+        *state = RaftState::from_snapshot(TopologyConfig::default(), &read).unwrap();
     });
 }

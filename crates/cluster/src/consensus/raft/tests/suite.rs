@@ -7,22 +7,22 @@ use leveret_store::{MemoryMeta, MetaStore};
 use openraft::testing::{StoreBuilder, Suite};
 
 use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::machine::Machine;
+use crate::consensus::raft::machine::RaftMachine;
 use crate::consensus::raft::shared::Shared;
 use crate::consensus::raft::types::{Config, StorageError};
 
 struct InMemory;
 
-fn both(store: Arc<dyn MetaStore>) -> (LogStore, Machine) {
+fn both(store: Arc<dyn MetaStore>) -> (LogStore, RaftMachine) {
     let shared = Arc::new(Shared::new(TopologyConfig::default(), 1, 1));
     (
-        LogStore::open(Arc::clone(&store), Arc::clone(&shared.reached)).unwrap(),
-        Machine::open(shared, store).unwrap(),
+        LogStore::open(Arc::clone(&store), Arc::clone(&shared.watermarks)).unwrap(),
+        RaftMachine::open(shared, store).unwrap(),
     )
 }
 
-impl StoreBuilder<Config, LogStore, Machine> for InMemory {
-    async fn build(&self) -> Result<((), LogStore, Machine), StorageError> {
+impl StoreBuilder<Config, LogStore, RaftMachine> for InMemory {
+    async fn build(&self) -> Result<((), LogStore, RaftMachine), StorageError> {
         let (log, machine) = both(Arc::new(MemoryMeta::default()));
         Ok(((), log, machine))
     }

@@ -3,19 +3,20 @@
 use openraft::storage::RaftStateMachine as _;
 
 use super::*;
-use crate::consensus::bytes::{self, Batch, Body, Origin, Place, Stamped};
-use crate::consensus::raft::types::{Stored, log_id, meta, snapshot_header};
+use crate::consensus::encoding::{self, Batch, BatchId, EntryBody, StampedEntry, StoredLogId};
+use crate::consensus::raft::types::{RaftMembership, log_id, meta, snapshot_header};
 
-const PLACE: Place = Place { term: 1, node: 1, index: 9 };
+const LOG_ID: StoredLogId = StoredLogId { term: 1, node: 1, index: 9 };
 
 /// Its last command declares a queue in a vhost that does not exist.
 fn snapshot_with_a_refused_command() -> Vec<u8> {
     let mut commands = first();
     commands.push(Command::DeclareQueue(QueueDeclare { vhost: "gone".into(), ..queue("q") }));
-    bytes::snapshot(&State { commands, ..State::default() }, &[], &Vec::new()).unwrap()
+    encoding::snapshot(&StateSnapshot { commands, ..StateSnapshot::default() }, &[], &Vec::new())
+        .unwrap()
 }
 
-fn start_error(store: &Arc<Bench>) -> String {
+fn start_error(store: &Arc<TestStore>) -> String {
     let kept = || (store.snapshot().unwrap(), store.read(0, u64::MAX).unwrap());
     let before = kept();
     let error = try_open(store, first()).err().expect("it has started").to_string();
@@ -23,9 +24,9 @@ fn start_error(store: &Arc<Bench>) -> String {
     error
 }
 
-fn store_with_snapshot(data: Vec<u8>) -> Arc<Bench> {
-    let store = Arc::new(Bench::default());
-    let header = snapshot_header(Some(log_id(PLACE)), &Stored::default()).unwrap();
+fn store_with_snapshot(data: Vec<u8>) -> Arc<TestStore> {
+    let store = Arc::new(TestStore::default());
+    let header = snapshot_header(Some(log_id(LOG_ID)), &RaftMembership::default()).unwrap();
     store.put_snapshot(&MetaSnapshot { header, data }).unwrap();
     store
 }
@@ -38,10 +39,10 @@ fn a_refused_snapshot_command_stops_the_start() {
 
 #[tokio::test]
 async fn a_refused_snapshot_from_the_leader_is_not_stored_and_stops_the_node() {
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     let shared = Arc::new(Shared::new(TopologyConfig::default(), 2, 1));
-    let mut machine = Machine::open(Arc::clone(&shared), Arc::clone(&store) as _).unwrap();
-    let meta = meta(Some(log_id(PLACE)), Stored::default());
+    let mut machine = RaftMachine::open(Arc::clone(&shared), Arc::clone(&store) as _).unwrap();
+    let meta = meta(Some(log_id(LOG_ID)), RaftMembership::default());
     let data = Box::new(snapshot_with_a_refused_command());
     assert!(machine.install_snapshot(&meta, data).await.is_err());
     assert_eq!(store.snapshot().unwrap(), None);
@@ -51,7 +52,8 @@ async fn a_refused_snapshot_from_the_leader_is_not_stored_and_stops_the_node() {
 #[test]
 fn a_snapshot_of_a_higher_feature_level_stops_the_start() {
     let metadata = Metadata::default().with_feature_level(FeatureLevel(200));
-    let data = bytes::snapshot(&State { commands: first(), metadata }, &[], &Vec::new()).unwrap();
+    let data = encoding::snapshot(&StateSnapshot { commands: first(), metadata }, &[], &Vec::new())
+        .unwrap();
     let error = start_error(&store_with_snapshot(data));
     assert!(error.contains("the cluster is at feature level 200"), "{error}");
 }
@@ -59,11 +61,12 @@ fn a_snapshot_of_a_higher_feature_level_stops_the_start() {
 #[test]
 fn a_log_that_raises_the_level_too_far_stops_the_start() {
     let raise = ClusterCommand::RaiseFeatureLevel { level: FeatureLevel(200), members: Vec::new() };
-    let mut changes = [Stamped { at: NOW, change: Agreed::Cluster(raise) }].into_iter();
-    let batch = Batch::gather(Origin::default(), &mut changes, 1, usize::MAX).unwrap();
-    let entry = bytes::entry(Place { index: 0, ..PLACE }, &Body::Changes(batch)).unwrap();
+    let mut changes = [StampedEntry { at: NOW, change: MetadataEntry::Cluster(raise) }].into_iter();
+    let batch = Batch::collect(BatchId::default(), &mut changes, 1, usize::MAX).unwrap();
+    let entry =
+        encoding::entry(StoredLogId { index: 0, ..LOG_ID }, &EntryBody::Changes(batch)).unwrap();
     assert_eq!(entry[0], 2, "0.1.0 refuses the entry by its version");
-    let store = Arc::new(Bench::default());
+    let store = Arc::new(TestStore::default());
     store.append(0, &[&entry]).unwrap();
     let error = start_error(&store);
     assert!(error.contains("the cluster is at feature level 200"), "{error}");

@@ -21,7 +21,7 @@ pub(super) struct Bounds {
 
 /// What a search has found.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct SearchResult {
     /// The way to a violation, and what it is.
     pub(super) violation: Option<String>,
     /// States that were seen, or walks that were gone.
@@ -32,7 +32,7 @@ pub(super) struct Found {
     pub(super) with_failover: usize,
 }
 
-impl Found {
+impl SearchResult {
     fn count(&mut self, world: &World) {
         self.states += 1;
         self.with_commit += usize::from(world.has_commit());
@@ -40,7 +40,7 @@ impl Found {
     }
 }
 
-fn tell(error: &str, way: impl IntoIterator<Item = Action>) -> String {
+fn log_trace(error: &str, way: impl IntoIterator<Item = Action>) -> String {
     let mut text = format!("{error}\n");
     for action in way {
         let _ = writeln!(text, "    A::{action:?},");
@@ -49,9 +49,9 @@ fn tell(error: &str, way: impl IntoIterator<Item = Action>) -> String {
 }
 
 /// Looks at everything that can happen, the shortest ways first, until `states_max` different states were seen.
-pub(super) fn breadth_first(start: World, bounds: &Bounds, states_max: usize) -> Found {
+pub(super) fn breadth_first(start: World, bounds: &Bounds, states_max: usize) -> SearchResult {
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    let mut found = Found::default();
+    let mut found = SearchResult::default();
     let (mut seen, mut queue) = (HashSet::new(), VecDeque::new());
     // For each state that was taken up: the one before, and what led here.
     let mut parents: Vec<(usize, Option<Action>)> = vec![(0, None)];
@@ -67,7 +67,7 @@ pub(super) fn breadth_first(start: World, bounds: &Bounds, states_max: usize) ->
                         way.push(action);
                         at = before;
                     }
-                    found.violation = Some(tell(&error, way.into_iter().rev()));
+                    found.violation = Some(log_trace(&error, way.into_iter().rev()));
                     return found;
                 }
                 Ok(next) if seen.insert(hasher.hash_one(&next)) => {
@@ -91,9 +91,9 @@ pub(super) fn random_walks(
     seed: u64,
     walks: usize,
     steps: usize,
-) -> Found {
+) -> SearchResult {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut found = Found::default();
+    let mut found = SearchResult::default();
     for _ in 0..walks {
         let (mut world, mut way) = (start.clone(), Vec::new());
         for _ in 0..steps {
@@ -103,7 +103,7 @@ pub(super) fn random_walks(
             match world.after(action, bounds) {
                 Ok(next) => world = next,
                 Err(error) => {
-                    found.violation = Some(tell(&error, way));
+                    found.violation = Some(log_trace(&error, way));
                     return found;
                 }
             }

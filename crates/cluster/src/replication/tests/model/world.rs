@@ -1,12 +1,14 @@
 //! The state that is searched, what can happen next, and what must hold.
 
-use super::super::super::bugs::Bug;
 use super::super::super::{
-    Alteration, Changes, ClusterCommand, Effects, Entry, Epoch, Happened, Incarnation, Message,
-    Metadata, NodeId, OpBytes, Payload, Recovered, Replica, Reply, StoreMark, Ticket, WriteWhat,
+    Effects, Entry, OpBytes, Payload, RecoveredReplica, Replica, ReplicaEvent, ReplicaMessage,
+    WriteKind, WriteTicket,
 };
-use super::super::support::{Agreed, NOW, Queues};
 use super::search::Bounds;
+use crate::bugs::Bug;
+use crate::ids::{DataDirId, Epoch, Incarnation, NodeId};
+use crate::metadata::tests::support::{NOW, Queues, TestMetadata};
+use crate::metadata::{ClusterCommand, ClusterReply, IsrChange, Metadata, MetadataChanges};
 use leveret_engine::{OpIndex, QueueId};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -22,7 +24,7 @@ pub(super) struct World {
     /// A set: order, loss and repetition are the network's to choose.
     net: Vec<Packet>,
     /// What was ever committed.
-    ghost: Vec<Entry>,
+    committed: Vec<Entry>,
     /// Who led in which epoch.
     leaders: Vec<(Epoch, usize)>,
     used: Used,
@@ -40,7 +42,7 @@ struct Used {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Node {
     up: bool,
-    store: StoreMark,
+    store: DataDirId,
     /// The number that its process has; `None` until it has registered.
     incarnation: Option<Incarnation>,
     replica: Option<Replica>,
@@ -50,25 +52,25 @@ struct Node {
 /// A copy on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Disk {
-    rid: crate::replication::ReplicaId,
+    rid: crate::ids::ReplicaId,
     lineage: u32,
     entries: Vec<Entry>,
     /// Written and not synced.
-    tail: Vec<WriteWhat>,
+    tail: Vec<WriteKind>,
 }
 
 impl Disk {
     fn sync(&mut self) {
         for write in std::mem::take(&mut self.tail) {
             match write {
-                WriteWhat::Append { first, entries } => {
+                WriteKind::Append { first, entries } => {
                     assert_eq!(first.0, self.entries.len() as u64 + 1, "a gap on disk");
                     self.entries.extend(entries);
                 }
-                WriteWhat::Truncate { first } => {
+                WriteKind::Truncate { first } => {
                     self.entries.truncate(usize::try_from(first.0 - 1).unwrap());
                 }
-                WriteWhat::Replace { base } => {
+                WriteKind::Replace { base } => {
                     assert_eq!(base.index, OpIndex(0), "no copies in the model");
                     self.entries.clear();
                 }
@@ -79,8 +81,8 @@ impl Disk {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Packet {
-    Copy(usize, Message),
-    Alter(Alteration),
+    Replica(usize, ReplicaMessage),
+    IsrChange(IsrChange),
 }
 
 /// What can happen.
@@ -142,17 +144,17 @@ impl World {
     /// Three registered nodes and an empty queue whose first `in_sync` copies are in sync.
     pub(super) fn new(in_sync: u64, bug: Option<Bug>) -> Self {
         Bug::plant(bug);
-        let mut agreed = Agreed::of(N as u64);
+        let mut meta = TestMetadata::of(N as u64);
         let queue =
             Queues::new(&[("ha-mode", "all".into())]).declare("q", leveret_engine::Table::new());
         for node in in_sync + 1..=N as u64 {
-            agreed.fence(node);
+            meta.fence(node);
         }
-        agreed.add(&queue, 1);
+        meta.add(&queue, 1);
         for node in in_sync + 1..=N as u64 {
-            agreed.unfence(node);
+            meta.unfence(node);
         }
-        let metadata = agreed.metadata;
+        let metadata = meta.metadata;
         let nodes = std::array::from_fn(|node| {
             let record = metadata.node(id(node)).unwrap();
             Node {
@@ -168,7 +170,7 @@ impl World {
             metadata,
             queue: queue.id,
             net: Vec::new(),
-            ghost: Vec::new(),
+            committed: Vec::new(),
             leaders: Vec::new(),
             used: Used::default(),
         };
@@ -178,7 +180,7 @@ impl World {
 
     /// Whether anything was committed.
     pub(super) fn has_commit(&self) -> bool {
-        self.ghost.iter().any(|entry| matches!(entry.payload, Payload::Op(_)))
+        self.committed.iter().any(|entry| matches!(entry.payload, Payload::Op(_)))
     }
 
     /// Whether another leader than the first was elected.
@@ -188,27 +190,27 @@ impl World {
 
     /// The places of the packets for a node.
     pub(super) fn packets_to(&self, node: usize) -> Vec<usize> {
-        let is_for = |packet: &Packet| matches!(packet, Packet::Copy(to, _) if *to == node);
+        let is_for = |packet: &Packet| matches!(packet, Packet::Replica(to, _) if *to == node);
         (0..self.net.len()).filter(|at| is_for(&self.net[*at])).collect()
     }
 
     /// The place of something that a leader has asked for.
-    pub(super) fn alteration(&self) -> Option<usize> {
-        self.net.iter().position(|packet| matches!(packet, Packet::Alter(_)))
+    pub(super) fn isr_change(&self) -> Option<usize> {
+        self.net.iter().position(|packet| matches!(packet, Packet::IsrChange(_)))
     }
 
-    fn record(&self) -> &crate::replication::QueueRecord {
+    fn assignment(&self) -> &crate::metadata::QueueAssignment {
         self.metadata.queue(self.queue).unwrap()
     }
 
     /// Makes the copy of a process from its disk.
     fn open(&mut self, node: usize) {
         let Node { disk, incarnation: Some(incarnation), .. } = &self.nodes[node] else { return };
-        let recovered = Recovered {
+        let recovered = RecoveredReplica {
             rid: disk.rid,
             lineage: disk.lineage,
             entries: disk.entries.clone(),
-            ..Recovered::default()
+            ..RecoveredReplica::default()
         };
         let replica = Replica::new(self.queue, id(node), *incarnation, recovered);
         self.nodes[node].replica = Some(replica);
@@ -227,23 +229,24 @@ impl World {
     }
 
     fn is_registered(&self, node: usize) -> bool {
-        let agreed = self.metadata.node(id(node)).unwrap().incarnation;
-        self.nodes[node].incarnation == Some(agreed)
+        let meta = self.metadata.node(id(node)).unwrap().incarnation;
+        self.nodes[node].incarnation == Some(meta)
     }
 
     fn learns(&self, node: usize) -> bool {
         let anyway = Bug::ActsUnregistered.is_planted() || Bug::LeadsAfterRestart.is_planted();
         let Some(replica) = &self.nodes[node].replica else { return false };
-        let leads = self.record().leader.is_some_and(|leader| {
+        let leads = self.assignment().leader.is_some_and(|leader| {
             leader.node == id(node) && Some(leader.incarnation) == self.nodes[node].incarnation
         });
-        let begins = leads && replica.leads() != Some(self.record().epoch);
-        (self.is_registered(node) || anyway) && (replica.cfg() != Some(self.record().cfg) || begins)
+        let begins = leads && replica.leader_epoch() != Some(self.assignment().epoch);
+        (self.is_registered(node) || anyway)
+            && (replica.config_version() != Some(self.assignment().cfg) || begins)
     }
 
     fn actions_of(&self, node: usize, bounds: &Bounds, out: &mut Vec<Action>) {
         let it = &self.nodes[node];
-        let may_elect = self.record().epoch.0 < u64::from(bounds.epochs);
+        let may_elect = self.assignment().epoch.0 < u64::from(bounds.epochs);
         let used = &self.used;
         if !it.up {
             out.push(Action::Restart(node));
@@ -260,7 +263,7 @@ impl World {
             if !it.disk.tail.is_empty() {
                 out.push(Action::Sync(node));
             }
-            if it.replica.as_ref().is_some_and(|replica| replica.leads().is_some()) {
+            if it.replica.as_ref().is_some_and(|replica| replica.leader_epoch().is_some()) {
                 self.actions_of_leader(node, bounds, out);
             }
             if used.crashes < bounds.crashes {
@@ -287,7 +290,7 @@ impl World {
             if self.net.len() < bounds.packets {
                 out.push(Action::Reconnect(node, other));
             }
-            if self.used.alters < bounds.alters && self.record().is_in_sync(id(other)) {
+            if self.used.alters < bounds.alters && self.assignment().is_in_sync(id(other)) {
                 out.push(Action::Evict(node, other));
             }
         }
@@ -307,9 +310,11 @@ impl World {
     fn act(&mut self, action: Action, bounds: &Bounds) -> Result<(), String> {
         match action {
             Action::Learn(node) => {
-                let record = Arc::new(self.record().clone());
+                let record = Arc::new(self.assignment().clone());
                 let registered = self.metadata.node(id(node)).unwrap().incarnation;
-                self.run(node, bounds, |replica, fx| replica.learn(&record, registered, NOW, fx))
+                self.run(node, bounds, |replica, fx| {
+                    replica.apply_assignment(&record, registered, NOW, fx)
+                })
             }
             Action::Register(node) => self.register(node),
             Action::Write(node) => {
@@ -322,10 +327,12 @@ impl World {
             }
             Action::Sync(node) => {
                 self.nodes[node].disk.sync();
-                self.run(node, bounds, |replica, fx| replica.written(Ticket(u64::MAX), NOW, fx))
+                self.run(node, bounds, |replica, fx| {
+                    replica.on_durable(WriteTicket(u64::MAX), NOW, fx)
+                })
             }
             Action::Reconnect(node, other) => {
-                self.run(node, bounds, |replica, fx| replica.reconnected(id(other), NOW, fx))
+                self.run(node, bounds, |replica, fx| replica.on_reconnect(id(other), NOW, fx))
             }
             Action::Evict(node, other) => {
                 self.run(node, bounds, |replica, fx| replica.evict(id(other), NOW, fx))
@@ -375,8 +382,8 @@ impl World {
         }
     }
 
-    fn agree(&mut self, command: &ClusterCommand) -> Option<Reply> {
-        self.metadata.apply(command, &mut Changes::default()).ok()
+    fn agree(&mut self, command: &ClusterCommand) -> Option<ClusterReply> {
+        self.metadata.apply(command, &mut MetadataChanges::default()).ok()
     }
 
     /// With the bugs that are about it, a process does not wait for its number.
@@ -391,7 +398,7 @@ impl World {
     fn register(&mut self, node: usize) -> Result<(), String> {
         let store = self.nodes[node].store;
         let command = ClusterCommand::Register { node: id(node), store, durable: 0 };
-        let Some(Reply::Registered(incarnation)) = self.agree(&command) else {
+        let Some(ClusterReply::Registered(incarnation)) = self.agree(&command) else {
             return Err("a node cannot register".into());
         };
         if self.nodes[node].incarnation != Some(incarnation) {
@@ -404,11 +411,11 @@ impl World {
 
     fn deliver(&mut self, at: usize, bounds: &Bounds) -> Result<(), String> {
         match self.net.remove(at) {
-            Packet::Copy(to, message) => {
+            Packet::Replica(to, message) => {
                 self.run(to, bounds, |replica, fx| replica.receive(message, NOW, fx))
             }
-            Packet::Alter(alteration) => {
-                self.agree(&ClusterCommand::Alter(alteration));
+            Packet::IsrChange(isr_change) => {
+                self.agree(&ClusterCommand::Alter(isr_change));
                 Ok(())
             }
         }
@@ -424,16 +431,16 @@ impl World {
         let mut fx = Effects::default();
         let it = &mut self.nodes[node];
         let Some(replica) = it.replica.as_mut().filter(|_| it.up) else { return Ok(()) };
-        let led = replica.leads();
+        let led = replica.leader_epoch();
         work(replica, &mut fx);
-        (it.disk.rid, it.disk.lineage) = (replica.rid(), replica.lineage());
+        (it.disk.rid, it.disk.lineage) = (replica.replica_id(), replica.lineage());
         it.disk.tail.extend(fx.writes.into_iter().map(|write| write.what));
         if let Some(fatal) = fx.fatal {
             return Err(fatal.to_string());
         }
-        let leads = replica.leads();
+        let leads = replica.leader_epoch();
         let committed = fx.happened.iter().filter_map(|happened| match happened {
-            Happened::Committed(upto) if leads.is_some() => Some(*upto),
+            ReplicaEvent::Committed(upto) if leads.is_some() => Some(*upto),
             _ => None,
         });
         let committed = committed.max();
@@ -445,11 +452,11 @@ impl World {
             self.leaders.push((epoch, node));
         }
         for (to, message) in fx.sends {
-            self.post(Packet::Copy(place(to), message), bounds);
+            self.post(Packet::Replica(place(to), message), bounds);
         }
-        for alteration in fx.alterations {
+        for isr_change in fx.alterations {
             self.used.alters += 1;
-            self.post(Packet::Alter(alteration), bounds);
+            self.post(Packet::IsrChange(isr_change), bounds);
         }
         match committed {
             Some(upto) => self.commit(node, upto, &entries),
@@ -467,8 +474,8 @@ impl World {
     fn commit(&mut self, node: usize, upto: OpIndex, log: &[Entry]) -> Result<(), String> {
         let n = usize::try_from(upto.0).unwrap();
         for (at, entry) in log[..n].iter().enumerate() {
-            match self.ghost.get(at) {
-                None => self.ghost.push(entry.clone()),
+            match self.committed.get(at) {
+                None => self.committed.push(entry.clone()),
                 Some(known) if known != entry => {
                     return Err(format!("I2: committed entry {} changed by node {node}", at + 1));
                 }
@@ -479,12 +486,12 @@ impl World {
     }
 
     fn check(&self) -> Result<(), String> {
-        let record = self.record();
+        let record = self.assignment();
         for (node, it) in self.nodes.iter().enumerate() {
             let Some(replica) = &it.replica else { continue };
-            if it.up && replica.leads() == Some(record.epoch) {
+            if it.up && replica.leader_epoch() == Some(record.epoch) {
                 let log: Vec<_> = replica.log().entries().map(|(_, entry)| entry).collect();
-                if !self.ghost.iter().eq(log.into_iter().take(self.ghost.len())) {
+                if !self.committed.iter().eq(log.into_iter().take(self.committed.len())) {
                     return Err(format!("I3: leader {node} lacks a committed entry"));
                 }
             }
@@ -492,7 +499,7 @@ impl World {
         for node in record.in_sync() {
             let it = &self.nodes[place(node)];
             let intact = self.metadata.node(node).unwrap().store == Some(it.store);
-            if intact && !it.disk.entries.starts_with(&self.ghost) {
+            if intact && !it.disk.entries.starts_with(&self.committed) {
                 return Err(format!("I4: {node} is in sync and lacks a committed entry on disk"));
             }
         }

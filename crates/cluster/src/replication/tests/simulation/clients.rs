@@ -3,7 +3,8 @@
 
 use super::content::Op;
 use super::world::{Event, Packet, World, id_of, index_of};
-use crate::replication::{Admitted, Epoch, Origin, SessionId};
+use crate::ids::{Epoch, ProducerId};
+use crate::replication::{Duplicates, PublishRange};
 use rand::Rng;
 
 /// Publishes that a client may have unconfirmed.
@@ -13,15 +14,15 @@ const WINDOW: usize = 20;
 const RESEND_AFTER: u64 = 1_500;
 
 impl World {
-    fn session(&self, node: usize) -> Option<SessionId> {
+    fn session(&self, node: usize) -> Option<ProducerId> {
         let incarnation = self.machines[node].process.as_ref()?.incarnation?;
-        Some(SessionId { incarnation, channel: 1 })
+        Some(ProducerId { incarnation, channel: 1 })
     }
 
     /// Who leads, as far as a node knows.
     fn believed_leader(&self, node: usize) -> Option<(usize, Epoch)> {
         let process = self.machines[node].process.as_ref()?;
-        let record = self.agreement.state(process.seen).queue(self.queue)?;
+        let record = self.raft.state(process.seen).queue(self.queue)?;
         Some((index_of(record.leader?.node), record.epoch))
     }
 
@@ -46,12 +47,12 @@ impl World {
             .process
             .as_ref()
             .is_some_and(|process| process.unconfirmed.len() < WINDOW);
-        if self.is_stormy() && room && self.random.random_bool(0.7) {
+        if self.injects_faults() && room && self.random.random_bool(0.7) {
             self.publish(node, session, leader.0);
         }
     }
 
-    fn publish(&mut self, node: usize, session: SessionId, leader: usize) {
+    fn publish(&mut self, node: usize, session: ProducerId, leader: usize) {
         let n = self.random.random_range(1..4);
         let ids: Vec<u32> = (self.next_id..self.next_id + n).collect();
         self.next_id += n;
@@ -68,7 +69,7 @@ impl World {
         self.send(node, leader, Packet::Publish { session, first, ids, again: false });
     }
 
-    fn resend(&mut self, node: usize, session: SessionId, leader: usize) {
+    fn resend(&mut self, node: usize, session: ProducerId, leader: usize) {
         let Some(process) = &self.machines[node].process else { return };
         let Some((first, _)) = process.unconfirmed.front().copied() else { return };
         // Confirms may come out of order, so there may be holes; they are filled, and known to the leader.
@@ -88,7 +89,7 @@ impl World {
         &mut self,
         node: usize,
         _from: usize,
-        session: SessionId,
+        session: ProducerId,
         first: u64,
         ids: &[u32],
         again: bool,
@@ -96,7 +97,8 @@ impl World {
         let n = u32::try_from(ids.len()).unwrap();
         let Some(process) = &self.machines[node].process else { return };
         let (Some(replica), Some(_)) = (&process.replica, &process.leading) else { return };
-        let Ok(Admitted { skip, confirmed }) = replica.admit(Origin { session, first, n }) else {
+        let Ok(Duplicates { skip, confirmed }) = replica.admit(PublishRange { session, first, n })
+        else {
             return;
         };
         if confirmed > 0 {
@@ -106,7 +108,7 @@ impl World {
         if new.is_empty() {
             return;
         }
-        let origin = Origin { session, first: first + u64::from(skip), n: n - skip };
+        let origin = PublishRange { session, first: first + u64::from(skip), n: n - skip };
         let op = Op::publish(new, origin);
         let process = self.machines[node].process.as_mut();
         if let Some(leading) = process.and_then(|process| process.leading.as_mut())
@@ -118,7 +120,7 @@ impl World {
         self.append(node, |replica, now, fx| replica.append(op, now, fx).ok());
     }
 
-    pub(super) fn confirmed(&mut self, node: usize, session: SessionId, first: u64, n: u32) {
+    pub(super) fn confirmed(&mut self, node: usize, session: ProducerId, first: u64, n: u32) {
         if self.session(node) != Some(session) {
             return;
         }
@@ -135,12 +137,12 @@ impl World {
     }
 
     pub(super) fn delivered(&mut self, node: usize, id: u32, from: (usize, Epoch)) {
-        let life = self.machines[node].life;
+        let boot = self.machines[node].boot;
         let takes = match self.random.random_range(0..20) {
             0 => self.random.random_range(1_000..6_000),
             _ => self.random.random_range(5..100),
         };
-        self.at(takes, Event::ClientAcks { node, life, id, from });
+        self.at(takes, Event::ClientAcks { node, boot, id, from });
     }
 
     /// An ack goes to whoever delivered, unless a later leader is known.
@@ -151,7 +153,7 @@ impl World {
     }
 
     /// A node that everybody knows, for commands of operators.
-    pub(super) fn operator(&self) -> crate::replication::NodeId {
+    pub(super) fn operator(&self) -> crate::ids::NodeId {
         id_of(0)
     }
 }

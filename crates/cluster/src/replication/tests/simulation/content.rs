@@ -1,6 +1,6 @@
 //! What a queue of the simulation holds: messages that are numbers, in the order of the log.
 
-use crate::replication::{Entry, OpBytes, OpLog, Origin, Payload};
+use crate::replication::{Entry, OpBytes, OpLog, Payload, PublishRange};
 use leveret_engine::OpIndex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) enum Op {
 }
 
 impl Op {
-    pub(super) fn publish(ids: &[Id], origin: Origin) -> OpBytes {
+    pub(super) fn publish(ids: &[Id], origin: PublishRange) -> OpBytes {
         OpBytes { origin: Some(origin), bytes: encode(PUBLISH, ids.iter().copied()) }
     }
 

@@ -1,7 +1,8 @@
 //! A disk: what was synced stays, what was not may be lost from some write on.
 
 use super::content::Content;
-use crate::replication::{Entry, Position, Recovered, ReplicaId, SessionId, Ticket, WriteWhat};
+use crate::ids::{Position, ProducerId, ReplicaId};
+use crate::replication::{Entry, RecoveredReplica, WriteKind, WriteTicket};
 use leveret_engine::OpIndex;
 use std::collections::VecDeque;
 
@@ -14,43 +15,43 @@ pub(super) struct Disk {
     lineage: u32,
     lacks_upto: OpIndex,
     base: Position,
-    sessions: Vec<(SessionId, u64)>,
+    sessions: Vec<(ProducerId, u64)>,
     content: Content,
     entries: Vec<Entry>,
-    tail: VecDeque<Written>,
+    tail: VecDeque<DiskWrite>,
     /// How many writes of the tail are in the sync that is under way.
     syncing: usize,
 }
 
 /// A write, and what else it tells.
 #[derive(Clone, Debug)]
-pub(super) struct Written {
-    pub(super) ticket: Option<Ticket>,
+pub(super) struct DiskWrite {
+    pub(super) ticket: Option<WriteTicket>,
     pub(super) rid: ReplicaId,
     pub(super) lineage: u32,
     pub(super) lacks_upto: OpIndex,
-    pub(super) what: What,
+    pub(super) what: DiskOp,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum What {
-    Log(WriteWhat),
+pub(super) enum DiskOp {
+    Log(WriteKind),
     /// Everything up to an entry, as one.
     Checkpoint {
         base: Position,
         content: Content,
-        sessions: Vec<(SessionId, u64)>,
+        sessions: Vec<(ProducerId, u64)>,
     },
     /// The same, and nothing of the log before it counts.
     Replace {
         base: Position,
         content: Content,
-        sessions: Vec<(SessionId, u64)>,
+        sessions: Vec<(ProducerId, u64)>,
     },
 }
 
 impl Disk {
-    pub(super) fn write(&mut self, write: Written) {
+    pub(super) fn write(&mut self, write: DiskWrite) {
         self.tail.push_back(write);
     }
 
@@ -64,7 +65,7 @@ impl Disk {
     }
 
     /// The sync is done: the last ticket that it covers.
-    pub(super) fn end_sync(&mut self) -> Option<Ticket> {
+    pub(super) fn end_sync(&mut self) -> Option<WriteTicket> {
         let n = std::mem::take(&mut self.syncing);
         let tickets = (0..n).filter_map(|_| self.apply_first());
         let last = tickets.last();
@@ -84,7 +85,7 @@ impl Disk {
     }
 
     /// The copy is deleted.
-    pub(super) fn delete_copy(&mut self) {
+    pub(super) fn delete_replica(&mut self) {
         *self = Self { gcn: self.gcn, ..Self::default() };
     }
 
@@ -92,25 +93,25 @@ impl Disk {
         self.tail.len()
     }
 
-    fn apply_first(&mut self) -> Option<Ticket> {
+    fn apply_first(&mut self) -> Option<WriteTicket> {
         let write = self.tail.pop_front()?;
         (self.rid, self.lineage, self.lacks_upto) = (write.rid, write.lineage, write.lacks_upto);
         match write.what {
-            What::Log(WriteWhat::Append { first, entries }) => {
+            DiskOp::Log(WriteKind::Append { first, entries }) => {
                 let next = self.base.index.0 + self.entries.len() as u64 + 1;
                 assert_eq!(first.0, next, "a gap on disk");
                 self.entries.extend(entries);
             }
-            What::Log(WriteWhat::Truncate { first }) => {
+            DiskOp::Log(WriteKind::Truncate { first }) => {
                 self.entries.truncate(usize::try_from(first.0 - 1 - self.base.index.0).unwrap());
             }
-            What::Log(WriteWhat::Replace { .. }) => unreachable!("told with its content"),
-            What::Checkpoint { base, content, sessions } => {
+            DiskOp::Log(WriteKind::Replace { .. }) => unreachable!("told with its content"),
+            DiskOp::Checkpoint { base, content, sessions } => {
                 let n = usize::try_from(base.index.0 - self.base.index.0).unwrap();
                 self.entries.drain(..n);
                 (self.base, self.content, self.sessions) = (base, content, sessions);
             }
-            What::Replace { base, content, sessions } => {
+            DiskOp::Replace { base, content, sessions } => {
                 self.entries.clear();
                 (self.base, self.content, self.sessions) = (base, content, sessions);
             }
@@ -119,8 +120,8 @@ impl Disk {
     }
 
     /// What a process finds.
-    pub(super) fn recovered(&self) -> (Recovered, Content) {
-        let recovered = Recovered {
+    pub(super) fn recovered(&self) -> (RecoveredReplica, Content) {
+        let recovered = RecoveredReplica {
             rid: self.rid,
             lineage: self.lineage,
             base: self.base,

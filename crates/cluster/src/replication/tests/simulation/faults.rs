@@ -2,7 +2,8 @@
 //! operators drain nodes, move leaders and change policies.
 
 use super::world::{Event, World, id_of, index_of};
-use crate::replication::{ClusterCommand, StoreMark};
+use crate::ids::DataDirId;
+use crate::metadata::ClusterCommand;
 use rand::Rng;
 
 /// What is under way.
@@ -35,8 +36,8 @@ impl World {
     }
 
     pub(super) fn next_fault(&mut self) {
-        if !self.is_stormy() {
-            return self.calm();
+        if !self.injects_faults() {
+            return self.end_faults();
         }
         let pause = self.random.random_range(50..800);
         self.at(pause, Event::NextFault);
@@ -46,7 +47,7 @@ impl World {
             }
             self.faults.disk_lost = None;
             if self.random.random_bool(0.5)
-                && let Some(record) = self.agreement.now().queue(self.queue)
+                && let Some(record) = self.raft.now().queue(self.queue)
                 && let Some(leader) = record.leader.map(|leader| index_of(leader.node))
                 && leader != node
             {
@@ -84,25 +85,25 @@ impl World {
             88..91 => self.change_policy(),
             91..93 => {
                 let machine = &self.machines[node];
-                let copy = (machine.store, machine.disk.clone());
-                self.machines[node].backup = Some(copy);
+                let replica = (machine.store, machine.disk.clone());
+                self.machines[node].backup = Some(replica);
             }
             _ => self.lose_disk(node),
         }
     }
 
     /// Everything is well again from now on. What hangs does so to its end: what waits for that must not come after what is newer.
-    fn calm(&mut self) {
+    fn end_faults(&mut self) {
         self.fault(Fault::Heal);
         for node in 0..self.machines.len() {
             self.machines[node].slow_until = 0;
-            self.at(1, Event::Starts { node });
+            self.at(1, Event::Start { node });
         }
     }
 
     fn restart(&mut self, node: usize) {
         let after = self.random.random_range(20..7_000);
-        self.at(after, Event::Starts { node });
+        self.at(after, Event::Start { node });
     }
 
     /// Of what was not synced, the first writes may be there.
@@ -133,11 +134,11 @@ impl World {
     fn rolling_restart(&mut self, node: usize) {
         self.propose(node, ClusterCommand::Drain { node: id_of(node) });
         self.at(400, Event::Fault(Fault::Kill(node)));
-        self.at(900, Event::Starts { node });
+        self.at(900, Event::Start { node });
     }
 
     fn move_leader(&mut self, to: usize) {
-        let Some(record) = self.agreement.now().queue(self.queue) else { return };
+        let Some(record) = self.raft.now().queue(self.queue) else { return };
         let (queue, to, epoch) = (self.queue, id_of(to), record.epoch);
         let from = self.random.random_range(0..self.machines.len());
         let command = ClusterCommand::Transfer { queue, to, epoch, stopped: false };
@@ -146,7 +147,7 @@ impl World {
 
     /// A policy that names other copies.
     fn change_policy(&mut self) {
-        if self.agreement.leader.is_none() {
+        if self.raft.leader.is_none() {
             return;
         }
         let applied = match self.random.random_range(0..3) {
@@ -155,11 +156,11 @@ impl World {
             _ => self.queues.set(&[("ha-mode", "exactly".into()), ("ha-params", 2.into())]),
         };
         let from = self.operator();
-        self.agreement.follow(&applied, from);
+        self.raft.follow(&applied, from);
     }
 
     fn is_registered(&self, node: usize) -> bool {
-        let state = self.agreement.now();
+        let state = self.raft.now();
         let process = self.machines[node].process.as_ref();
         let registered = process.and_then(|process| process.incarnation);
         state.is_live(id_of(node))
@@ -168,7 +169,7 @@ impl World {
 
     /// Whether a node is registered and its copy, if it has one, in sync.
     fn is_whole(&self, node: usize) -> bool {
-        let record = self.agreement.now().queue(self.queue).unwrap();
+        let record = self.raft.now().queue(self.queue).unwrap();
         self.is_registered(node)
             && record.replica(id_of(node)).is_none_or(|replica| replica.is_in_sync())
     }
@@ -179,19 +180,19 @@ impl World {
         let well = (0..n)
             .all(|node| self.is_whole(node) && self.machines[node].paused_until <= self.now)
             && (0..n).all(|a| (0..n).all(|b| self.network.is_up(a, b)));
-        let record = self.agreement.now().queue(self.queue).unwrap();
+        let record = self.raft.now().queue(self.queue).unwrap();
         if !well || record.in_sync().count() < 2 {
             return;
         }
         // That a disk was set back is seen only by what its node has told of it since, and somebody else still knows.
-        let told = if self.agreement.leader == Some(node) {
-            self.agreement.now().node(id_of(node)).map_or(0, |node| node.durable)
+        let told = if self.raft.leader == Some(node) {
+            self.raft.now().node(id_of(node)).map_or(0, |node| node.durable)
         } else {
-            self.agreement.last_durable(id_of(node))
+            self.raft.last_durable(id_of(node))
         };
         let backup = self.machines[node].backup.take().filter(|(_, disk)| disk.gcn < told);
         self.faults.disk_lost = Some(node);
-        self.checker.figures.lost_disks += 1;
+        self.checker.stats.lost_disks += 1;
         self.crash(node, usize::MAX);
         let machine = &mut self.machines[node];
         match backup {
@@ -200,7 +201,7 @@ impl World {
                 (machine.store, machine.disk) = (store, disk);
             }
             None => {
-                machine.store = StoreMark(machine.store.0 + 1);
+                machine.store = DataDirId(machine.store.0 + 1);
                 machine.disk = super::disk::Disk::default();
             }
         }

@@ -1,12 +1,14 @@
 //! One process: it registers, opens its copy, does what the copy wants done, and delivers what it leads.
 
 use super::content::{Content, Op};
-use super::disk::{What, Written};
+use super::disk::{DiskOp, DiskWrite};
 use super::world::{Event, Packet, World, id_of, index_of};
-use crate::replication::bugs::Bug;
+use crate::bugs::Bug;
+use crate::ids::{Epoch, Incarnation, Position, ProducerId};
+use crate::liveness::Lease;
+use crate::metadata::ClusterCommand;
 use crate::replication::{
-    ClusterCommand, Effects, Epoch, Follows, Happened, Incarnation, Lease, Position, Replica,
-    SessionId, Supply, Write, WriteWhat,
+    Effects, NextPart, Replica, ReplicaEvent, SnapshotRead, Write, WriteKind,
 };
 use leveret_engine::{OpIndex, Timestamp};
 use rand::Rng;
@@ -37,7 +39,7 @@ pub(super) struct Process {
     checkpoint: Content,
     /// What it held after what is committed.
     pub(super) committed: Content,
-    pub(super) leading: Option<Leading>,
+    pub(super) leading: Option<LeaderState>,
     pub(super) lease: Lease,
     beats: u64,
     incoming: Option<(Position, Vec<u8>)>,
@@ -50,7 +52,7 @@ pub(super) struct Process {
 
 /// A queue that this process leads.
 #[derive(Debug)]
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     pub(super) epoch: Epoch,
     pub(super) content: Content,
     visible: OpIndex,
@@ -62,7 +64,7 @@ pub(super) struct Leading {
     consumers: BTreeMap<usize, (Incarnation, u64)>,
 }
 
-impl Leading {
+impl LeaderState {
     fn requeue(&mut self, of: usize) {
         self.unacked.retain(|_, who| *who != of);
     }
@@ -74,13 +76,13 @@ impl World {
         if machine.process.is_some() {
             return;
         }
-        machine.life += 1;
+        machine.boot += 1;
         machine.paused_until = 0;
         machine.process = Some(Process::default());
-        let life = machine.life;
-        self.at(1, Event::Beat { node, life });
+        let boot = machine.boot;
+        self.at(1, Event::Tick { node, boot });
         for other in (0..self.machines.len()).filter(|other| *other != node) {
-            self.with_replica(other, |replica, now, fx| replica.reconnected(id_of(node), now, fx));
+            self.with_replica(other, |replica, now, fx| replica.on_reconnect(id_of(node), now, fx));
         }
     }
 
@@ -103,12 +105,12 @@ impl World {
     pub(super) fn registered(
         &mut self,
         node: usize,
-        life: u32,
+        boot: u32,
         incarnation: Incarnation,
         index: usize,
     ) {
         let machine = &mut self.machines[node];
-        let Some(process) = machine.process.as_mut().filter(|_| machine.life == life) else {
+        let Some(process) = machine.process.as_mut().filter(|_| machine.boot == boot) else {
             return;
         };
         if process.incarnation.is_some() {
@@ -116,11 +118,11 @@ impl World {
         }
         process.incarnation = Some(incarnation);
         process.reach = Some(index);
-        self.learn(node, index);
+        self.apply_assignment(node, index);
     }
 
     /// More of what is agreed on is known.
-    pub(super) fn learn(&mut self, node: usize, index: usize) {
+    pub(super) fn apply_assignment(&mut self, node: usize, index: usize) {
         let queue = self.queue;
         let Some(process) = &mut self.machines[node].process else { return };
         process.seen = process.seen.max(index);
@@ -128,17 +130,17 @@ impl World {
         if process.reach.is_none_or(|reach| process.seen < reach) {
             return;
         }
-        let state = self.agreement.state(process.seen);
+        let state = self.raft.state(process.seen);
         let registered = state.node(id_of(node)).map(|node| node.incarnation).unwrap_or_default();
         if registered > incarnation {
             // Another process has taken its place, or a second request for a number was granted: it starts again.
             self.crash(node, usize::MAX);
-            return self.at(100, Event::Starts { node });
+            return self.at(100, Event::Start { node });
         }
         let Some(record) = state.queue(queue) else { return };
         if record.replica(id_of(node)).is_none() {
             let machine = &mut self.machines[node];
-            machine.disk.delete_copy();
+            machine.disk.delete_replica();
             if let Some(process) = &mut machine.process {
                 (process.replica, process.leading) = (None, None);
             }
@@ -148,7 +150,9 @@ impl World {
         if process.replica.is_none() {
             self.open(node, incarnation);
         }
-        self.with_replica(node, |replica, now, fx| replica.learn(&record, registered, now, fx));
+        self.with_replica(node, |replica, now, fx| {
+            replica.apply_assignment(&record, registered, now, fx)
+        });
     }
 
     fn open(&mut self, node: usize, incarnation: Incarnation) {
@@ -170,12 +174,12 @@ impl World {
         let Some(replica) = process.and_then(|process| process.replica.as_mut()) else { return };
         let mut fx = Effects::default();
         work(replica, now, &mut fx);
-        self.carry_out(node, fx);
+        self.run_effects(node, fx);
     }
 
-    fn carry_out(&mut self, node: usize, fx: Effects) {
+    fn run_effects(&mut self, node: usize, fx: Effects) {
         if let Some(fatal) = fx.fatal {
-            return self.checker.broken(|| format!("node {node}: {fatal}"));
+            return self.checker.violate(|| format!("node {node}: {fatal}"));
         }
         for happened in &fx.happened {
             self.receive_part(node, happened);
@@ -188,19 +192,19 @@ impl World {
             self.note(node, happened);
         }
         for (to, message) in fx.sends {
-            self.send(node, index_of(to), Packet::Copy(message));
+            self.send(node, index_of(to), Packet::Replica(message));
         }
-        for alteration in fx.alterations {
-            self.propose(node, ClusterCommand::Alter(alteration));
+        for isr_change in fx.alterations {
+            self.propose(node, ClusterCommand::Alter(isr_change));
         }
         for supply in fx.supplies {
-            self.supply(node, &supply);
+            self.send_snapshot_part(node, &supply);
         }
         self.deliver(node);
     }
 
-    fn receive_part(&mut self, node: usize, happened: &Happened) {
-        let (Some(process), Happened::Received(part)) =
+    fn receive_part(&mut self, node: usize, happened: &ReplicaEvent) {
+        let (Some(process), ReplicaEvent::Received(part)) =
             (&mut self.machines[node].process, happened)
         else {
             return;
@@ -218,20 +222,20 @@ impl World {
         let Some(process) = &mut machine.process else { return };
         let Some(replica) = &process.replica else { return };
         let what = match write.what {
-            WriteWhat::Replace { base } => {
+            WriteKind::Replace { base } => {
                 let incoming = process.incoming.take().filter(|(at, _)| *at == base);
                 let bytes = incoming.map(|(_, bytes)| bytes).unwrap_or_default();
                 let content = Content::from_bytes(base.index, &bytes);
                 process.checkpoint = content.clone();
                 process.committed = content.clone();
-                self.checker.figures.copies += 1;
-                What::Replace { base, content, sessions: replica.sessions() }
+                self.checker.stats.snapshots += 1;
+                DiskOp::Replace { base, content, sessions: replica.producer_positions() }
             }
-            other => What::Log(other),
+            other => DiskOp::Log(other),
         };
-        machine.disk.write(Written {
+        machine.disk.write(DiskWrite {
             ticket: Some(write.ticket),
-            rid: replica.rid(),
+            rid: replica.replica_id(),
             lineage: replica.lineage(),
             lacks_upto: replica.lacks_upto(),
             what,
@@ -245,36 +249,36 @@ impl World {
         }
         let slow = machine.slow_until > self.now;
         let takes = if slow { 300..3_000 } else { 1..9 };
-        let life = machine.life;
+        let boot = machine.boot;
         let takes = self.random.random_range(takes);
-        self.at(takes, Event::Synced { node, life });
+        self.at(takes, Event::Synced { node, boot });
     }
 
     pub(super) fn synced(&mut self, node: usize) {
         let ticket = self.machines[node].disk.end_sync();
         if let Some(ticket) = ticket {
-            self.with_replica(node, |replica, now, fx| replica.written(ticket, now, fx));
+            self.with_replica(node, |replica, now, fx| replica.on_durable(ticket, now, fx));
         }
         self.sync(node);
     }
 
-    fn note(&mut self, node: usize, happened: Happened) {
+    fn note(&mut self, node: usize, happened: ReplicaEvent) {
         if let Err(why) = self.try_note(node, happened) {
-            self.checker.broken(|| format!("I6: node {node}: {why}"));
+            self.checker.violate(|| format!("I6: node {node}: {why}"));
         }
     }
 
-    fn try_note(&mut self, node: usize, happened: Happened) -> Result<(), String> {
+    fn try_note(&mut self, node: usize, happened: ReplicaEvent) -> Result<(), String> {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let Some(replica) = &process.replica else { return Ok(()) };
         match happened {
-            Happened::Leads { epoch, next } => {
+            ReplicaEvent::Leads { epoch, next } => {
                 let mut content = process.committed.clone();
                 content.follow(replica.log(), OpIndex(next.0 - 1))?;
-                process.leading = Some(Leading {
+                process.leading = Some(LeaderState {
                     epoch,
                     visible: replica.commit(),
-                    deliver_from: replica.settled_at(),
+                    deliver_from: replica.deliver_from(),
                     unacked: BTreeMap::new(),
                     seen: content.messages().map(|(_, id)| id).collect(),
                     content,
@@ -282,34 +286,36 @@ impl World {
                 });
                 self.checker.leads(node, epoch);
             }
-            Happened::Deposed => process.leading = None,
-            Happened::Visible(upto) => {
+            ReplicaEvent::Deposed => process.leading = None,
+            ReplicaEvent::Visible(upto) => {
                 if let Some(leading) = &mut process.leading {
                     leading.visible = upto;
                 }
             }
-            Happened::Committed(upto) => {
+            ReplicaEvent::Committed(upto) => {
                 let first = process.committed.applied.0 + 1;
                 process.committed.follow(replica.log(), upto)?;
-                for index in (first..=upto.0).map(OpIndex).filter(|_| replica.leads().is_some()) {
+                for index in
+                    (first..=upto.0).map(OpIndex).filter(|_| replica.leader_epoch().is_some())
+                {
                     if let Some(entry) = replica.log().get(index) {
                         self.checker.committed(node, index, entry);
                     }
                 }
                 let oldest = process.committed.oldest_live();
-                if replica.leads().is_some() {
+                if replica.leader_epoch().is_some() {
                     self.with_replica(node, |replica, now, fx| {
                         replica.set_oldest_live(oldest, now, fx);
                     });
                 }
             }
-            Happened::Confirmed { session, first, n } => self.confirm(node, session, first, n),
-            Happened::Final | Happened::Received(_) | Happened::Quarantined { .. } => {}
+            ReplicaEvent::Confirmed { session, first, n } => self.confirm(node, session, first, n),
+            ReplicaEvent::Final | ReplicaEvent::Received(_) | ReplicaEvent::Quarantined { .. } => {}
         }
         Ok(())
     }
 
-    pub(super) fn confirm(&mut self, node: usize, session: SessionId, first: u64, n: u32) {
+    pub(super) fn confirm(&mut self, node: usize, session: ProducerId, first: u64, n: u32) {
         let of = |machine: &super::world::Machine| {
             machine.process.as_ref().and_then(|process| process.incarnation)
         };
@@ -320,12 +326,12 @@ impl World {
     }
 
     /// A part of a copy: what the queue held at the beginning of the log, and the ops up to there.
-    fn supply(&mut self, node: usize, supply: &Supply) {
+    fn send_snapshot_part(&mut self, node: usize, supply: &SnapshotRead) {
         let Some(process) = &self.machines[node].process else { return };
         let Some(replica) = &process.replica else { return };
         let mut content = process.checkpoint.clone();
         if let Err(why) = content.follow(replica.log(), supply.at.index) {
-            return self.checker.broken(|| format!("I6: node {node}: {why}"));
+            return self.checker.violate(|| format!("I6: node {node}: {why}"));
         }
         let bytes = content.to_bytes();
         let from = (supply.part as usize * PART_BYTES).min(bytes.len());
@@ -336,10 +342,10 @@ impl World {
         let process = self.machines[node].process.as_mut();
         let Some(replica) = process.and_then(|process| process.replica.as_mut()) else { return };
         let mut fx = Effects::default();
-        let follows = if last { Follows::Nothing } else { Follows::AtOnce };
-        replica.supply(supply, state, follows, now, &mut fx);
+        let follows = if last { NextPart::Nothing } else { NextPart::AtOnce };
+        replica.send_snapshot_part(supply, state, follows, now, &mut fx);
         for (to, message) in fx.sends {
-            self.send(node, index_of(to), Packet::Copy(message));
+            self.send(node, index_of(to), Packet::Replica(message));
         }
     }
 
@@ -352,12 +358,12 @@ impl World {
         if commit != process.committed.applied || replica.log().durable() < commit {
             return;
         }
-        let sessions = replica.sessions();
+        let sessions = replica.producer_positions();
         let before = replica.log().base().index;
         let after = process.checkpoint.applied.0 + 1..=commit.0;
         let logged: Vec<_> =
             after.map(|at| replica.log().get(OpIndex(at)).unwrap().clone()).collect();
-        if replica.retire(commit, usize::MAX) != commit || commit == before {
+        if replica.compact(commit, usize::MAX) != commit || commit == before {
             // A copy under way needs some of it. Then nothing is written, and the state is that at which the log begins now.
             let base = replica.log().base().index;
             for entry in logged {
@@ -370,19 +376,19 @@ impl World {
         }
         let (base, content) = (replica.log().base(), process.committed.clone());
         process.checkpoint = content.clone();
-        machine.disk.write(Written {
+        machine.disk.write(DiskWrite {
             ticket: None,
-            rid: replica.rid(),
+            rid: replica.replica_id(),
             lineage: replica.lineage(),
             lacks_upto: replica.lacks_upto(),
-            what: What::Checkpoint { base, content, sessions },
+            what: DiskOp::Checkpoint { base, content, sessions },
         });
         self.sync(node);
     }
 
     /// What a process does from time to time.
     pub(super) fn beat(&mut self, node: usize) {
-        let life = self.machines[node].life;
+        let boot = self.machines[node].boot;
         let (gcn, store) = (self.machines[node].disk.gcn, self.machines[node].store);
         let now = self.clock(node);
         let Some(process) = &mut self.machines[node].process else { return };
@@ -390,8 +396,8 @@ impl World {
         let beats = process.beats;
         if let Some(incarnation) = process.incarnation {
             if beats.is_multiple_of(5) {
-                let number = process.lease.sent(now);
-                if let Some(leader) = self.agreement.leader {
+                let number = process.lease.heartbeat_sent(now);
+                if let Some(leader) = self.raft.leader {
                     let beat = Packet::Heartbeat { number, incarnation, durable: gcn };
                     self.send(node, leader, beat);
                 }
@@ -404,13 +410,13 @@ impl World {
             self.forget_consumers(node);
             self.beat_clients(node, beats);
         } else if process.asked_at.is_none_or(|at| at + 1_500 <= self.now)
-            && let Some(leader) = self.agreement.leader
+            && let Some(leader) = self.raft.leader
         {
             process.asked_at = Some(self.now);
-            self.send(node, leader, Packet::Register { life, store, durable: gcn });
+            self.send(node, leader, Packet::Register { boot, store, durable: gcn });
         }
         self.deliver(node);
-        self.at(100, Event::Beat { node, life });
+        self.at(100, Event::Tick { node, boot });
     }
 
     pub(super) fn disconnected(&mut self, node: usize, from: usize) {
@@ -503,8 +509,8 @@ impl World {
             && let Some(entry) = replica.log().get(index)
             && let Err(why) = leading.content.apply(index, entry)
         {
-            return self.checker.broken(|| format!("I6: node {node}: {why}"));
+            return self.checker.violate(|| format!("I6: node {node}: {why}"));
         }
-        self.carry_out(node, fx);
+        self.run_effects(node, fx);
     }
 }

@@ -1,15 +1,17 @@
 //! A run: what there is, what happens next, and the story of it.
 
-use super::agreement::Agreement;
-use super::checker::{Checker, Figures};
+use super::checker::{Checker, RunStats};
 use super::disk::Disk;
 use super::faults::{Fault, Faults};
 use super::network::Network;
 use super::process::Process;
-use crate::replication::bugs::Bug;
-use crate::replication::tests::support::{Queues, name_of};
-use crate::replication::wire::{Frame, PAYLOAD_BYTES_MAX};
-use crate::replication::{ClusterCommand, Message, NodeId, NodeRole, StoreMark};
+use super::raft::RaftModel;
+use crate::bugs::Bug;
+use crate::ids::{DataDirId, NodeId};
+use crate::metadata::tests::support::{Queues, name_of};
+use crate::metadata::{ClusterCommand, NodeRole};
+use crate::replication::ReplicaMessage;
+use crate::wire::{Frame, PAYLOAD_BYTES_MAX};
 use leveret_engine::{ParameterValue, QueueId, Table, Timestamp};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -21,14 +23,14 @@ const FAULTS_UNTIL: u64 = 15_000;
 
 /// How long after that all has to be well again: fenced nodes are taken back, mirrors copied, publishes resent, and what
 /// is left consumed.
-const AT_REST_BY: u64 = FAULTS_UNTIL + 60_000;
+const QUIESCENT_BY: u64 = FAULTS_UNTIL + 60_000;
 
 /// Lines of the story that are shown of a run that went wrong.
-const STORY_LINES: usize = 150;
+const TRACE_LINES: usize = 150;
 
 /// What a run is.
 #[derive(Clone, Debug)]
-pub(super) struct Setting {
+pub(super) struct Scenario {
     pub(super) seed: u64,
     pub(super) bug: Option<Bug>,
     /// Nodes with messages, of three.
@@ -37,7 +39,7 @@ pub(super) struct Setting {
     quorum: bool,
 }
 
-impl Setting {
+impl Scenario {
     /// The setting of a seed: two data nodes and a witness, or three; one of several policies.
     pub(super) fn of(seed: u64, bug: Option<Bug>) -> Self {
         let all = || ("ha-mode", "all".into());
@@ -53,13 +55,13 @@ impl Setting {
 }
 
 /// How a run ended.
-pub(super) struct Ended {
+pub(super) struct RunResult {
     pub(super) violation: Option<String>,
-    pub(super) figures: Figures,
+    pub(super) stats: RunStats,
     /// A number that stands for everything that happened.
     pub(super) history: u64,
     /// The last of what happened.
-    pub(super) story: String,
+    pub(super) trace: String,
 }
 
 /// Something that happens at a time.
@@ -74,24 +76,24 @@ pub(super) enum Event {
     /// The disk of a node has synced, in one life of its process.
     Synced {
         node: usize,
-        life: u32,
+        boot: u32,
     },
     /// A process does what it does from time to time.
-    Beat {
+    Tick {
         node: usize,
-        life: u32,
+        boot: u32,
     },
     /// A consumer on a node acks.
     ClientAcks {
         node: usize,
-        life: u32,
+        boot: u32,
         id: u32,
         /// Who has delivered, and in which epoch.
-        from: (usize, crate::replication::Epoch),
+        from: (usize, crate::ids::Epoch),
     },
     /// Those who agree look around.
-    Agree,
-    Starts {
+    RaftTick,
+    Start {
         node: usize,
     },
     Fault(Fault),
@@ -101,29 +103,29 @@ pub(super) enum Event {
 /// What goes from node to node.
 #[derive(Clone, Debug)]
 pub(super) enum Packet {
-    Copy(Message),
+    Replica(ReplicaMessage),
     Propose(ClusterCommand),
-    Register { life: u32, store: StoreMark, durable: u64 },
-    Registered { life: u32, incarnation: crate::replication::Incarnation, index: usize },
-    Agreed { index: usize },
-    Heartbeat { number: u64, incarnation: crate::replication::Incarnation, durable: u64 },
-    Heard { number: u64 },
-    Publish { session: crate::replication::SessionId, first: u64, ids: Vec<u32>, again: bool },
-    Confirmed { session: crate::replication::SessionId, first: u64, n: u32 },
-    Attach { incarnation: crate::replication::Incarnation },
-    Deliver { id: u32, epoch: crate::replication::Epoch },
+    Register { boot: u32, store: DataDirId, durable: u64 },
+    Registered { boot: u32, incarnation: crate::ids::Incarnation, index: usize },
+    Committed { index: usize },
+    Heartbeat { number: u64, incarnation: crate::ids::Incarnation, durable: u64 },
+    HeartbeatAck { number: u64 },
+    Publish { session: crate::ids::ProducerId, first: u64, ids: Vec<u32>, again: bool },
+    Confirmed { session: crate::ids::ProducerId, first: u64, n: u32 },
+    Attach { incarnation: crate::ids::Incarnation },
+    Deliver { id: u32, epoch: crate::ids::Epoch },
     Acks { id: u32 },
 }
 
 /// One machine.
 pub(super) struct Machine {
-    pub(super) store: StoreMark,
+    pub(super) store: DataDirId,
     pub(super) disk: Disk,
     /// The disk as it once was.
-    pub(super) backup: Option<(StoreMark, Disk)>,
+    pub(super) backup: Option<(DataDirId, Disk)>,
     pub(super) slow_until: u64,
     pub(super) process: Option<Process>,
-    pub(super) life: u32,
+    pub(super) boot: u32,
     /// It hangs until then.
     pub(super) paused_until: u64,
     clock_offset: u64,
@@ -139,14 +141,14 @@ pub(super) struct World {
     n_events: u64,
     pub(super) machines: Vec<Machine>,
     pub(super) network: Network,
-    pub(super) agreement: Agreement,
+    pub(super) raft: RaftModel,
     pub(super) checker: Checker,
     pub(super) faults: Faults,
     pub(super) queues: Queues,
     pub(super) queue: QueueId,
     pub(super) next_id: u32,
     hasher: DefaultHasher,
-    story: VecDeque<String>,
+    trace: VecDeque<String>,
 }
 
 pub(super) fn id_of(node: usize) -> NodeId {
@@ -158,32 +160,32 @@ pub(super) fn index_of(node: NodeId) -> usize {
 }
 
 /// Runs until all is at rest, or something is broken.
-pub(super) fn run(setting: Setting) -> Ended {
+pub(super) fn run(setting: Scenario) -> RunResult {
     let mut world = World::new(&setting);
     while world.checker.violation.is_none() {
-        if world.now > FAULTS_UNTIL && world.is_at_rest() {
+        if world.now > FAULTS_UNTIL && world.is_quiescent() {
             world.checker.at_end();
-            world.compare_copies();
+            world.compare_replicas();
             break;
         }
-        if world.now > AT_REST_BY {
+        if world.now > QUIESCENT_BY {
             if world.is_empty() {
                 world.checker.at_end();
             }
-            let why = world.unrest();
-            world.checker.broken(|| format!("L1: no rest: {why}"));
+            let why = world.outstanding_work();
+            world.checker.violate(|| format!("L1: no rest: {why}"));
             break;
         }
         world.step();
     }
-    let story = world.story.iter().map(|line| format!("{line}\n")).collect();
-    let figures = world.checker.figures();
+    let trace = world.trace.iter().map(|line| format!("{line}\n")).collect();
+    let stats = world.checker.stats();
     let history = world.hasher.finish();
-    Ended { violation: world.checker.violation, figures, history, story }
+    RunResult { violation: world.checker.violation, stats, history, trace }
 }
 
 impl World {
-    fn new(setting: &Setting) -> Self {
+    fn new(setting: &Scenario) -> Self {
         let mut random = StdRng::seed_from_u64(setting.seed);
         Bug::plant(setting.bug);
         let mut queues = Queues::new(&setting.policy);
@@ -192,19 +194,19 @@ impl World {
             arguments.insert("x-queue-type", "quorum");
         }
         let queue = queues.declare("q", arguments);
-        let mut agreement = Agreement::new();
+        let mut raft = RaftModel::new();
         for node in 0..3 {
             let role = if node < setting.n_data { NodeRole::Data } else { NodeRole::Witness };
-            agreement.found(name_of(node as u64 + 1), role, store_of(node));
+            raft.found(name_of(node as u64 + 1), role, store_of(node));
         }
-        agreement.declare(&queue, id_of(0));
+        raft.declare(&queue, id_of(0));
         let machine = |node| Machine {
             store: store_of(node),
             disk: Disk::default(),
             backup: None,
             slow_until: 0,
             process: None,
-            life: 0,
+            boot: 0,
             paused_until: 0,
             clock_offset: random.random_range(0..1_000),
             clock_drift: random.random_range(-10..=10),
@@ -216,25 +218,25 @@ impl World {
             events: BTreeMap::new(),
             n_events: 0,
             network: Network::new(3),
-            agreement,
+            raft,
             checker: Checker::default(),
             faults: Faults::default(),
             queues,
             queue: queue.id,
             next_id: 1,
             hasher: DefaultHasher::new(),
-            story: VecDeque::new(),
+            trace: VecDeque::new(),
         };
         for node in 0..3 {
-            world.at(node, Event::Starts { node: usize::try_from(node).unwrap() });
+            world.at(node, Event::Start { node: usize::try_from(node).unwrap() });
         }
-        world.at(10, Event::Agree);
+        world.at(10, Event::RaftTick);
         world.at(1_000, Event::NextFault);
         world
     }
 
     /// Whether there are faults and publishers.
-    pub(super) fn is_stormy(&self) -> bool {
+    pub(super) fn injects_faults(&self) -> bool {
         self.now < FAULTS_UNTIL
     }
 
@@ -252,7 +254,7 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: usize, to: usize, packet: Packet) {
-        if let Packet::Copy(message) = &packet {
+        if let Packet::Replica(message) = &packet {
             self.check_bytes(message);
         }
         if let Some((when, generation)) = self.network.send(from, to, self.now, &mut self.random) {
@@ -261,37 +263,37 @@ impl World {
     }
 
     /// What copies say survives being written and read.
-    fn check_bytes(&mut self, message: &Message) {
+    fn check_bytes(&mut self, message: &ReplicaMessage) {
         let frame = Frame::Copies(vec![message.clone()]);
         let mut bytes = Vec::new();
         let written = frame.encode(1, &mut bytes);
         let read = Frame::decode(&bytes, PAYLOAD_BYTES_MAX);
         if written.is_err() || read != Ok(Some((frame, 1, bytes.len()))) {
-            self.checker.broken(|| format!("a message is changed on the way: {message:?}"));
+            self.checker.violate(|| format!("a message is changed on the way: {message:?}"));
         }
     }
 
     /// Adds a line to the story.
-    pub(super) fn tell(&mut self, line: String) {
+    pub(super) fn log_trace(&mut self, line: String) {
         self.hasher.write(line.as_bytes());
-        if self.story.len() == STORY_LINES {
-            self.story.pop_front();
+        if self.trace.len() == TRACE_LINES {
+            self.trace.pop_front();
         }
-        self.story.push_back(line);
+        self.trace.push_back(line);
     }
 
     fn step(&mut self) {
         let Some(((when, n), event)) = self.events.pop_first() else {
-            return self.checker.broken(|| "L1: nothing happens any more".into());
+            return self.checker.violate(|| "L1: nothing happens any more".into());
         };
         self.now = when;
         // What hangs does it later.
         let node = match &event {
             Event::Arrives { to, .. } => Some(*to),
             Event::Synced { node, .. }
-            | Event::Beat { node, .. }
+            | Event::Tick { node, .. }
             | Event::ClientAcks { node, .. } => Some(*node),
-            Event::Agree | Event::Starts { .. } | Event::Fault(_) | Event::NextFault => None,
+            Event::RaftTick | Event::Start { .. } | Event::Fault(_) | Event::NextFault => None,
         };
         if let Some(until) = node.map(|node| self.machines[node].paused_until)
             && until > self.now
@@ -299,7 +301,7 @@ impl World {
             self.events.insert((until, n), event);
             return;
         }
-        self.tell(format!("{when} {event:?}"));
+        self.log_trace(format!("{when} {event:?}"));
         self.happen(event);
     }
 
@@ -310,24 +312,24 @@ impl World {
                     self.arrive(from, to, packet);
                 }
             }
-            Event::Synced { node, life } if self.is_alive(node, life) => self.synced(node),
-            Event::Beat { node, life } if self.is_alive(node, life) => self.beat(node),
-            Event::ClientAcks { node, life, id, from } if self.is_alive(node, life) => {
+            Event::Synced { node, boot } if self.is_alive(node, boot) => self.synced(node),
+            Event::Tick { node, boot } if self.is_alive(node, boot) => self.beat(node),
+            Event::ClientAcks { node, boot, id, from } if self.is_alive(node, boot) => {
                 self.client_acks(node, id, from);
             }
-            Event::Synced { .. } | Event::Beat { .. } | Event::ClientAcks { .. } => {}
-            Event::Agree => {
+            Event::Synced { .. } | Event::Tick { .. } | Event::ClientAcks { .. } => {}
+            Event::RaftTick => {
                 self.agree();
-                self.at(50, Event::Agree);
+                self.at(50, Event::RaftTick);
             }
-            Event::Starts { node } => self.start(node),
+            Event::Start { node } => self.start(node),
             Event::Fault(fault) => self.fault(fault),
             Event::NextFault => self.next_fault(),
         }
     }
 
-    fn is_alive(&self, node: usize, life: u32) -> bool {
-        self.machines[node].process.is_some() && self.machines[node].life == life
+    fn is_alive(&self, node: usize, boot: u32) -> bool {
+        self.machines[node].process.is_some() && self.machines[node].boot == boot
     }
 
     fn arrive(&mut self, from: usize, to: usize, packet: Packet) {
@@ -335,23 +337,23 @@ impl World {
             return;
         }
         match packet {
-            Packet::Copy(message) => {
+            Packet::Replica(message) => {
                 self.with_replica(to, |replica, now, fx| replica.receive(message, now, fx));
             }
             Packet::Propose(command) => self.propose_here(to, &command),
-            Packet::Register { life, store, durable } => {
-                self.register_here(to, from, life, store, durable);
+            Packet::Register { boot, store, durable } => {
+                self.register_here(to, from, boot, store, durable);
             }
-            Packet::Registered { life, incarnation, index } => {
-                self.registered(to, life, incarnation, index);
+            Packet::Registered { boot, incarnation, index } => {
+                self.registered(to, boot, incarnation, index);
             }
-            Packet::Agreed { index } => self.learn(to, index),
+            Packet::Committed { index } => self.apply_assignment(to, index),
             Packet::Heartbeat { number, incarnation, durable } => {
                 self.heartbeat_here(to, from, number, incarnation, durable);
             }
-            Packet::Heard { number } => {
+            Packet::HeartbeatAck { number } => {
                 if let Some(process) = &mut self.machines[to].process {
-                    process.lease.answered(number);
+                    process.lease.heartbeat_acked(number);
                 }
                 self.deliver(to);
             }
@@ -370,12 +372,12 @@ impl World {
         for (from, to) in [(a, b), (b, a)] {
             self.network.reset(from, to);
             self.disconnected(from, to);
-            self.with_replica(from, |replica, now, fx| replica.reconnected(id_of(to), now, fx));
+            self.with_replica(from, |replica, now, fx| replica.on_reconnect(id_of(to), now, fx));
         }
     }
 
-    fn is_at_rest(&self) -> bool {
-        self.unrest().is_empty()
+    fn is_quiescent(&self) -> bool {
+        self.outstanding_work().is_empty()
     }
 
     /// Whether no copy has a message left.
@@ -385,14 +387,14 @@ impl World {
     }
 
     /// What the leader has to do.
-    fn leading(&self) -> Option<&super::process::Leading> {
+    fn leading(&self) -> Option<&super::process::LeaderState> {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.filter_map(|process| process.leading.as_ref()).max_by_key(|it| it.epoch)
     }
 
     /// What is not at rest.
-    fn unrest(&self) -> String {
-        let record = self.agreement.now().queue(self.queue).unwrap();
+    fn outstanding_work(&self) -> String {
+        let record = self.raft.now().queue(self.queue).unwrap();
         if !self.checker.is_drained() {
             return format!("not everything that was confirmed is consumed: {record:?}");
         }
@@ -404,13 +406,14 @@ impl World {
             if !process.unconfirmed.is_empty() {
                 return format!("node {node} waits for confirms");
             }
-            let copy = process.replica.as_ref().filter(|_| record.replica(id_of(node)).is_some());
-            let Some(copy) = copy else { continue };
+            let replica =
+                process.replica.as_ref().filter(|_| record.replica(id_of(node)).is_some());
+            let Some(replica) = replica else { continue };
             if process.committed.len() > 0 {
                 let left: Vec<_> = process.committed.messages().collect();
                 return format!("node {node} has {left:?} left; {:?}", self.leading());
             }
-            if copy.log().end().index != self.checker.n_committed() {
+            if replica.log().end().index != self.checker.n_committed() {
                 return format!("the log of node {node} is not like the others");
             }
         }
@@ -418,19 +421,19 @@ impl World {
     }
 
     /// At rest, all copies are the same.
-    fn compare_copies(&mut self) {
-        let record = self.agreement.now().queue(self.queue).unwrap();
+    fn compare_replicas(&mut self) {
+        let record = self.raft.now().queue(self.queue).unwrap();
         let upto = self.checker.n_committed();
         for node in record.in_sync() {
             let node = index_of(node);
             let entry = |index| self.checker.committed_entry(index);
             if !self.machines[node].disk.holds(upto, entry) {
-                return self.checker.broken(|| format!("I4: node {node} has another log on disk"));
+                return self.checker.violate(|| format!("I4: node {node} has another log on disk"));
             }
         }
     }
 }
 
-fn store_of(node: usize) -> StoreMark {
-    StoreMark((node as u128 + 1) << 16)
+fn store_of(node: usize) -> DataDirId {
+    DataDirId((node as u128 + 1) << 16)
 }

@@ -1,0 +1,300 @@
+//! What this node answers to others about agreement.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_engine::Timestamp;
+use openraft::Raft;
+use openraft::error::{ClientWriteError, RaftError};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::messages::{
+    self, JoinRequest, JoinResponse, RaftRequest, RaftResponse, append_request, snapshot_request,
+    vote_request,
+};
+use super::proposals::Proposals;
+use super::shared::Shared;
+use super::types::{Config, RaftDataError, stored_vote, vote};
+use crate::consensus::encoding::{Batch, BatchId, StampedEntry};
+use crate::consensus::state::MetadataEntry;
+use crate::ids::NodeId;
+use crate::liveness::{Controller, LEASE_MS};
+use crate::metadata::{ClusterCommand, ClusterReply, FeatureLevel};
+use crate::transport::{BoxFuture, CallHandler, Clock};
+use crate::wire::{Frame, HandshakeRefusal, Hello, OpaqueBytes, VERSION_MAX};
+
+/// Who answers.
+#[derive(Clone)]
+pub(super) struct RequestHandler {
+    pub(super) raft: Raft<Config>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) proposals: Arc<Proposals>,
+    pub(super) controller: Arc<Mutex<Controller>>,
+    pub(super) me: u64,
+    pub(super) clock: Clock,
+    /// Told when a node has joined or registered: it is to learn, or to vote.
+    pub(super) arrived: Arc<Notify>,
+}
+
+impl CallHandler for RequestHandler {
+    fn refuses(&self, theirs: &Hello) -> Option<HandshakeRefusal> {
+        let (name, node, has) = (theirs.name.clone(), theirs.node, theirs.log);
+        let forgotten = self.shared.with_metadata(|metadata| metadata.is_forgotten(node));
+        if forgotten == Some(true) {
+            return Some(HandshakeRefusal::Unknown { name, node });
+        }
+        if let Some(level) = self.level_beyond(theirs.newest) {
+            let Hello { oldest, newest, .. } = *theirs;
+            return Some(HandshakeRefusal::Version {
+                name,
+                oldest,
+                newest,
+                ours: level.protocol_version(),
+            });
+        }
+        let had = self.shared.watermarks.get(node.0);
+        (has < had).then_some(HandshakeRefusal::SetBack { name, node, has, had })
+    }
+
+    fn call(&self, from: NodeId, frame: Frame) -> BoxFuture<Option<Frame>> {
+        self.call_in_version(from, VERSION_MAX, frame)
+    }
+
+    fn call_in_version(
+        &self,
+        from: NodeId,
+        version: u16,
+        frame: Frame,
+    ) -> BoxFuture<Option<Frame>> {
+        let this = self.clone();
+        Box::pin(async move { this.handle_frame(from, version, frame).await })
+    }
+}
+
+impl RequestHandler {
+    /// Whether this node leads the agreement, as far as it knows.
+    pub(super) fn is_leader(&self) -> bool {
+        !self.proposals.is_transferring()
+            && self.raft.metrics().borrow().current_leader == Some(self.me)
+    }
+
+    /// The cluster feature level, if a node whose newest protocol version is `version` cannot support it.
+    fn level_beyond(&self, version: u16) -> Option<FeatureLevel> {
+        self.shared.feature_level().filter(|level| level.protocol_version() > version)
+    }
+
+    async fn handle_frame(&self, from: NodeId, version: u16, frame: Frame) -> Option<Frame> {
+        if matches!(frame, Frame::LevelQuery) {
+            return Some(Frame::LevelReport(self.shared.level.report()));
+        }
+        if let Frame::Heartbeat { number, incarnation, durable } = frame {
+            if !self.is_leader() {
+                return messages::frame(&RaftResponse::NotLeader).ok();
+            }
+            self.controller.lock().heartbeat(from, incarnation, durable, (self.clock)());
+            // Rule R14: only who leads after it was heard may say so.
+            let answered = match self.raft.ensure_linearizable().await {
+                Ok(agreed) => {
+                    RaftResponse::HeartbeatAck { number, agreed: agreed.map(|last| last.index) }
+                }
+                Err(_) => RaftResponse::NotLeader,
+            };
+            return messages::frame(&answered).ok();
+        }
+        let request = messages::read(&frame).ok().flatten()?;
+        let stranger = from == NodeId::default();
+        let answered = match request {
+            RaftRequest::Join(join) => self.join(join, version).await,
+            _ if stranger => RaftResponse::Refused("a node that is not in the cluster".into()),
+            request => self
+                .handle_request(request, version)
+                .await
+                .unwrap_or_else(|error| RaftResponse::Refused(error.to_string())),
+        };
+        messages::frame(&answered).ok()
+    }
+
+    async fn handle_request(
+        &self,
+        request: RaftRequest,
+        version: u16,
+    ) -> Result<RaftResponse, RaftDataError> {
+        let refused = |error: &dyn std::fmt::Display| RaftResponse::Refused(error.to_string());
+        Ok(match request {
+            RaftRequest::Append { stored_vote, prev, entries, commit } => {
+                let request = append_request(stored_vote, prev, &entries, commit);
+                let request = request.inspect_err(|error| self.shared.fail(error))?;
+                match self.raft.append_entries(request).await {
+                    Ok(response) => response.into(),
+                    Err(error) => refused(&error),
+                }
+            }
+            RaftRequest::Vote { stored_vote, last } => {
+                match self.raft.vote(vote_request(stored_vote, last)).await {
+                    Ok(response) => response.into(),
+                    Err(error) => refused(&error),
+                }
+            }
+            RaftRequest::Snapshot { stored_vote: of, header, data } => {
+                let snapshot = snapshot_request(&header, &data);
+                let snapshot = snapshot.inspect_err(|error| self.shared.fail(error))?;
+                match self.raft.install_full_snapshot(vote(of), snapshot).await {
+                    Ok(response) => RaftResponse::Installed(stored_vote(&response.vote)),
+                    Err(error) => refused(&error),
+                }
+            }
+            RaftRequest::Propose(batch) => self.propose(&batch, version).await?,
+            RaftRequest::TimeoutNow if self.is_leader() => RaftResponse::Done,
+            // Not in turn with proposals: they may be waiting for a leader.
+            RaftRequest::TimeoutNow => match self.raft.trigger().elect().await {
+                Ok(()) => RaftResponse::Done,
+                Err(error) => refused(&error),
+            },
+            RaftRequest::TransferLeader(to) => {
+                self.proposals.transfer_leader(NodeId(to));
+                RaftResponse::Done
+            }
+            RaftRequest::Join(join) => self.join(join, version).await,
+            RaftRequest::AwaitApplied(upto) if self.has_applied(Some(upto)).await => {
+                RaftResponse::Done
+            }
+            RaftRequest::AwaitApplied(_) => {
+                RaftResponse::Refused("it is not known here yet".into())
+            }
+        })
+    }
+
+    /// Waits until the log is applied here up to an entry, for as long as a lease lasts; says whether it is.
+    pub(super) async fn has_applied(&self, upto: Option<u64>) -> bool {
+        let wait = self.raft.wait(Some(Duration::from_millis(LEASE_MS)));
+        wait.applied_index_at_least(upto, "what was agreed on is applied").await.is_ok()
+    }
+
+    async fn propose(
+        &self,
+        bytes: &OpaqueBytes,
+        version: u16,
+    ) -> Result<RaftResponse, RaftDataError> {
+        if !self.is_leader() {
+            return Ok(RaftResponse::NotLeader);
+        }
+        let batch = Batch::decode(bytes)?;
+        let _admitted = self.shared.level.admit(&batch).await;
+        // The connection may be older than the level.
+        if let Some(level) = self.level_beyond(version) {
+            return Ok(level_refusal(level));
+        }
+        if let Some(note) = self.data_loss_batch(&batch) {
+            // What becomes of it is seen in the record.
+            let _ = self.raft.client_write(note?).await;
+        }
+        let arrives = batch.adds_or_registers_node();
+        Ok(match self.raft.client_write(batch).await {
+            Ok(_) => {
+                if arrives {
+                    self.arrived.notify_one();
+                }
+                RaftResponse::Committed
+            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+                RaftResponse::NotLeader
+            }
+            Err(error) => RaftResponse::Refused(error.to_string()),
+        })
+    }
+
+    /// Rule R3: a node that starts with less on its disk than it last told of has lost some of it. What it told of is agreed
+    /// on first, so that everybody sees that.
+    fn data_loss_batch(&self, batch: &Batch) -> Option<Result<Batch, RaftDataError>> {
+        let notes: Vec<_> = batch
+            .changes()
+            .iter()
+            .filter_map(|stamped| {
+                let MetadataEntry::Cluster(ClusterCommand::Register {
+                    node, durable: found, ..
+                }) = stamped.change
+                else {
+                    return None;
+                };
+                let durable = self.controller.lock().last_durable(node)?;
+                let incarnation = self
+                    .shared
+                    .with_metadata(|metadata| metadata.node(node).map(|node| node.incarnation))??;
+                let note = ClusterCommand::NoteDurable { node, incarnation, durable };
+                let change = MetadataEntry::Cluster(note);
+                (found < durable).then_some(StampedEntry { at: stamped.at, change })
+            })
+            .collect();
+        if notes.is_empty() {
+            return None;
+        }
+        let mut notes = notes.into_iter();
+        let batch = Batch::collect(BatchId::default(), &mut notes, usize::MAX, usize::MAX);
+        Some(batch.map_err(RaftDataError::from))
+    }
+
+    async fn join(&self, join: JoinRequest, version: u16) -> RaftResponse {
+        if let Some(level) = self.level_beyond(version) {
+            return level_refusal(level);
+        }
+        let JoinRequest { name, address, role } = join;
+        // It may have asked before, and not have heard the answer.
+        let known = self.shared.with_metadata(|metadata| {
+            let (id, node) = metadata.node_named(&name)?;
+            let same = node.addresses == [Arc::clone(&address)] && node.role == role;
+            (same && node.store.is_none()).then_some(id)
+        });
+        let node = match known.flatten() {
+            Some(node) => node,
+            None => {
+                let addresses = vec![address];
+                let add = ClusterCommand::AddNode { name, addresses, role };
+                match self.decide(add).await {
+                    Ok(ClusterReply::Added(node)) => {
+                        self.arrived.notify_one();
+                        node
+                    }
+                    Ok(other) => return RaftResponse::Refused(format!("{other:?}")),
+                    Err(error) => return RaftResponse::Refused(error),
+                }
+            }
+        };
+        // The level cannot rise once the node is a member, but it may have risen just before.
+        if let Some(level) = self.level_beyond(version) {
+            if let Err(error) = self.decide(ClusterCommand::Forget { node }).await {
+                tracing::warn!(%node, %error, "a refused node is still a member; remove it with `leveret cluster forget`");
+            }
+            return level_refusal(level);
+        }
+        let others = self.shared.with_metadata(|metadata| {
+            let others = metadata.nodes().filter(|(id, _)| *id != node);
+            let address = |(id, node): (_, &crate::metadata::NodeInfo)| {
+                Some((id, Arc::clone(node.addresses.first()?)))
+            };
+            others.filter_map(address).collect()
+        });
+        RaftResponse::Joined(JoinResponse { node, others: others.unwrap_or_default() })
+    }
+
+    async fn decide(&self, command: ClusterCommand) -> Result<ClusterReply, String> {
+        let (tell, told) = oneshot::channel();
+        let done = Box::new(move |decided| {
+            // Whoever asked may have gone.
+            let _ = tell.send(decided);
+        });
+        let now: Timestamp = (self.clock)();
+        self.proposals.decide(command, now, done);
+        match told.await {
+            Ok(decided) => decided.map_err(|error| error.to_string()),
+            Err(_) => Err("the node ends".into()),
+        }
+    }
+}
+
+/// The refusal for a node whose release does not support the cluster's feature level.
+fn level_refusal(level: FeatureLevel) -> RaftResponse {
+    RaftResponse::Refused(format!(
+        "it is at feature level {level}, which this node's release of leveret does not support; upgrade this node first"
+    ))
+}

@@ -1,0 +1,57 @@
+//! What a node of a cluster has kept becomes that of a broker that is alone: its data directory was restored from a backup, or
+//! the rest of the cluster is gone for ever. Everything that its log has counts as agreed on, since nobody else is asked.
+
+use std::collections::BTreeMap;
+
+use leveret_engine::TopologyConfig;
+use leveret_store::{MetaKey, MetaSnapshot, MetaStore};
+use openraft::{BasicNode, EntryPayload, Membership};
+
+use super::shared::Shared;
+use super::types::{RaftMembership, read_entry, snapshot_header, snapshot_meta, stored_log_id};
+use super::{FOUNDER, OpenError, storage_error};
+use crate::consensus::StateSnapshot;
+use crate::consensus::encoding::{self, StoredVote};
+use crate::metadata::Metadata;
+
+/// Makes it so. A crash in between changes nothing.
+pub(super) fn convert_to_standalone(
+    store: &dyn MetaStore,
+    config: &TopologyConfig,
+) -> Result<(), OpenError> {
+    let shared = Shared::new(config.clone(), FOUNDER, 0);
+    let mut last = None;
+    if let Some(snapshot) = store.snapshot().map_err(storage_error)? {
+        shared.restore(&snapshot.data).map_err(storage_error)?;
+        last = snapshot_meta(&snapshot).map_err(storage_error)?.last_log_id;
+    }
+    let from = last.map_or(0, |last| last.index + 1);
+    for (_, bytes) in store.read(from, u64::MAX).map_err(storage_error)? {
+        let entry = read_entry(&bytes).map_err(storage_error)?;
+        if let EntryPayload::Normal(batch) = &entry.payload {
+            shared.apply(entry.log_id.index, batch).map_err(storage_error)?;
+        }
+        last = Some(entry.log_id);
+    }
+    let Some(end) = last else { return Ok(()) };
+    // Other nodes and their copies mean nothing any more, nor do the numbers under which they proposed.
+    let StateSnapshot { commands, metadata } = shared.state().map_err(storage_error)?.state;
+    // The feature level stays: the message store may have formats of that level, which an older release must not open.
+    let metadata = Metadata::default().with_feature_level(metadata.feature_level());
+    let state = StateSnapshot { commands, metadata };
+    let data = encoding::snapshot(&state, &[], &Vec::new()).map_err(storage_error)?;
+    let me =
+        Membership::new(vec![[FOUNDER].into()], BTreeMap::from([(FOUNDER, BasicNode::default())]));
+    let header = snapshot_header(last, &RaftMembership::new(last, me)).map_err(storage_error)?;
+    let stored_vote = StoredVote { term: end.leader_id.term + 1, node: FOUNDER, committed: false };
+    let mark = encoding::value(&stored_log_id(&end)).map_err(storage_error)?;
+    store.put_snapshot(&MetaSnapshot { header, data }).map_err(storage_error)?;
+    store.purge(end.index, &mark).map_err(storage_error)?;
+    store
+        .put(MetaKey::Vote, &encoding::value(&stored_vote).map_err(storage_error)?)
+        .map_err(storage_error)?;
+    tracing::warn!(
+        "this data directory was that of a node of a cluster; the broker goes on with it alone"
+    );
+    Ok(())
+}

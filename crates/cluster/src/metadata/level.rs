@@ -1,0 +1,66 @@
+//! The cluster feature level: which formats and apply rules the members of a cluster may use.
+//!
+//! `docs/upgrading.md` describes the levels and the rules for changing a format.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterReply, Metadata, MetadataError};
+use crate::ids::{Incarnation, NodeId};
+
+/// The formats and apply rules that every member of a cluster supports. A cluster's level never falls.
+///
+/// It is a number and not an enum, so that a build can decode and report a level above its own.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct FeatureLevel(pub u8);
+
+impl FeatureLevel {
+    /// The formats and rules of leveret 0.1.0.
+    pub const V0: Self = Self(0);
+    /// The formats and rules of the release after 0.1.0.
+    pub const V1: Self = Self(1);
+    /// The highest level that this build supports.
+    pub const SUPPORTED: Self = Self::V1;
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}", self.0)
+    }
+}
+
+impl Metadata {
+    /// The feature level at the log position of this state. Rules inside Raft apply depend on this value only.
+    #[must_use]
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.feature_level
+    }
+
+    /// This state with the level that its snapshot stores separately.
+    pub(crate) fn with_feature_level(self, feature_level: FeatureLevel) -> Self {
+        Self { feature_level, ..self }
+    }
+
+    /// Every member with its current incarnation, in order of id.
+    #[must_use]
+    pub fn incarnations(&self) -> Vec<(NodeId, Incarnation)> {
+        self.nodes().map(|(id, node)| (id, node.incarnation)).collect()
+    }
+
+    /// Raises the level, unless a node has joined or restarted since `members` were found to support it.
+    pub(super) fn raise_feature_level(
+        &mut self,
+        level: FeatureLevel,
+        members: &[(NodeId, Incarnation)],
+    ) -> Result<ClusterReply, MetadataError> {
+        let unchecked = self.incarnations().into_iter().find(|member| !members.contains(member));
+        if let Some((node, _)) = unchecked {
+            return Err(MetadataError::OldIncarnation(node));
+        }
+        self.feature_level = self.feature_level.max(level);
+        Ok(ClusterReply::Done)
+    }
+}

@@ -1,0 +1,245 @@
+//! Nodes join, register, are fenced, drained and forgotten.
+
+use super::{
+    ClusterReply, Handover, Metadata, MetadataChanges, MetadataError, MetadataEvent, NODES_MAX,
+    NodeInfo, NodeRole, NodeState,
+};
+use crate::bugs::Bug;
+use crate::ids::{DataDirId, Incarnation, NodeId};
+use leveret_engine::QueueId;
+use std::sync::Arc;
+
+impl Metadata {
+    pub(super) fn add_node(
+        &mut self,
+        name: &Arc<str>,
+        addresses: &[Arc<str>],
+        role: NodeRole,
+        changes: &mut MetadataChanges,
+    ) -> Result<ClusterReply, MetadataError> {
+        if self.node_named(name).is_some() {
+            return Err(MetadataError::NameTaken(name.clone()));
+        }
+        if self.nodes.len() >= NODES_MAX {
+            return Err(MetadataError::TooManyNodes(NODES_MAX));
+        }
+        let id = self.last_node.next();
+        self.last_node = id;
+        let node = NodeInfo {
+            name: name.clone(),
+            addresses: addresses.to_vec(),
+            role,
+            store: None,
+            incarnation: Incarnation::default(),
+            state: NodeState::Fenced,
+            durable: 0,
+            replaced: false,
+            n_replicas: 0,
+            n_leaders: 0,
+        };
+        self.nodes.insert(id, node);
+        changes.notices.push(MetadataEvent::NodeAdded(id));
+        Ok(ClusterReply::Added(id))
+    }
+
+    /// A process has started. Rule R2: whatever its node led is led in a later epoch. Rule R3: a node that lost its disk,
+    /// or a part of it, is in sync with nothing.
+    pub(super) fn register(
+        &mut self,
+        id: NodeId,
+        store: DataDirId,
+        durable: u64,
+        changes: &mut MetadataChanges,
+    ) -> Result<ClusterReply, MetadataError> {
+        let incarnation = self.last_incarnation.next();
+        let node = self.nodes.get_mut(&id).ok_or(MetadataError::NoSuchNode(id))?;
+        let known = node.store.is_some();
+        let lost = known && (node.store != Some(store) || durable < node.durable);
+        self.last_incarnation = incarnation;
+        node.store = Some(store);
+        node.incarnation = incarnation;
+        node.durable = durable;
+        node.state = NodeState::Up;
+        node.replaced = false;
+        changes.notices.push(MetadataEvent::NodeUp(id));
+        if lost {
+            changes.notices.push(MetadataEvent::NodeLostData(id));
+        }
+        let trusted = !lost || Bug::TrustsNewDisk.is_planted();
+        for queue in self.queues_on(id) {
+            self.restart_replica(queue, id, trusted, changes);
+        }
+        self.converge_all(changes);
+        Ok(ClusterReply::Registered(incarnation))
+    }
+
+    /// A copy is there again after its node has started.
+    fn restart_replica(
+        &mut self,
+        queue: QueueId,
+        id: NodeId,
+        trusted: bool,
+        changes: &mut MetadataChanges,
+    ) {
+        let restarted = Bug::LeadsAfterRestart.is_planted();
+        self.update_assignment(queue, changes, |record, this| {
+            if !trusted {
+                record.lose_sync(id);
+            }
+            if restarted && record.is_led_by(id) {
+                record.leader = Some(this.leader_ref(id));
+            } else if record.leader.is_none() || record.is_led_by(id) {
+                // Its old process is gone for sure.
+                let led = record.is_led_by(id);
+                let last = if led { Handover::Settled } else { record.handover };
+                this.elect(record, Some(id), last);
+            }
+        });
+    }
+
+    pub(super) fn note_durable(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        durable: u64,
+    ) -> Result<ClusterReply, MetadataError> {
+        let node = self.current_node(id, incarnation)?;
+        node.durable = node.durable.max(durable);
+        Ok(ClusterReply::Done)
+    }
+
+    pub(super) fn fence(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        handover: Handover,
+        changes: &mut MetadataChanges,
+    ) -> Result<ClusterReply, MetadataError> {
+        let node = self.current_node(id, incarnation)?;
+        let controlled = node.state == NodeState::Draining;
+        if !node.is_live() {
+            return Ok(ClusterReply::Done);
+        }
+        node.state = if controlled { NodeState::Stopped } else { NodeState::Fenced };
+        changes.notices.push(MetadataEvent::NodeDown(id));
+        for queue in self.queues_on(id) {
+            self.update_assignment(queue, changes, |record, this| {
+                this.remove_from_isr(record, id, controlled, handover);
+            });
+            self.converge(queue, changes);
+        }
+        Ok(ClusterReply::Done)
+    }
+
+    pub(super) fn unfence(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        changes: &mut MetadataChanges,
+    ) -> Result<ClusterReply, MetadataError> {
+        let node = self.current_node(id, incarnation)?;
+        if node.is_live() {
+            return Ok(ClusterReply::Done);
+        }
+        node.state = NodeState::Up;
+        node.replaced = false;
+        changes.notices.push(MetadataEvent::NodeUp(id));
+        for queue in self.queues_on(id) {
+            self.update_assignment(queue, changes, |record, this| {
+                if record.leader.is_none() && record.is_in_sync(id) {
+                    this.promote(record, id, Handover::LeaseMayRun);
+                }
+            });
+        }
+        self.converge_all(changes);
+        Ok(ClusterReply::Done)
+    }
+
+    /// Whatever the node leads goes to a copy in sync on a node that stays; what has none stays, unless the policy says
+    /// otherwise.
+    // rabbitmq: ha-promote-on-shutdown
+    pub(super) fn drain(
+        &mut self,
+        id: NodeId,
+        changes: &mut MetadataChanges,
+    ) -> Result<ClusterReply, MetadataError> {
+        let node = self.nodes.get_mut(&id).ok_or(MetadataError::NoSuchNode(id))?;
+        if node.state != NodeState::Up {
+            return Ok(ClusterReply::Done);
+        }
+        node.state = NodeState::Draining;
+        for queue in self.queues_on(id) {
+            self.update_assignment(queue, changes, |record, this| {
+                if !record.is_led_by(id) {
+                    return;
+                }
+                if let Some(other) = this.candidate(record, Some(id)).filter(|other| *other != id) {
+                    this.promote(record, other, Handover::LeaseMayRun);
+                }
+            });
+        }
+        Ok(ClusterReply::Done)
+    }
+
+    pub(super) fn replace(
+        &mut self,
+        id: NodeId,
+        changes: &mut MetadataChanges,
+    ) -> Result<ClusterReply, MetadataError> {
+        let node = self.nodes.get_mut(&id).ok_or(MetadataError::NoSuchNode(id))?;
+        if !node.is_live() && !node.replaced {
+            node.replaced = true;
+            self.converge_all(changes);
+        }
+        Ok(ClusterReply::Done)
+    }
+
+    pub(super) fn forget(
+        &mut self,
+        id: NodeId,
+        changes: &mut MetadataChanges,
+    ) -> Result<ClusterReply, MetadataError> {
+        let node = self.nodes.get(&id).ok_or(MetadataError::NoSuchNode(id))?;
+        if node.is_live() {
+            return Err(MetadataError::NodeIsUp(id));
+        }
+        let only = |queue: &QueueId| {
+            self.queues.get(queue).is_some_and(|record| record.in_sync().eq([id]))
+        };
+        let queues = self.queues_on(id);
+        let n_queues = queues.iter().filter(|queue| only(queue)).count();
+        if n_queues > 0 {
+            return Err(MetadataError::OnlyCopies { node: id, n_queues });
+        }
+        for queue in queues {
+            self.update_assignment(queue, changes, |record, _| {
+                record.replicas.retain(|replica| replica.node != id);
+            });
+        }
+        self.nodes.remove(&id);
+        changes.notices.push(MetadataEvent::NodeForgotten(id));
+        self.converge_all(changes);
+        Ok(ClusterReply::Done)
+    }
+
+    /// A node in its present start.
+    fn current_node(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<&mut NodeInfo, MetadataError> {
+        let node = self.nodes.get_mut(&id).ok_or(MetadataError::NoSuchNode(id))?;
+        if node.incarnation != incarnation {
+            return Err(MetadataError::OldIncarnation(id));
+        }
+        Ok(node)
+    }
+
+    /// Queues that have a copy on a node.
+    pub(super) fn queues_on(&self, id: NodeId) -> Vec<QueueId> {
+        let has = |(queue, record): (QueueId, &super::QueueAssignment)| {
+            record.replica(id).is_some().then_some(queue)
+        };
+        self.queues().filter_map(has).collect()
+    }
+}

@@ -1,0 +1,194 @@
+//! A mirror: it takes what its leader sends, in order, and says how far it is.
+
+use super::effects::{Effects, FatalError, ReplicaEvent, WriteKind};
+use super::log::Entry;
+use super::messages::{Append, Conflict, ReplicaMessage, SnapshotAck, SnapshotPart, StaleEpoch};
+use super::producers::ProducerTable;
+use super::replica::{Replica, Role};
+use crate::bugs::Bug;
+use crate::ids::{ConfigVersion, Epoch, NodeId, Position, ProducerId, ReplicaId};
+use leveret_engine::OpIndex;
+
+/// What a mirror knows in one epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Follower {
+    /// Who leads, as it has said itself.
+    pub(super) leader: Option<NodeId>,
+    /// Up to here the log is the leader's.
+    pub(super) matched: OpIndex,
+    /// A copy on its way: of which state, and its next part.
+    incoming: Option<(Position, u32)>,
+    /// The record by which its leader has last sent it a copy. One that is no later says nothing of what it has now.
+    pub(super) snapshot_config: ConfigVersion,
+}
+
+impl Replica {
+    /// Whether to take what a leader sends. Rules R1 and R5.
+    fn accept_leader(
+        &mut self,
+        rid: ReplicaId,
+        epoch: Epoch,
+        leader: NodeId,
+        fx: &mut Effects,
+    ) -> bool {
+        if self.assignment.is_none() && !Bug::ActsUnregistered.is_planted() || rid != self.rid {
+            return false;
+        }
+        if epoch < self.promised && !Bug::AcceptsLowerEpochs.is_planted() {
+            let stale = StaleEpoch { queue: self.queue, promised: self.promised };
+            fx.sends.push((leader, ReplicaMessage::Stale(stale)));
+            return false;
+        }
+        if self.leader_epoch() == Some(epoch) {
+            return false;
+        }
+        if epoch != self.promised {
+            self.promise(epoch, fx);
+        }
+        if let Role::Follower(follower) = &mut self.role {
+            follower.leader = Some(leader);
+        }
+        true
+    }
+
+    pub(super) fn on_append(&mut self, append: Append, fx: &mut Effects) {
+        let Append { rid, epoch, leader, prev, entries, commit, .. } = append;
+        if !self.accept_leader(rid, epoch, leader, fx) {
+            return;
+        }
+        if !self.log_matches(prev) {
+            let (queue, node, rid) = (self.queue, self.node, self.rid);
+            let end = self.log.end_of(prev.epoch);
+            let conflict = Conflict { queue, node, rid, epoch, prev, end };
+            return fx.sends.push((leader, ReplicaMessage::Conflict(conflict)));
+        }
+        let last = OpIndex(prev.index.0 + entries.len() as u64);
+        if let Err(fatal) = self.append_entries(prev.index, entries, fx) {
+            fx.fatal = Some(fatal);
+            return;
+        }
+        let Role::Follower(follower) = &mut self.role else { return };
+        follower.matched = follower.matched.max(last);
+        let commit = commit.min(follower.matched);
+        self.commit_as_follower(commit, fx);
+        self.ack(fx);
+    }
+
+    /// Rule R6: whether the log is the leader's up to here. What has been retired is committed, and so it is.
+    fn log_matches(&self, prev: Position) -> bool {
+        let blind = Bug::SkipsLogMatching.is_planted() && prev.index <= self.log.end().index;
+        blind || prev.index < self.log.base().index || self.log.has(prev)
+    }
+
+    /// Takes the entries behind `prev`: those that are here already are left, and what differs is cut off first.
+    fn append_entries(
+        &mut self,
+        prev: OpIndex,
+        entries: Vec<Entry>,
+        fx: &mut Effects,
+    ) -> Result<(), FatalError> {
+        let blind = Bug::SkipsLogMatching.is_planted();
+        let indexes = (prev.0 + 1..).map(OpIndex);
+        let new = indexes.zip(entries).skip_while(|(index, entry)| {
+            *index <= self.log.base().index
+                || match self.log.epoch_at(*index) {
+                    Some(epoch) => epoch == entry.epoch || blind,
+                    None => false,
+                }
+        });
+        let (indexes, new): (Vec<_>, Vec<_>) = new.unzip();
+        let Some(first) = indexes.first().copied() else { return Ok(()) };
+        if first <= self.log.end().index {
+            if first <= self.commit && Bug::planted().is_none() {
+                let (queue, epoch) = (self.queue, self.promised);
+                return Err(FatalError::CommittedEntryDiffers { queue, epoch, index: first });
+            }
+            self.log.truncate(first);
+            self.write(WriteKind::Truncate { first }, fx);
+        }
+        for entry in &new {
+            self.log.append(entry.clone());
+        }
+        self.write(WriteKind::Append { first, entries: new }, fx);
+        Ok(())
+    }
+
+    /// What is committed is applied.
+    fn commit_as_follower(&mut self, commit: OpIndex, fx: &mut Effects) {
+        if commit <= self.commit {
+            return;
+        }
+        for index in self.commit.0 + 1..=commit.0 {
+            if let Some(entry) = self.log.get(OpIndex(index)) {
+                self.producers.commit(entry);
+            }
+        }
+        self.commit = commit;
+        fx.happened.push(ReplicaEvent::Committed(commit));
+    }
+
+    pub(super) fn on_snapshot_part(&mut self, part: SnapshotPart, fx: &mut Effects) {
+        if !self.accept_leader(part.rid, part.epoch, part.leader, fx) {
+            return;
+        }
+        let (at, natural) = (part.at, part.natural);
+        let has_position = at.index <= self.commit || self.log.has(at);
+        let Role::Follower(follower) = &mut self.role else { return };
+        // A copy that has nothing that is not here must not take the place of the log: the acks for that may still be on their
+        // way, and let this mirror join (rule R10).
+        if has_position && (natural || self.lacks_upto == OpIndex(0)) {
+            follower.matched = follower.matched.max(at.index);
+            follower.incoming = None;
+            self.commit_as_follower(at.index, fx);
+            return self.ack(fx);
+        }
+        // One that begins here ends whatever was on its way, and so does one that its leader begins again.
+        let continues = |next: u32| !natural && (part.part > 0 || next == 1);
+        let incoming = follower.incoming.filter(|(of, next)| *of == at && continues(*next));
+        let next = incoming.map_or(0, |(_, next)| next);
+        if part.part == next {
+            (follower.incoming, follower.snapshot_config) = (Some((at, next + 1)), part.cfg);
+            let last = part.last.then(|| part.sessions.clone());
+            fx.happened.push(ReplicaEvent::Received(part));
+            if let Some(sessions) = last {
+                return self.install_snapshot(at, &sessions, natural, fx);
+            }
+        }
+        let Role::Follower(follower) = &self.role else { return };
+        let next = follower.incoming.map_or(0, |(_, next)| next);
+        let (queue, node, rid, epoch) = (self.queue, self.node, self.rid, self.promised);
+        let Some(leader) = follower.leader else { return };
+        let ack = SnapshotAck { queue, node, rid, epoch, at, next, has: Vec::new() };
+        fx.sends.push((leader, ReplicaMessage::PartAck(ack)));
+    }
+
+    /// Whether a copy is on its way here.
+    #[must_use]
+    pub fn is_receiving_snapshot(&self) -> bool {
+        matches!(&self.role, Role::Follower(follower) if follower.incoming.is_some())
+    }
+
+    /// The copy is complete: it takes the place of all that was here.
+    fn install_snapshot(
+        &mut self,
+        at: Position,
+        sessions: &[(ProducerId, u64)],
+        natural: bool,
+        fx: &mut Effects,
+    ) {
+        self.log.reset(at);
+        self.write(WriteKind::Replace { base: at }, fx);
+        self.producers = ProducerTable::restored(sessions);
+        if Bug::LosesSessions.is_planted() {
+            self.producers = ProducerTable::default();
+        }
+        self.commit = at.index;
+        self.lacks_upto = if natural { at.index } else { OpIndex(0) };
+        if let Role::Follower(follower) = &mut self.role {
+            follower.matched = at.index;
+            follower.incoming = None;
+        }
+        fx.happened.push(ReplicaEvent::Committed(at.index));
+        self.ack(fx);
+    }
+}

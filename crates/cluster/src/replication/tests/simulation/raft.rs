@@ -1,0 +1,200 @@
+//! Agreement, modelled: one list of commands, to which the node that leads it adds while it can talk to a majority. What
+//! openraft does to get there is tested elsewhere.
+
+use super::world::{Packet, World, id_of};
+use crate::bugs::Bug;
+use crate::ids::{DataDirId, Incarnation, NodeId};
+use crate::liveness::Controller;
+use crate::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataChanges, NodeRole};
+use leveret_engine::{Applied, QueueMeta};
+use rand::Rng;
+use std::sync::Arc;
+
+/// What is agreed on, and who leads the agreement.
+pub(super) struct RaftModel {
+    /// The state after each command.
+    states: Vec<Metadata>,
+    pub(super) leader: Option<usize>,
+    controller: Controller,
+    next_election: u64,
+    next_tick: u64,
+}
+
+impl RaftModel {
+    pub(super) fn new() -> Self {
+        Self {
+            states: vec![Metadata::default()],
+            leader: None,
+            controller: Controller::default(),
+            next_election: 0,
+            next_tick: 0,
+        }
+    }
+
+    /// A node of the first hour.
+    pub(super) fn found(&mut self, name: Arc<str>, role: NodeRole, store: DataDirId) {
+        let added = self.apply(&ClusterCommand::AddNode { name, addresses: Vec::new(), role });
+        let Some(ClusterReply::Added(node)) = added else { panic!("{added:?}") };
+        self.apply(&ClusterCommand::Register { node, store, durable: 0 });
+    }
+
+    pub(super) fn declare(&mut self, queue: &QueueMeta, from: NodeId) {
+        let mut state = self.now().clone();
+        state.queue_added(queue, from, &mut MetadataChanges::default());
+        self.states.push(state);
+    }
+
+    pub(super) fn follow(&mut self, applied: &Applied, from: NodeId) {
+        let mut state = self.now().clone();
+        state.apply_topology_changes(&applied.changes, from, &mut MetadataChanges::default());
+        self.states.push(state);
+    }
+
+    pub(super) fn now(&self) -> &Metadata {
+        self.states.last().unwrap()
+    }
+
+    pub(super) fn index(&self) -> usize {
+        self.states.len() - 1
+    }
+
+    pub(super) fn state(&self, index: usize) -> &Metadata {
+        &self.states[index]
+    }
+
+    /// What a node was last heard to have on disk.
+    pub(super) fn last_durable(&self, node: NodeId) -> u64 {
+        self.controller.last_durable(node).unwrap_or_default()
+    }
+
+    fn apply(&mut self, command: &ClusterCommand) -> Option<ClusterReply> {
+        let mut state = self.now().clone();
+        let reply = state.apply(command, &mut MetadataChanges::default());
+        self.states.push(state);
+        reply.ok()
+    }
+}
+
+impl World {
+    fn is_awake(&self, node: usize) -> bool {
+        self.machines[node].process.is_some() && self.machines[node].paused_until <= self.now
+    }
+
+    fn has_majority(&self, node: usize) -> bool {
+        let n = self.machines.len();
+        let reached =
+            (0..n).filter(|other| self.is_awake(*other) && self.network.talk(node, *other));
+        self.is_awake(node) && reached.count() > n / 2
+    }
+
+    /// Leaders of the agreement come and go; the one there is decides who is alive, and tells the others what is agreed on.
+    pub(super) fn agree(&mut self) {
+        if let Some(leader) = self.raft.leader
+            && !self.has_majority(leader)
+        {
+            self.raft.leader = None;
+            self.raft.next_election = self.now + self.random.random_range(1_000..2_000);
+        }
+        if self.raft.leader.is_none() && self.raft.next_election <= self.now {
+            let able: Vec<_> =
+                (0..self.machines.len()).filter(|node| self.has_majority(*node)).collect();
+            self.raft.next_election = self.now + 500;
+            if !able.is_empty() {
+                let leader = able[self.random.random_range(0..able.len())];
+                self.raft.leader = Some(leader);
+                self.raft.controller = Controller::new();
+            }
+        }
+        let Some(leader) = self.raft.leader else { return };
+        if self.raft.next_tick <= self.now {
+            self.raft.next_tick = self.now + 250;
+            let now = self.clock(leader);
+            let state = self.raft.now().clone();
+            // Some of those that are only cut off are behind a firewall that says they are gone.
+            let firewalls = (self.now / 1_000).is_multiple_of(2);
+            // A planted bug is found sooner where dead nodes keep what they lead for a while.
+            let silent = Bug::planted().is_some();
+            let (machines, network) = (&self.machines, &self.network);
+            let is_gone = |node: NodeId| {
+                let at = (0..machines.len()).find(|at| id_of(*at) == node);
+                at.is_some_and(|at| {
+                    let gone = machines[at].process.is_none();
+                    !silent && (gone || firewalls && !network.talk(leader, at))
+                })
+            };
+            for command in self.raft.controller.tick(&state, is_gone, now) {
+                self.commit_command(&command);
+            }
+        }
+        let index = self.raft.index();
+        for node in 0..self.machines.len() {
+            let process = self.machines[node].process.as_ref();
+            if process.is_some_and(|process| process.seen < index) {
+                self.send(leader, node, Packet::Committed { index });
+            }
+        }
+    }
+
+    pub(super) fn commit_command(&mut self, command: &ClusterCommand) -> Option<ClusterReply> {
+        let reply = self.raft.apply(command);
+        self.log_trace(format!("{} agreed {command:?}: {reply:?}", self.now));
+        reply
+    }
+
+    /// A node asks for something to be agreed on.
+    pub(super) fn propose(&mut self, node: usize, command: ClusterCommand) {
+        if let Some(leader) = self.raft.leader {
+            self.send(node, leader, Packet::Propose(command));
+        }
+    }
+
+    fn is_raft_leader(&self, node: usize) -> bool {
+        self.raft.leader == Some(node) && self.has_majority(node)
+    }
+
+    pub(super) fn propose_here(&mut self, here: usize, command: &ClusterCommand) {
+        if self.is_raft_leader(here) {
+            self.commit_command(command);
+        }
+    }
+
+    pub(super) fn register_here(
+        &mut self,
+        here: usize,
+        from: usize,
+        boot: u32,
+        store: DataDirId,
+        durable: u64,
+    ) {
+        // A request of a process that has ended in the meantime came over a connection that ended with it.
+        if !self.is_raft_leader(here) || self.machines[from].boot != boot {
+            return;
+        }
+        let node = id_of(from);
+        if let Some(known) = self.raft.controller.last_durable(node)
+            && let Some(incarnation) = self.raft.now().node(node).map(|node| node.incarnation)
+        {
+            self.commit_command(&ClusterCommand::NoteDurable { node, incarnation, durable: known });
+        }
+        let reply = self.commit_command(&ClusterCommand::Register { node, store, durable });
+        if let Some(ClusterReply::Registered(incarnation)) = reply {
+            let index = self.raft.index();
+            self.send(here, from, Packet::Registered { boot, incarnation, index });
+        }
+    }
+
+    pub(super) fn heartbeat_here(
+        &mut self,
+        here: usize,
+        from: usize,
+        number: u64,
+        incarnation: Incarnation,
+        durable: u64,
+    ) {
+        if self.is_raft_leader(here) {
+            let now = self.clock(here);
+            self.raft.controller.heartbeat(id_of(from), incarnation, durable, now);
+            self.send(here, from, Packet::HeartbeatAck { number });
+        }
+    }
+}
