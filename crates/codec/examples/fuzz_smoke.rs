@@ -22,7 +22,7 @@ const BATCH: u64 = 256;
 /// Inputs stay below this, as a frame would.
 const INPUT_BYTES_MAX: usize = 16 * 1024;
 /// Bytes that mean something somewhere: lengths, type letters, ends, frame kinds.
-const TELLING: &[u8] = b"\x00\x01\x02\x03\x08\x3C\x7F\x80\xCE\xFFtbBsuIilLfdDSATFVxUZ";
+const INTERESTING: &[u8] = b"\x00\x01\x02\x03\x08\x3C\x7F\x80\xCE\xFFtbBsuIilLfdDSATFVxUZ";
 
 /// A fuzzing entry point.
 type Target = fn(&[u8]);
@@ -58,15 +58,15 @@ fn run(target: Target, corpus: &[Vec<u8>], limit: Duration, seed: u64) -> u64 {
 }
 
 fn execute(target: Target, input: &[u8]) {
-    let told = Told(input);
+    let guard = PrintOnPanic(input);
     target(input);
-    drop(told);
+    drop(guard);
 }
 
 /// Prints its bytes when it is dropped by a panic.
-struct Told<'a>(&'a [u8]);
+struct PrintOnPanic<'a>(&'a [u8]);
 
-impl Drop for Told<'_> {
+impl Drop for PrintOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("input: \"{}\"", self.0.escape_ascii());
@@ -108,8 +108,8 @@ fn mutated(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
         let until = (at + 1 + random.below(12)).min(input.len());
         match random.below(7) {
             0 if at < input.len() => input[at] ^= 1 << random.below(8),
-            1 if at < input.len() => input[at] = TELLING[random.below(TELLING.len())],
-            2 => input.insert(at, TELLING[random.below(TELLING.len())]),
+            1 if at < input.len() => input[at] = INTERESTING[random.below(INTERESTING.len())],
+            2 => input.insert(at, INTERESTING[random.below(INTERESTING.len())]),
             3 if at < until => drop(input.drain(at..until)),
             4 if at < until => {
                 let again = input[at..until].repeat(1 + random.below(40));

@@ -224,15 +224,15 @@ impl DeliveryFrames {
     pub fn set_properties(&mut self, properties: &[u8]) {
         // They come right behind the size of the body.
         let start = self.size_at + 8;
-        if let Some(place) = self.bytes.get_mut(start..start + properties.len()) {
-            place.copy_from_slice(properties);
+        if let Some(target) = self.bytes.get_mut(start..start + properties.len()) {
+            target.copy_from_slice(properties);
         }
     }
 
     #[inline]
     fn set<const N: usize>(&mut self, at: usize, value: [u8; N]) {
-        if let Some(place) = self.bytes.get_mut(at..at + N) {
-            place.copy_from_slice(&value);
+        if let Some(target) = self.bytes.get_mut(at..at + N) {
+            target.copy_from_slice(&value);
         }
     }
 }

@@ -78,12 +78,12 @@ fn read_in_pieces(splitter: Splitter, stream: &[u8], cut: u8) -> Outcome {
 
 /// A verdict, once given, stands whatever follows; a supported header needs its eight bytes.
 fn protocol_header(stream: &[u8]) {
-    let mut verdict = None;
+    let mut result = None;
     for len in 0..=stream.len().min(ProtocolHeader::LEN + 1) {
         let next = ProtocolHeader::recognise(&stream[..len]);
-        assert!(verdict.is_none() || verdict == next, "a verdict changed");
+        assert!(result.is_none() || result == next, "a verdict changed");
         assert!(next != Some(ProtocolHeader::Supported) || len >= ProtocolHeader::LEN);
-        verdict = next;
+        result = next;
     }
 }
 

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fixed_fields_and_property_bytes() {
+    fn decodes_fixed_fields_and_property_bytes() {
         let payload = b"\x00\x3C\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x10\x00\x02";
         let header = decode_content_header(payload).unwrap();
         let expected =

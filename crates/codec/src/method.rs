@@ -6,7 +6,7 @@ mod guard;
 use amq_protocol::protocol::{AMQPClass, parse_class};
 
 pub use basic::{Deliver, Publish, decode_deliver};
-pub(crate) use guard::{check as check_fields, has_odd_keys};
+pub(crate) use guard::{check as check_fields, has_irregular_keys};
 
 use std::collections::HashSet;
 
@@ -103,7 +103,7 @@ pub fn decode_method(payload: &[u8]) -> Result<Method<'_>, DecodeError> {
             delivery_tag: u64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]),
             requeue: bits & 1 != 0,
         }),
-        _ => catalogue(payload),
+        _ => decode_other(payload),
     }
 }
 
@@ -111,11 +111,11 @@ pub fn decode_method(payload: &[u8]) -> Result<Method<'_>, DecodeError> {
 /// too deep nor meet bytes that it refuses.
 #[cold]
 #[inline(never)]
-fn catalogue(payload: &[u8]) -> Result<Method<'_>, DecodeError> {
-    let odd_keys = guard::check(payload)?;
+fn decode_other(payload: &[u8]) -> Result<Method<'_>, DecodeError> {
+    let irregular_keys = guard::check(payload)?;
     let rebuilt;
-    let bytes = if odd_keys {
-        rebuilt = guard::with_plain_keys(payload)?;
+    let bytes = if irregular_keys {
+        rebuilt = guard::normalise_keys(payload)?;
         rebuilt.as_slice()
     } else {
         payload

@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused_at_its_first_strange_byte() {
+    fn other_input_is_rejected_at_first_wrong_byte() {
         for input in
             [&b"G"[..], b"AMQP\x03", b"AMQP\x00\x00\x09\x02", b"AMQP\x01\x01\x08", b"\x16\x03"]
         {

@@ -95,7 +95,7 @@ mod tests {
     use crate::amqp::{AMQPHardError, AMQPSoftError};
 
     #[test]
-    fn names_and_severities_agree_with_the_catalogue() {
+    fn names_and_severities_match_amq_protocol() {
         let mut known = 0;
         for value in 0..=u16::MAX {
             let code = ReplyCode(value);

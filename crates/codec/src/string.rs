@@ -28,7 +28,7 @@ fn fit(text: &str, max: usize) -> &str {
 }
 
 /// The characters for private use from here on stand for the bytes of a key that are not UTF-8.
-const STRAY_BYTES: u32 = 0xF700;
+const ESCAPE_BASE: u32 = 0xF700;
 
 /// A table's key as text. RabbitMQ takes any bytes there; [`key_bytes`] finds them again.
 // rabbitmq: field tables
@@ -39,8 +39,8 @@ pub(crate) fn key_text(key: &[u8]) -> Cow<'_, str> {
     let mut text = String::new();
     for chunk in key.utf8_chunks() {
         text.push_str(chunk.valid());
-        let stray = chunk.invalid().iter().map(|byte| STRAY_BYTES + u32::from(*byte));
-        text.extend(stray.filter_map(char::from_u32));
+        let escaped = chunk.invalid().iter().map(|byte| ESCAPE_BASE + u32::from(*byte));
+        text.extend(escaped.filter_map(char::from_u32));
     }
     text.truncate(fit(&text, SHORT_STRING_MAX).len());
     text.into()
@@ -52,7 +52,7 @@ pub fn key_bytes(text: &str) -> Box<[u8]> {
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
         match u32::from(character) {
-            stray @ 0xF780..=0xF7FF => bytes.push((stray - STRAY_BYTES) as u8),
+            escaped @ 0xF780..=0xF7FF => bytes.push((escaped - ESCAPE_BASE) as u8),
             _ => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_text_is_cut_at_a_character() {
+    fn long_text_is_truncated_at_char_boundary() {
         assert_eq!(short_string("NOT_FOUND").as_str(), "NOT_FOUND");
         assert_eq!(short_string(&"a".repeat(255)).as_str(), "a".repeat(255));
         let cut = short_string(&"é".repeat(200));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_any_bytes_is_found_again_in_its_text() {
+    fn non_utf8_key_round_trips_through_text() {
         assert_eq!(key_text("grüß".as_bytes()), "grüß");
         for key in [&b"gr\xFC\xDF"[..], b"\xFF", b"\xC3", "grüß".as_bytes(), b""] {
             assert_eq!(*key_bytes(&key_text(key)), *key);

@@ -124,7 +124,7 @@ impl ValueKind {
 /// In [`LENGTHS`]: not a type letter.
 const UNKNOWN: u8 = 255;
 /// In [`LENGTHS`]: a 32-bit length and as many bytes.
-const COUNTED: u8 = 254;
+const LENGTH_PREFIXED: u8 = 254;
 
 /// Bytes of a value by its type letter.
 static LENGTHS: [u8; 256] = lengths();
@@ -137,7 +137,7 @@ const fn lengths() -> [u8; 256] {
         (b"Iif", 4),
         (b"D", 5),
         (b"lLdT", 8),
-        (b"SAFx", COUNTED),
+        (b"SAFx", LENGTH_PREFIXED),
     ];
     let mut lengths = [UNKNOWN; 256];
     let mut group = 0;
@@ -159,7 +159,7 @@ pub(crate) fn skip_value<'a>(cursor: &mut Cursor<'a>) -> Result<(u8, &'a [u8]), 
     let letter = cursor.u8()?;
     let content = match LENGTHS[usize::from(letter)] {
         UNKNOWN => return Err(DecodeError::BadTableType(letter)),
-        COUNTED => cursor.long()?,
+        LENGTH_PREFIXED => cursor.long()?,
         length => cursor.bytes(usize::from(length))?,
     };
     Ok((letter, content))
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lengths_know_the_letters_of_the_kinds() {
+    fn length_table_covers_exactly_the_value_kinds() {
         for letter in 0..=u8::MAX {
             let known = ValueKind::from_letter(letter);
             assert_eq!(known.is_ok(), LENGTHS[usize::from(letter)] != UNKNOWN, "{letter}");

@@ -17,11 +17,11 @@ use leveret_codec::{
 };
 
 #[test]
-fn every_stream_decodes_to_the_text_beside_it() {
+fn every_stream_decodes_to_its_golden_text() {
     let update = std::env::var_os("UPDATE_GOLDEN").is_some();
     for golden in files::load() {
         let text = decode(&golden.bytes);
-        let path = files::folder().join(format!("{}.txt", golden.name));
+        let path = files::directory().join(format!("{}.txt", golden.name));
         if update {
             std::fs::write(&path, &text).unwrap();
         }
@@ -34,7 +34,7 @@ fn every_stream_decodes_to_the_text_beside_it() {
 }
 
 #[test]
-fn hot_frames_encode_to_the_bytes_that_came() {
+fn hot_frames_encode_to_original_bytes() {
     let mut encoded = 0;
     for golden in files::load() {
         for frame in frames(&golden.bytes) {
@@ -49,7 +49,7 @@ fn hot_frames_encode_to_the_bytes_that_came() {
 }
 
 #[test]
-fn other_methods_survive_being_written() {
+fn other_methods_round_trip() {
     for golden in files::load() {
         for frame in frames(&golden.bytes).into_iter().filter(|f| f.kind == FrameKind::METHOD) {
             let Ok(Method::Other(class)) = decode_method(frame.payload) else { continue };

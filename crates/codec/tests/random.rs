@@ -104,7 +104,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_table_survives_its_bytes(table in table()) {
+    fn table_round_trips(table in table()) {
         let bytes = table.to_bytes();
         let view = TableView::new(&bytes);
         let again = Table::try_from(view).unwrap();
@@ -118,7 +118,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_table_is_never_taken_for_a_whole_one(table in table(), cut in any::<prop::sample::Index>()) {
+    fn truncated_table_never_parses_as_complete(table in table(), cut in any::<prop::sample::Index>()) {
         let bytes = table.to_bytes();
         prop_assume!(!bytes.is_empty());
         let cut = &bytes[..cut.index(bytes.len())];
@@ -129,14 +129,14 @@ proptest! {
     }
 
     #[test]
-    fn a_table_survives_json(table in table()) {
+    fn table_round_trips_through_json(table in table()) {
         let json = serde_json::to_string(&table).unwrap();
         let again: Table = serde_json::from_str(&json).unwrap();
         prop_assert_eq!(again.to_bytes(), table.to_bytes());
     }
 
     #[test]
-    fn properties_survive_and_a_rewrite_changes_only_what_it_should(owned in owned()) {
+    fn properties_round_trip_and_rewrite_keeps_other_fields(owned in owned()) {
         let bytes = properties(&owned);
         fuzz_properties(&bytes);
         let changes = PropertyChanges { expiration: Change::Remove, ..Default::default() };
@@ -148,7 +148,7 @@ proptest! {
     }
 
     #[test]
-    fn hot_methods_survive(
+    fn hot_methods_round_trip(
         address in address(),
         tag in short(),
         number in any::<u64>(),
@@ -197,7 +197,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_at_all_upset_a_decoder(data in vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_never_panic_a_decoder(data in vec(any::<u8>(), 0..300)) {
         fuzz_stream(&data);
         fuzz_table(&data);
         fuzz_properties(&data);

@@ -27,8 +27,8 @@ const TIME: Duration = Duration::from_secs(2);
 
 fn main() {
     let base = std::env::args().nth(1).map_or_else(std::env::temp_dir, PathBuf::from);
-    let folder = base.join(format!("leveret-store-bench-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).expect("a folder");
+    let directory = base.join(format!("leveret-store-bench-{}", std::process::id()));
+    std::fs::create_dir_all(&directory).expect("a folder");
     println!(
         "{:>6} {:>6} | {:>9} {:>10} {:>9} {:>8} {:>8} | {:>9} {:>10} | {:>5}",
         "body",
@@ -44,19 +44,19 @@ fn main() {
     );
     for body in [16, 1024] {
         for group in [1, 100, 1000] {
-            line(&folder, body, group);
+            line(&directory, body, group);
         }
     }
-    std::fs::remove_dir_all(&folder).expect("it is there");
+    std::fs::remove_dir_all(&directory).expect("it is there");
 }
 
-fn line(folder: &Path, body: usize, group: usize) {
+fn line(directory: &Path, body: usize, group: usize) {
     let bytes = (body + OVERHEAD) * group;
-    let measured = store(&folder.join(format!("{body}-{group}")), bytes);
+    let measured = store(&directory.join(format!("{body}-{group}")), bytes);
     let appends = u32::try_from(measured.groups.clamp(100, 20_000)).expect("bounded");
     let (time, every) = (Duration::MAX, Duration::ZERO);
     let load = Load { append_bytes: bytes, appends, time, every };
-    let raw = raw_log::run(&folder.join("raw"), load).expect("the disk works");
+    let raw = raw_log::run(&directory.join("raw"), load).expect("the disk works");
     let per_second = measured.groups as f64 / measured.took.as_secs_f64();
     let raw_per_second = f64::from(appends) / raw.took.as_secs_f64();
     let messages = (measured.groups * group as u64) as f64;

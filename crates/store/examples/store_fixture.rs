@@ -11,16 +11,16 @@ use leveret_store::{
 };
 
 fn main() {
-    let folder = PathBuf::from(std::env::args().nth(1).expect("a folder to make"));
+    let directory = PathBuf::from(std::env::args().nth(1).expect("a folder to make"));
     let options =
         RocksOptions { segment_bytes: 32 << 10, ..RocksOptions::new(StoreId(0x1e7e_4e70)) };
-    let store = RocksStore::open(&folder, &options).expect("a new store");
+    let store = RocksStore::open(&directory, &options).expect("a new store");
     let slots: Vec<Slot> = (0..2).map(|_| store.allocate_slot().expect("a slot")).collect();
     for n in 0..3 {
         store.write(batch(&slots, n)).expect("written");
     }
     // A backup is what flushes: its tables and blob files are what we want.
-    let flushed = folder.with_extension("flushed");
+    let flushed = directory.with_extension("flushed");
     store.backup(&flushed).expect("a backup");
     std::fs::remove_dir_all(&flushed).expect("it was made");
     for n in 3..6 {
@@ -35,15 +35,15 @@ fn main() {
     store.write(Batch { record: vec![7; 20], ..Batch::default() }).expect("written");
     store.close().expect("closed");
     // Notes of RocksDB that nobody needs.
-    for entry in std::fs::read_dir(folder.join("db")).expect("the database") {
+    for entry in std::fs::read_dir(directory.join("db")).expect("the database") {
         let path = entry.expect("a file").path();
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();
         if name.starts_with("LOG") || name == "LOCK" || name.starts_with("OPTIONS") {
             std::fs::remove_file(path).expect("it is there");
         }
     }
-    std::fs::remove_file(folder.join("lock")).expect("it is there");
-    println!("a store of format {FORMAT} is in {}", folder.display());
+    std::fs::remove_file(directory.join("lock")).expect("it is there");
+    println!("a store of format {FORMAT} is in {}", directory.display());
 }
 
 /// What batch `n` holds, as the test expects it.

@@ -214,7 +214,7 @@ impl Batch {
     /// Whether there is nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.record.is_empty() && self.is_record()
+        self.record.is_empty() && self.is_record_only()
     }
 
     /// Takes the record out, as a batch of its own.
@@ -227,7 +227,7 @@ impl Batch {
 
     /// Whether there is nothing but a record.
     #[must_use]
-    pub fn is_record(&self) -> bool {
+    pub fn is_record_only(&self) -> bool {
         self.chunks.is_empty()
             && self.dropped_chunks.is_empty()
             && self.checkpoints.is_empty()

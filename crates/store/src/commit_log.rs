@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::segments::{AtDamage, Kind, Part, Segments, Spot};
-use crate::{Gcn, Place, ReadError, RecordPart, StoreError};
+use crate::segments::{Kind, OnCorruption, Part, Segments, Span};
+use crate::{Gcn, ReadError, RecordPart, StoreError, StoredItem};
 
 /// The records that are not retired, oldest first.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct CommitLog {
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
     pub(crate) gcn: Gcn,
-    pub(crate) spot: Spot,
+    pub(crate) span: Span,
     /// What of it may become a chunk, as far as that was known when it was written.
     parts: Box<[Part]>,
 }
@@ -32,21 +32,21 @@ pub(crate) struct Record {
 impl CommitLog {
     /// The log in `folder`, with the records after `retired`.
     pub(crate) fn open(
-        folder: &Path,
+        directory: &Path,
         segment_bytes: u64,
         retired: Gcn,
-        at_damage: AtDamage,
+        on_corruption: OnCorruption,
     ) -> Result<Self, StoreError> {
         let read = || -> io::Result<Self> {
-            let mut segments = Segments::open(folder, Kind::Commits, segment_bytes)?;
+            let mut segments = Segments::open(directory, Kind::Commits, segment_bytes)?;
             segments.retire(retired);
-            let found = segments.entries(retired, at_damage)?;
-            let record = |(gcn, spot)| Record { gcn, spot, parts: Box::default() };
+            let found = segments.entries(retired, on_corruption)?;
+            let record = |(gcn, span)| Record { gcn, span, parts: Box::default() };
             let records: VecDeque<_> = found.into_iter().map(record).collect();
-            let bytes = records.iter().map(|record| record.spot.bytes()).sum();
+            let bytes = records.iter().map(|record| record.span.bytes()).sum();
             Ok(Self { segments, records, bytes })
         };
-        read().map_err(|error| StoreError::of_io("reading the commit log", &error))
+        read().map_err(|error| StoreError::from_io("reading the commit log", &error))
     }
 
     /// Appends a record that the segments take, and notes `parts` of it. What is returned has to be synced for it to be durable.
@@ -56,13 +56,13 @@ impl CommitLog {
         mut record: Vec<u8>,
         parts: &[Range<usize>],
     ) -> io::Result<Arc<File>> {
-        let spot = self.segments.append(gcn, &mut record)?;
-        self.bytes += spot.bytes();
+        let span = self.segments.append(gcn, &mut record)?;
+        self.bytes += span.bytes();
         let part = |part: &Range<usize>| {
-            Some(spot.part(u32::try_from(part.start).ok()?, record.get(part.clone())?))
+            Some(span.part(u32::try_from(part.start).ok()?, record.get(part.clone())?))
         };
         let parts = parts.iter().filter_map(part).collect();
-        self.records.push_back(Record { gcn, spot, parts });
+        self.records.push_back(Record { gcn, span, parts });
         self.segments.last_file().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
@@ -70,14 +70,14 @@ impl CommitLog {
     pub(crate) fn retire(&mut self, upto: Gcn) {
         self.segments.retire(upto);
         while let Some(record) = self.records.pop_front_if(|record| record.gcn <= upto) {
-            self.bytes -= record.spot.bytes();
+            self.bytes -= record.span.bytes();
         }
     }
 
     /// Forgets the records from the `n`th on.
     pub(crate) fn truncate(&mut self, n: usize) {
         let gone = self.records.drain(n.min(self.records.len())..);
-        self.bytes -= gone.map(|record| record.spot.bytes()).sum::<u64>();
+        self.bytes -= gone.map(|record| record.span.bytes()).sum::<u64>();
     }
 
     pub(crate) fn records(&self) -> &VecDeque<Record> {
@@ -91,8 +91,8 @@ impl CommitLog {
 
     /// The number of the first segment with a record that is not retired, and how large each is.
     pub(crate) fn first_in_use_and_size(&self) -> (u64, u64) {
-        let (last, bytes) = self.segments.last_and_size();
-        (self.records.front().map_or(last, |record| record.spot.number()), bytes)
+        let (last, bytes) = self.segments.last_number_and_size();
+        (self.records.front().map_or(last, |record| record.span.number()), bytes)
     }
 
     /// The last record that is not retired.
@@ -109,14 +109,14 @@ impl CommitLog {
 impl Record {
     /// A part of it, if that was noted when it was written.
     pub(crate) fn part(&self, of: RecordPart) -> Option<Part> {
-        self.parts.iter().find(|part| part.is_at(&self.spot, of.at, of.len)).cloned()
+        self.parts.iter().find(|part| part.is_at(&self.span, of.at, of.len)).cloned()
     }
 
     /// The content.
     pub(crate) fn read(&self) -> Result<Bytes, ReadError> {
-        let place = Place::Record(self.gcn);
-        let read = self.spot.read();
-        let read = read.map_err(|error| StoreError::of_io("reading the commit log", &error))?;
+        let place = StoredItem::Record(self.gcn);
+        let read = self.span.read();
+        let read = read.map_err(|error| StoreError::from_io("reading the commit log", &error))?;
         let (gcn, content) = read.map_err(|detail| ReadError::Damaged { place, detail })?;
         if gcn == self.gcn {
             return Ok(content);

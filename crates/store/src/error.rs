@@ -51,7 +51,7 @@ pub enum StoreError {
         found: String,
     },
     /// Another process has the folder open.
-    #[error("{path} is in use by another process{}", of_pid(*.pid))]
+    #[error("{path} is in use by another process{}", pid_suffix(*.pid))]
     Locked {
         /// The folder.
         path: PathBuf,
@@ -69,13 +69,13 @@ pub enum StoreError {
     Misuse(&'static str),
 }
 
-fn of_pid(pid: Option<u32>) -> String {
+fn pid_suffix(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (process {pid})"))
 }
 
 /// Where something is in the store, for errors and reports.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub enum Place {
+pub enum StoredItem {
     /// The record of a group commit.
     Record(Gcn),
     /// The checkpoint of a slot.
@@ -88,7 +88,7 @@ pub enum Place {
     Body(BodyId),
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for StoredItem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Record(gcn) => write!(f, "the record of group commit {gcn}"),
@@ -107,7 +107,7 @@ pub enum ReadError {
     #[error("{place} is damaged: {detail}")]
     Damaged {
         /// What is damaged; a chunk names slot, priority and first position.
-        place: Place,
+        place: StoredItem,
         /// What was expected and what was found.
         detail: String,
     },
@@ -115,7 +115,7 @@ pub enum ReadError {
     #[error("{place} is not in the store")]
     Missing {
         /// What was asked for.
-        place: Place,
+        place: StoredItem,
     },
     /// The disk failed; it says nothing about the data.
     #[error(transparent)]
@@ -124,7 +124,7 @@ pub enum ReadError {
 
 impl StoreError {
     /// The error of a system call on a file of ours.
-    pub(crate) fn of_io(doing: &'static str, error: &std::io::Error) -> Self {
+    pub(crate) fn from_io(doing: &'static str, error: &std::io::Error) -> Self {
         let detail = error.to_string();
         match error.kind() {
             std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
@@ -135,7 +135,7 @@ impl StoreError {
     }
 
     /// The damage of something that cannot be isolated.
-    pub(crate) fn damaged(what: impl std::fmt::Display, detail: impl Into<String>) -> Self {
+    pub(crate) fn corrupt(what: impl std::fmt::Display, detail: impl Into<String>) -> Self {
         Self::Damaged { what: what.to_string(), detail: detail.into() }
     }
 }

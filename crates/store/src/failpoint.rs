@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_names_places_and_values() {
+    fn plan_parses_names_and_values() {
         let plan = parse("after-write:17,window:1048576,odd,odder:x");
         let plan: Vec<_> = plan.iter().map(|(name, value)| (name.as_str(), value)).collect();
         assert_eq!(plan.len(), 2);

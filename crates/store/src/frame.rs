@@ -4,20 +4,20 @@
 
 #[cfg(feature = "rocksdb")]
 use crate::keys::CHUNK_KEY;
-use crate::{ChunkIndex, Place, ReadError};
+use crate::{ChunkIndex, ReadError, StoredItem};
 
 const CRC: usize = 4;
 const INDEX: usize = 37;
-const SPOT: usize = 20;
-const PART: usize = SPOT + CRC;
+const SPAN: usize = 20;
+const PART: usize = SPAN + CRC;
 
 /// What [`name_chunk`] adds.
 #[cfg(feature = "rocksdb")]
-pub(crate) const NAME: usize = INDEX + CHUNK_KEY;
+pub(crate) const TRAILER: usize = INDEX + CHUNK_KEY;
 
 /// Where the data of a chunk is that lies in a segment.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct SpotName {
+pub(crate) struct SpanAddress {
     /// Of the segment.
     pub(crate) number: u64,
     pub(crate) at: u64,
@@ -26,23 +26,23 @@ pub(crate) struct SpotName {
 
 /// Where the data of a chunk is that a record in the commit log has.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct PartName {
+pub(crate) struct PartAddress {
     /// The place of the bytes themselves.
-    pub(crate) spot: SpotName,
+    pub(crate) span: SpanAddress,
     pub(crate) crc: u32,
     /// Place and checksum of those that come after them, if they are elsewhere in the record.
-    pub(crate) second: Option<(SpotName, u32)>,
+    pub(crate) second: Option<(SpanAddress, u32)>,
 }
 
 /// Where the data of a chunk is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum DataName {
+pub(crate) enum ChunkAddress {
     /// In the database, under the name of the chunk.
     Database,
     /// An entry of a segment for chunks.
-    Segment(SpotName),
+    Segment(SpanAddress),
     /// A part of a record.
-    Record(PartName),
+    Record(PartAddress),
 }
 
 /// Appends the checksum to `value`.
@@ -52,7 +52,7 @@ pub(crate) fn seal(key: &[u8], value: &mut Vec<u8>) {
 }
 
 /// The length of what is inside, once its checksum is right.
-pub(crate) fn open(place: Place, key: &[u8], value: &[u8]) -> Result<usize, ReadError> {
+pub(crate) fn verify(place: StoredItem, key: &[u8], value: &[u8]) -> Result<usize, ReadError> {
     let Some((inside, crc)) = value.split_last_chunk::<CRC>() else {
         let detail = format!("{} bytes are too few for a checksum", value.len());
         return Err(ReadError::Damaged { place, detail });
@@ -73,12 +73,12 @@ pub(crate) fn seal_chunk(key: &[u8], index: &ChunkIndex, data: &mut Vec<u8>) {
 }
 
 /// The length of a chunk's data and its index, once the checksum is right.
-pub(crate) fn open_chunk(
-    place: Place,
+pub(crate) fn verify_chunk(
+    place: StoredItem,
     key: &[u8],
     value: &[u8],
 ) -> Result<(usize, ChunkIndex), ReadError> {
-    let inside = open(place, key, value)?;
+    let inside = verify(place, key, value)?;
     let index = value[..inside].split_last_chunk::<INDEX>();
     let Some((data, index)) = index else {
         let detail = format!("{inside} bytes are too few for an index");
@@ -90,29 +90,29 @@ pub(crate) fn open_chunk(
 /// A chunk as it is in a segment, which has a checksum of its own: data, index, key. The last two let a repair make the
 /// index anew.
 #[cfg(feature = "rocksdb")]
-pub(crate) fn name_chunk(key: &[u8], index: &ChunkIndex, data: &mut Vec<u8>) {
+pub(crate) fn append_chunk_trailer(key: &[u8], index: &ChunkIndex, data: &mut Vec<u8>) {
     data.extend_from_slice(&encode_index(index));
     data.extend_from_slice(key);
 }
 
 /// Key, index and length of the data of a chunk in a segment.
 #[cfg(feature = "rocksdb")]
-pub(crate) fn named_chunk(content: &[u8]) -> Option<(&[u8; CHUNK_KEY], ChunkIndex, usize)> {
+pub(crate) fn parse_chunk_trailer(content: &[u8]) -> Option<(&[u8; CHUNK_KEY], ChunkIndex, usize)> {
     let (rest, key) = content.split_last_chunk::<CHUNK_KEY>()?;
     let (data, index) = rest.split_last_chunk::<INDEX>()?;
     Some((key, decode_index(index), data.len()))
 }
 
 /// An index entry's value, sealed.
-pub(crate) fn seal_index(key: &[u8], index: &ChunkIndex, data: DataName) -> Vec<u8> {
+pub(crate) fn seal_index(key: &[u8], index: &ChunkIndex, data: ChunkAddress) -> Vec<u8> {
     let mut value = Vec::with_capacity(INDEX + PART + CRC);
     value.extend_from_slice(&encode_index(index));
     match data {
-        DataName::Database => {}
-        DataName::Segment(spot) => value.extend_from_slice(&encode_spot(spot)),
-        DataName::Record(part) => {
-            for (spot, crc) in std::iter::once((part.spot, part.crc)).chain(part.second) {
-                value.extend_from_slice(&encode_spot(spot));
+        ChunkAddress::Database => {}
+        ChunkAddress::Segment(span) => value.extend_from_slice(&encode_span(span)),
+        ChunkAddress::Record(part) => {
+            for (span, crc) in std::iter::once((part.span, part.crc)).chain(part.second) {
+                value.extend_from_slice(&encode_span(span));
                 value.extend_from_slice(&crc.to_le_bytes());
             }
         }
@@ -122,35 +122,35 @@ pub(crate) fn seal_index(key: &[u8], index: &ChunkIndex, data: DataName) -> Vec<
 }
 
 /// The index entry in a sealed value.
-pub(crate) fn open_index(
-    place: Place,
+pub(crate) fn verify_index(
+    place: StoredItem,
     key: &[u8],
     value: &[u8],
-) -> Result<(ChunkIndex, DataName), ReadError> {
-    let inside = open(place, key, value)?;
+) -> Result<(ChunkIndex, ChunkAddress), ReadError> {
+    let inside = verify(place, key, value)?;
     let split = value[..inside].split_first_chunk::<INDEX>();
-    let opened = split.and_then(|(index, data)| Some((decode_index(index), decode_name(data)?)));
+    let opened = split.and_then(|(index, data)| Some((decode_index(index), decode_address(data)?)));
     opened.ok_or_else(|| {
         let detail = format!("no index entry has {inside} bytes");
         ReadError::Damaged { place, detail }
     })
 }
 
-fn decode_name(bytes: &[u8]) -> Option<DataName> {
-    let Some((spot, after)) = bytes.split_first_chunk::<SPOT>() else {
-        return bytes.is_empty().then_some(DataName::Database);
+fn decode_address(bytes: &[u8]) -> Option<ChunkAddress> {
+    let Some((span, after)) = bytes.split_first_chunk::<SPAN>() else {
+        return bytes.is_empty().then_some(ChunkAddress::Database);
     };
-    let spot = decode_spot(spot);
+    let span = decode_span(span);
     let Some((crc, after)) = after.split_first_chunk::<CRC>() else {
-        return after.is_empty().then_some(DataName::Segment(spot));
+        return after.is_empty().then_some(ChunkAddress::Segment(span));
     };
     let crc = u32::from_le_bytes(*crc);
-    let second = match after.split_first_chunk::<SPOT>() {
-        Some((spot, crc)) => Some((decode_spot(spot), u32::from_le_bytes(crc.try_into().ok()?))),
+    let second = match after.split_first_chunk::<SPAN>() {
+        Some((span, crc)) => Some((decode_span(span), u32::from_le_bytes(crc.try_into().ok()?))),
         None if after.is_empty() => None,
         None => return None,
     };
-    Some(DataName::Record(PartName { spot, crc, second }))
+    Some(ChunkAddress::Record(PartAddress { span, crc, second }))
 }
 
 fn checksum(key: &[u8], value: &[u8]) -> u32 {
@@ -179,17 +179,17 @@ fn decode_index(bytes: &[u8; INDEX]) -> ChunkIndex {
     }
 }
 
-fn encode_spot(SpotName { number, at, bytes }: SpotName) -> [u8; SPOT] {
-    let mut spot = [0; SPOT];
-    spot[..8].copy_from_slice(&number.to_le_bytes());
-    spot[8..16].copy_from_slice(&at.to_le_bytes());
-    spot[16..].copy_from_slice(&bytes.to_le_bytes());
-    spot
+fn encode_span(SpanAddress { number, at, bytes }: SpanAddress) -> [u8; SPAN] {
+    let mut span = [0; SPAN];
+    span[..8].copy_from_slice(&number.to_le_bytes());
+    span[8..16].copy_from_slice(&at.to_le_bytes());
+    span[16..].copy_from_slice(&bytes.to_le_bytes());
+    span
 }
 
-fn decode_spot(bytes: &[u8; SPOT]) -> SpotName {
+fn decode_span(bytes: &[u8; SPAN]) -> SpanAddress {
     let len = u32::from_le_bytes([bytes[16], bytes[17], bytes[18], bytes[19]]);
-    SpotName { number: word(bytes, 0), at: word(bytes, 8), bytes: len }
+    SpanAddress { number: word(bytes, 0), at: word(bytes, 8), bytes: len }
 }
 
 /// The number in the eight bytes from `at` on, which are there.
@@ -204,40 +204,40 @@ mod tests {
     use super::*;
     use crate::{Gcn, Slot};
 
-    const PLACE: Place = Place::Checkpoint(Slot(1));
+    const PLACE: StoredItem = StoredItem::Checkpoint(Slot(1));
 
     #[test]
-    fn every_flipped_bit_is_found() {
+    fn detects_every_flipped_bit() {
         let mut value = b"a checkpoint".to_vec();
         seal(b"key", &mut value);
-        assert_eq!(open(PLACE, b"key", &value), Ok(12));
+        assert_eq!(verify(PLACE, b"key", &value), Ok(12));
         for bit in 0..value.len() * 8 {
             let mut flipped = value.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(PLACE, b"key", &flipped).is_err(), "bit {bit}");
+            assert!(verify(PLACE, b"key", &flipped).is_err(), "bit {bit}");
         }
     }
 
     #[test]
-    fn a_value_under_another_key_is_damaged() {
+    fn value_under_another_key_is_corrupt() {
         let mut value = b"a record".to_vec();
         seal(&1u64.to_be_bytes(), &mut value);
-        assert!(open(Place::Record(Gcn(2)), &2u64.to_be_bytes(), &value).is_err());
+        assert!(verify(StoredItem::Record(Gcn(2)), &2u64.to_be_bytes(), &value).is_err());
     }
 
     #[test]
-    fn a_value_cut_short_is_damaged_at_every_length() {
+    fn truncated_value_is_corrupt_at_every_length() {
         let mut value = vec![7; 100];
         seal_chunk(b"key", &ChunkIndex { n: 3, ..ChunkIndex::default() }, &mut value);
-        let (data, index) = open_chunk(PLACE, b"key", &value).expect("whole");
+        let (data, index) = verify_chunk(PLACE, b"key", &value).expect("whole");
         assert_eq!((data, index.n), (100, 3));
         for len in 0..value.len() {
-            assert!(open_chunk(PLACE, b"key", &value[..len]).is_err(), "{len} bytes");
+            assert!(verify_chunk(PLACE, b"key", &value[..len]).is_err(), "{len} bytes");
         }
     }
 
     #[test]
-    fn an_index_comes_back_as_it_was() {
+    fn index_round_trips() {
         let index = ChunkIndex {
             n: 0x0102_0304,
             end_seq: u64::MAX - 1,
@@ -246,12 +246,12 @@ mod tests {
             first_at: 6,
             flags: 0xa5,
         };
-        let spot = SpotName { number: u64::MAX - 2, at: 7, bytes: 0x0a0b_0c0d };
-        let part = |second| DataName::Record(PartName { spot, crc: 0x1122_3344, second });
-        let parts = [part(None), part(Some((SpotName { at: 9, ..spot }, 0x5566_7788)))];
-        for data in [DataName::Database, DataName::Segment(spot)].into_iter().chain(parts) {
+        let span = SpanAddress { number: u64::MAX - 2, at: 7, bytes: 0x0a0b_0c0d };
+        let part = |second| ChunkAddress::Record(PartAddress { span, crc: 0x1122_3344, second });
+        let parts = [part(None), part(Some((SpanAddress { at: 9, ..span }, 0x5566_7788)))];
+        for data in [ChunkAddress::Database, ChunkAddress::Segment(span)].into_iter().chain(parts) {
             let value = seal_index(b"k", &index, data);
-            assert_eq!(open_index(PLACE, b"k", &value), Ok((index, data)));
+            assert_eq!(verify_index(PLACE, b"k", &value), Ok((index, data)));
         }
     }
 }

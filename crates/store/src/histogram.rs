@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_is_in_its_bucket_and_what_is_beyond_in_the_last() {
+    fn bounds_are_inclusive_and_overflow_goes_to_last_bucket() {
         let recorder = Recorder::new(&LATENCY_BOUNDS_MICROS);
         for value in [0, 50, 51, 10_000_000, 10_000_001] {
             recorder.add(value);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quantile_is_the_bound_of_its_bucket() {
+    fn quantile_is_upper_bound_of_its_bucket() {
         let recorder = Recorder::new(&LATENCY_BOUNDS_MICROS);
         assert_eq!(recorder.get().quantile(&LATENCY_BOUNDS_MICROS, 0.5), None);
         for _ in 0..99 {

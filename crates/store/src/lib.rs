@@ -23,7 +23,6 @@ mod commit_log;
 mod error;
 #[cfg(feature = "rocksdb")]
 pub mod failpoint;
-mod figures;
 mod frame;
 mod histogram;
 mod keys;
@@ -31,10 +30,12 @@ mod memory;
 mod message_store;
 mod meta;
 pub mod raw_log;
+mod renamed;
 #[cfg(feature = "rocksdb")]
 mod rocks;
 #[cfg(feature = "rocksdb")]
 mod segments;
+mod stats;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
@@ -42,19 +43,20 @@ pub use batch::{
     Batch, BodyId, BodyPut, BodyRef, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, RecordPart,
     Slot, StoreId,
 };
-pub use error::{Place, ReadError, StoreError};
-pub use figures::Figures;
+pub use error::{ReadError, StoreError, StoredItem};
 pub use histogram::{BUCKETS, GROUP_BOUNDS_BYTES, Histogram, LATENCY_BOUNDS_MICROS, Recorder};
 pub use memory::MemoryStore;
 pub use message_store::MessageStore;
 #[cfg(feature = "rocksdb")]
 pub use meta::RocksMeta;
 pub use meta::{MemoryMeta, MetaError, MetaKey, MetaSnapshot, MetaStore};
+pub use renamed::*;
 #[cfg(feature = "rocksdb")]
 pub use rocks::{
-    BackupReport, CheckReport, Collected, Damage, Draft, Opened, RepairReport, RocksOptions,
-    RocksStore, check_folder, repair, restore,
+    BackupReport, CheckReport, Corruption, GcReport, OpenReport, RepairReport, RocksOptions,
+    RocksStore, StagingDir, check_directory, repair, restore,
 };
+pub use stats::StoreStats;
 
 use std::time::Duration;
 

@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 use crate::batch::check::check;
 use crate::histogram::Recorder;
 use crate::{
-    Batch, BodyId, ChunkIndex, ChunkKey, Figures, GROUP_BOUNDS_BYTES, Gcn, LATENCY_BOUNDS_MICROS,
-    MessageStore, Place, ReadError, SLOT_STEP, Slot, StoreError, StoreId, frame, keys,
+    Batch, BodyId, ChunkIndex, ChunkKey, GROUP_BOUNDS_BYTES, Gcn, LATENCY_BOUNDS_MICROS,
+    MessageStore, ReadError, SLOT_STEP, Slot, StoreError, StoreId, StoreStats, StoredItem, frame,
+    keys,
 };
 
 mod state;
@@ -48,7 +49,7 @@ impl MemoryStore {
     /// An empty store.
     #[must_use]
     pub fn new(id: StoreId) -> Self {
-        Self::holding(id, Inner::default())
+        Self::with_state(id, Inner::default())
     }
 
     /// Batches that were written and are not durable.
@@ -67,20 +68,20 @@ impl MemoryStore {
         }
         inner.current = inner.durable.clone();
         inner.next_slot = inner.slot_mark;
-        Self::holding(self.id, inner)
+        Self::with_state(self.id, inner)
     }
 
     /// Flips one bit of what is kept at `place`, so that reading it fails; whether there was anything.
-    pub fn damage(&self, place: Place) -> bool {
+    pub fn corrupt(&self, place: StoredItem) -> bool {
         let mut inner = self.inner.lock();
-        inner.durable.damage(place);
+        inner.durable.corrupt(place);
         for batch in &mut inner.pending {
-            batch.damage(place);
+            batch.corrupt(place);
         }
-        inner.current.damage(place)
+        inner.current.corrupt(place)
     }
 
-    fn holding(id: StoreId, inner: Inner) -> Self {
+    fn with_state(id: StoreId, inner: Inner) -> Self {
         Self {
             id,
             inner: Mutex::new(inner),
@@ -140,34 +141,35 @@ impl MessageStore for MemoryStore {
     }
 
     fn read_chunk(&self, key: &ChunkKey) -> Result<Bytes, ReadError> {
-        let place = Place::Chunk(*key);
+        let place = StoredItem::Chunk(*key);
         let name = keys::chunk(key);
         let value = self.inner.lock().current.chunks.get(&name).cloned();
         let value = value.ok_or(ReadError::Missing { place })?;
-        let (len, _) = frame::open_chunk(place, &name, &value)?;
+        let (len, _) = frame::verify_chunk(place, &name, &value)?;
         Ok(value.slice(..len))
     }
 
     fn read_record(&self, gcn: Gcn) -> Result<Option<Bytes>, ReadError> {
         let value = self.inner.lock().current.log.get(&gcn).cloned();
         let Some(value) = value else { return Ok(None) };
-        let len = frame::open(Place::Record(gcn), &gcn.0.to_be_bytes(), &value)?;
+        let len = frame::verify(StoredItem::Record(gcn), &gcn.0.to_be_bytes(), &value)?;
         Ok((len > 0).then(|| value.slice(..len)))
     }
 
     fn read_body(&self, id: &BodyId) -> Result<Bytes, ReadError> {
-        let place = Place::Body(*id);
+        let place = StoredItem::Body(*id);
         let value = self.inner.lock().current.bodies.get(id).cloned();
         let value = value.ok_or(ReadError::Missing { place })?;
-        let len = frame::open(place, &id.0, &value)?;
+        let len = frame::verify(place, &id.0, &value)?;
         Ok(value.slice(..len))
     }
 
     fn checkpoints(&self, each: &mut dyn FnMut(Slot, &[u8])) -> Result<(), StoreError> {
         let checkpoints = self.inner.lock().current.checkpoints.clone();
         for (slot, value) in checkpoints {
-            let place = Place::Checkpoint(slot);
-            let len = frame::open(place, &slot.0.to_be_bytes(), &value).map_err(whole_store)?;
+            let place = StoredItem::Checkpoint(slot);
+            let len =
+                frame::verify(place, &slot.0.to_be_bytes(), &value).map_err(into_store_error)?;
             each(slot, &value[..len]);
         }
         Ok(())
@@ -180,9 +182,9 @@ impl MessageStore for MemoryStore {
     ) -> Result<(), StoreError> {
         let entries = self.inner.lock().current.index_of(slot);
         for (key, value) in entries {
-            let place = Place::ChunkIndex(key);
-            let opened = frame::open_index(place, &keys::chunk(&key), &value);
-            let (index, _) = opened.map_err(whole_store)?;
+            let place = StoredItem::ChunkIndex(key);
+            let opened = frame::verify_index(place, &keys::chunk(&key), &value);
+            let (index, _) = opened.map_err(into_store_error)?;
             each(key, index);
         }
         Ok(())
@@ -191,8 +193,9 @@ impl MessageStore for MemoryStore {
     fn records(&self, each: &mut dyn FnMut(Gcn, &[u8])) -> Result<(), StoreError> {
         let log = self.inner.lock().current.log.clone();
         for (gcn, value) in log {
-            let place = Place::Record(gcn);
-            let len = frame::open(place, &gcn.0.to_be_bytes(), &value).map_err(whole_store)?;
+            let place = StoredItem::Record(gcn);
+            let len =
+                frame::verify(place, &gcn.0.to_be_bytes(), &value).map_err(into_store_error)?;
             if len > 0 {
                 each(gcn, &value[..len]);
             }
@@ -206,11 +209,11 @@ impl MessageStore for MemoryStore {
         Ok(())
     }
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> StoreStats {
         let inner = self.inner.lock();
         let state = &inner.current;
         let window_bytes = state.log.values().map(|value| value.len() as u64).sum();
-        Figures {
+        StoreStats {
             written: state.gcn,
             durable: inner.durable.gcn,
             retired: state.retired,
@@ -222,16 +225,16 @@ impl MessageStore for MemoryStore {
             window_bytes,
             chunks: state.chunks.len() as u64,
             memory_bytes: window_bytes,
-            ..Figures::default()
+            ..StoreStats::default()
         }
     }
 }
 
 /// Damage that cannot be isolated.
-fn whole_store(error: ReadError) -> StoreError {
+fn into_store_error(error: ReadError) -> StoreError {
     match error {
-        ReadError::Damaged { place, detail } => StoreError::damaged(place, detail),
-        ReadError::Missing { place } => StoreError::damaged(place, "it is missing"),
+        ReadError::Damaged { place, detail } => StoreError::corrupt(place, detail),
+        ReadError::Missing { place } => StoreError::corrupt(place, "it is missing"),
         ReadError::Store(error) => error,
     }
 }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Batch, BodyId, ChunkIndex, ChunkKey, Figures, Gcn, ReadError, Slot, StoreError, StoreId,
+    Batch, BodyId, ChunkIndex, ChunkKey, Gcn, ReadError, Slot, StoreError, StoreId, StoreStats,
 };
 
 /// A passive object: every call does its work in the caller's thread and returns when it is done.
@@ -104,5 +104,5 @@ pub trait MessageStore: Send + Sync {
     fn body_refs(&self, slot: Slot, each: &mut dyn FnMut(BodyId)) -> Result<(), StoreError>;
 
     /// Counts and sizes. Costs some microseconds, or waits for the disk while something is written.
-    fn figures(&self) -> Figures;
+    fn figures(&self) -> StoreStats;
 }

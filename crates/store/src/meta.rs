@@ -87,7 +87,7 @@ pub enum MetaError {
 impl MetaError {
     /// Whether something is damaged or missing that was there, which a repair can go on without.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Short { .. })
     }
 }

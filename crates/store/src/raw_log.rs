@@ -40,7 +40,7 @@ pub fn run(path: &Path, load: Load) -> Result<Outcome, StoreError> {
     if path.exists() {
         return Err(StoreError::Misuse("the raw log is a file that exists"));
     }
-    let mut file = File::create(path).map_err(|e| StoreError::of_io(doing, &e))?;
+    let mut file = File::create(path).map_err(|e| StoreError::from_io(doing, &e))?;
     let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(load.append_bytes).collect();
     let mut each = Vec::with_capacity(load.appends as usize);
     let start = Instant::now();
@@ -59,7 +59,7 @@ pub fn run(path: &Path, load: Load) -> Result<Outcome, StoreError> {
     }
     let took = start.elapsed();
     let removed = std::fs::remove_file(path);
-    appended.and(removed).map_err(|e| StoreError::of_io(doing, &e))?;
+    appended.and(removed).map_err(|e| StoreError::from_io(doing, &e))?;
     each.sort_unstable();
     Ok(Outcome { took, each })
 }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_append_is_timed_and_the_file_is_gone() {
+    fn times_every_append_and_removes_file() {
         let path = std::env::temp_dir().join(format!("leveret-raw-log-{}", std::process::id()));
         let every = Duration::from_millis(1);
         let load = Load { append_bytes: 100, appends: 7, time: Duration::MAX, every };
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_exists_is_left_alone() {
+    fn existing_file_is_not_overwritten() {
         let path = std::env::temp_dir().join(format!("leveret-raw-kept-{}", std::process::id()));
         std::fs::write(&path, "keep").expect("a temporary file");
         let (time, every) = (Duration::MAX, Duration::ZERO);

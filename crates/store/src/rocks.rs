@@ -20,46 +20,46 @@ use parking_lot::Mutex;
 use crate::batch::check::check;
 use crate::commit_log::CommitLog;
 use crate::histogram::Recorder;
-use crate::segments::{Kind, Segments, Spot};
+use crate::segments::{Kind, Segments, Span};
 use crate::{
-    Batch, BodyId, ChunkIndex, ChunkKey, Figures, GROUP_BOUNDS_BYTES, Gcn, LATENCY_BOUNDS_MICROS,
-    MessageStore, Place, ReadError, SLOT_STEP, SLOW_WRITE, Slot, StoreError, StoreId, failpoint,
-    frame,
+    Batch, BodyId, ChunkIndex, ChunkKey, GROUP_BOUNDS_BYTES, Gcn, LATENCY_BOUNDS_MICROS,
+    MessageStore, ReadError, SLOT_STEP, SLOW_WRITE, Slot, StoreError, StoreId, StoreStats,
+    StoredItem, failpoint, frame,
 };
 
 mod backup;
-mod before;
 mod cause;
 mod chunk_data;
 mod chunks;
-mod collect;
 mod columns;
 mod db;
-mod draft;
+pub(crate) mod directory;
 mod encode;
-pub(crate) mod folder;
+mod gc;
 mod inspect;
 pub(crate) mod marker;
 mod open;
 mod ref_keys;
 mod repair;
 mod rewrite;
+mod rollback;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod walk;
 mod window;
 
 #[cfg(test)]
-pub(crate) use tests::TempFolder;
+pub(crate) use tests::TempDir;
 
 pub use backup::{BackupReport, restore};
-pub use collect::Collected;
-pub use draft::Draft;
-pub use inspect::{CheckReport, Damage, check as check_folder};
-pub use open::Opened;
+pub use gc::GcReport;
+pub use inspect::{CheckReport, Corruption, check as check_directory};
+pub use open::OpenReport;
 pub use repair::{RepairReport, repair};
+pub use staging::StagingDir;
 
-use chunk_data::Home;
+use chunk_data::ChunkLocation;
 use chunks::Chunks;
 use columns::Column;
 use db::{Db, Scan, reading, store_error};
@@ -116,8 +116,8 @@ impl RocksOptions {
 /// The message store on disk.
 pub struct RocksStore {
     id: StoreId,
-    folder: PathBuf,
-    opened: Opened,
+    directory: PathBuf,
+    opened: OpenReport,
     db: Db,
     /// The data of large chunks, which are written while the writer is free for others. Held during syncs, so nobody waits for
     /// it with the writer.
@@ -125,7 +125,7 @@ pub struct RocksStore {
     large_chunk_bytes: usize,
     writer: Mutex<Writer>,
     marker: Mutex<Marker>,
-    newest: Mutex<Newest>,
+    newest: Mutex<NewestCommit>,
     durable: AtomicU64,
     /// Held during a sync: of several at once the system tells only one that it failed.
     syncing: Mutex<()>,
@@ -133,14 +133,14 @@ pub struct RocksStore {
     stopped: OnceLock<String>,
     counters: Counters,
     /// Last, so that the folder is free only when the database is closed.
-    lock: folder::Lock,
+    lock: directory::Lock,
 }
 
 /// The last group commit, and where it is.
 #[derive(Clone, Debug)]
-struct Newest {
+struct NewestCommit {
     gcn: Gcn,
-    place: Written,
+    target: Written,
 }
 
 /// What has to be synced for a group commit to be durable.
@@ -185,20 +185,20 @@ impl RocksStore {
     ///
     /// # Errors
     /// `Locked`, `OtherFormat`, `Damaged` (which names the repair command), and the disk's.
-    pub fn open(folder: &Path, options: &RocksOptions) -> Result<Self, StoreError> {
-        open::open(folder, options)
+    pub fn open(directory: &Path, options: &RocksOptions) -> Result<Self, StoreError> {
+        open::open(directory, options)
     }
 
     /// What opening found.
     #[must_use]
-    pub fn opened(&self) -> &Opened {
+    pub fn open_report(&self) -> &OpenReport {
         &self.opened
     }
 
     /// Where the store is.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// The last group commit that is on disk. Waits for nothing, unlike [`MessageStore::figures`].
@@ -213,14 +213,14 @@ impl RocksStore {
     /// # Errors
     /// As [`MessageStore::sync`]; `then` may have been called.
     pub fn sync_then(&self, then: impl FnOnce()) -> Result<Gcn, StoreError> {
-        self.go_on()?;
+        self.ensure_running()?;
         let before = self.durable();
         let upto = self.sync_newest().map_err(|error| self.stop(error))?;
         if before < upto {
             failpoint::pass("after-sync");
         }
         then();
-        let marked = self.marker.lock().note(upto, now());
+        let marked = self.marker.lock().advance(upto, now());
         marked.map(|()| upto).map_err(|error| self.stop(error))
     }
 
@@ -237,9 +237,9 @@ impl RocksStore {
     /// # Errors
     /// The disk's; what is damaged is in the report.
     pub fn check(&self) -> Result<CheckReport, StoreError> {
-        let said = self.durable();
+        let marked_gcn = self.durable();
         let logged = self.writer.lock().log.records().clone();
-        inspect::inspect(&self.db, &self.database(), &logged, Some(said))
+        inspect::inspect(&self.db, &self.database(), &logged, Some(marked_gcn))
     }
 
     /// Writes old chunks again, about `bytes` of them, when more than half of what chunks take on disk is
@@ -248,8 +248,8 @@ impl RocksStore {
     ///
     /// # Errors
     /// As [`MessageStore::write`].
-    pub fn collect(&self, bytes: u64) -> Result<Collected, StoreError> {
-        collect::collect(self, bytes)
+    pub fn collect_garbage(&self, bytes: u64) -> Result<GcReport, StoreError> {
+        gc::collect(self, bytes)
     }
 
     /// Gives back what is kept on disk for chunks to come, up to 256 MiB: for a disk that is nearly full.
@@ -257,7 +257,7 @@ impl RocksStore {
     /// # Errors
     /// As [`MessageStore::sync`].
     pub fn remove_spare(&self) -> Result<(), StoreError> {
-        collect::remove_spare(self)
+        gc::remove_spare(self)
     }
 
     /// Makes a copy of the store in `target`, which must not exist, while the store goes on. It holds a
@@ -272,17 +272,17 @@ impl RocksStore {
 
     /// RocksDB's folder, which has the segments, too.
     fn database(&self) -> PathBuf {
-        folder::database(&self.folder)
+        directory::database(&self.directory)
     }
 
     /// Remembers the first failure, after which nothing is written.
     fn stop(&self, error: StoreError) -> StoreError {
-        let error = cause::told(error, &self.folder);
+        let error = cause::with_root_cause(error, &self.directory);
         self.stopped.get_or_init(|| error.to_string());
         error
     }
 
-    fn go_on(&self) -> Result<(), StoreError> {
+    fn ensure_running(&self) -> Result<(), StoreError> {
         match self.stopped.get() {
             None => Ok(()),
             Some(first) => Err(StoreError::Stopped { first: first.clone() }),
@@ -293,18 +293,18 @@ impl RocksStore {
     fn write_record(&self, writer: &mut Writer, batch: Batch) -> Result<Gcn, StoreError> {
         let Batch { record, record_parts, .. } = batch;
         // Not only when the next segment begins: somebody may be syncing the last one meanwhile.
-        let ends_last = writer.log.segments.begins_another(record.len());
-        if ends_last || matches!(self.newest.lock().place, Written::ToDatabase) {
+        let ends_last = writer.log.segments.needs_new_segment(record.len());
+        if ends_last || matches!(self.newest.lock().target, Written::ToDatabase) {
             self.sync_newest()?;
         }
         let (gcn, bytes, before) = (writer.last.next(), record.len() as u64, now());
         failpoint::pass("before-write");
         let file = writer.log.append(gcn, record, &record_parts);
-        let file = file.map_err(|e| StoreError::of_io("writing the commit log", &e))?;
+        let file = file.map_err(|e| StoreError::from_io("writing the commit log", &e))?;
         self.count_write(bytes, before);
         failpoint::pass("after-write");
         writer.last = gcn;
-        *self.newest.lock() = Newest { gcn, place: Written::ToLog(file) };
+        *self.newest.lock() = NewestCommit { gcn, target: Written::ToLog(file) };
         Ok(gcn)
     }
 
@@ -313,15 +313,15 @@ impl RocksStore {
         &self,
         writer: &mut Writer,
         batch: Batch,
-        homes: Vec<Home>,
+        locations: Vec<ChunkLocation>,
     ) -> Result<Gcn, StoreError> {
         self.sync_log()?;
         if self.durable.load(Ordering::Acquire) >= writer.last.0 {
-            writer.chunks.let_go();
+            writer.chunks.release_dropped();
         }
-        let large = homes.iter().filter_map(|home| home.spot_in(Kind::Chunks));
-        let bytes = batch.bytes() + large.map(Spot::bytes).sum::<u64>();
-        let (ops, change) = encode::encode(&self.db, writer, batch, homes)?;
+        let large = locations.iter().filter_map(|location| location.span_in(Kind::Chunks));
+        let bytes = batch.bytes() + large.map(Span::bytes).sum::<u64>();
+        let (ops, change) = encode::encode(&self.db, writer, batch, locations)?;
         failpoint::pass("before-write");
         let before = now();
         self.db.db.write(ops).map_err(|error| store_error("writing a group commit", &error))?;
@@ -334,8 +334,8 @@ impl RocksStore {
         if change.retire_upto.is_some() {
             failpoint::pass("after-retire");
         }
-        writer.take_effect(change);
-        *self.newest.lock() = Newest { gcn, place: Written::ToDatabase };
+        writer.apply(change);
+        *self.newest.lock() = NewestCommit { gcn, target: Written::ToDatabase };
         Ok(gcn)
     }
 
@@ -353,7 +353,7 @@ impl RocksStore {
 
     /// Syncs the commit log, if the newest group commit is there: nothing newer may be in the database before.
     fn sync_log(&self) -> Result<(), StoreError> {
-        if matches!(self.newest.lock().place, Written::ToLog(_)) {
+        if matches!(self.newest.lock().target, Written::ToLog(_)) {
             self.sync_newest()?;
         }
         Ok(())
@@ -362,19 +362,19 @@ impl RocksStore {
     /// Syncs all that is written, if it is not; the last group commit of that.
     fn sync_newest(&self) -> Result<Gcn, StoreError> {
         let _alone = self.syncing.lock();
-        self.go_on()?;
-        let Newest { gcn, place } = self.newest.lock().clone();
+        self.ensure_running()?;
+        let NewestCommit { gcn, target } = self.newest.lock().clone();
         if self.durable.load(Ordering::Acquire) >= gcn.0 {
             return Ok(gcn);
         }
         let before = now();
         // Without the sync the tests of power loss have to find something.
         let left_out = failpoint::setting("no-sync").is_some();
-        match place {
+        match target {
             Written::ToLog(_) if left_out => {}
             Written::ToLog(file) => {
                 let synced = file.sync_data();
-                let synced = synced.map_err(|e| StoreError::of_io("syncing the commit log", &e));
+                let synced = synced.map_err(|e| StoreError::from_io("syncing the commit log", &e));
                 synced.map_err(|error| self.stop(error))?;
             }
             Written::ToDatabase => {
@@ -395,7 +395,7 @@ impl MessageStore for RocksStore {
 
     fn allocate_slot(&self) -> Result<Slot, StoreError> {
         let mut writer = self.writer.lock();
-        self.go_on()?;
+        self.ensure_running()?;
         if writer.next_slot == writer.slot_mark {
             let mark = writer.slot_mark + SLOT_STEP;
             let mut options = rocksdb::WriteOptions::default();
@@ -412,17 +412,18 @@ impl MessageStore for RocksStore {
     }
 
     fn write(&self, mut batch: Batch) -> Result<Gcn, StoreError> {
-        self.go_on()?;
-        let homes = chunk_data::place(self, &mut batch.chunks).map_err(|error| match error {
-            StoreError::Misuse(_) => error,
-            _ => self.stop(error),
-        })?;
-        if !batch.is_record() {
+        self.ensure_running()?;
+        let locations =
+            chunk_data::locate(self, &mut batch.chunks).map_err(|error| match error {
+                StoreError::Misuse(_) => error,
+                _ => self.stop(error),
+            })?;
+        if !batch.is_record_only() {
             // As a rule there is nothing left to sync then while others wait for the writer.
             self.sync_log().map_err(|error| self.stop(error))?;
         }
         let mut writer = self.writer.lock();
-        self.go_on()?;
+        self.ensure_running()?;
         if batch.is_empty() {
             return Ok(writer.last);
         }
@@ -430,10 +431,10 @@ impl MessageStore for RocksStore {
         if !batch.dropped_chunks.iter().all(|key| writer.chunks.contains(key)) {
             return Err(StoreError::Misuse("a chunk is dropped that is not there"));
         }
-        let written = if batch.is_record() && writer.log.segments.takes(batch.record.len()) {
+        let written = if batch.is_record_only() && writer.log.segments.fits(batch.record.len()) {
             self.write_record(&mut writer, batch)
         } else {
-            self.write_batch(&mut writer, batch, homes)
+            self.write_batch(&mut writer, batch, locations)
         };
         written.map_err(|error| self.stop(error))
     }
@@ -443,7 +444,7 @@ impl MessageStore for RocksStore {
         let upto = self.sync_then(|| ())?;
         if before == upto {
             // Without news there is time for it.
-            self.marker.lock().settle(upto).map_err(|error| self.stop(error))?;
+            self.marker.lock().sync(upto).map_err(|error| self.stop(error))?;
         }
         Ok(upto)
     }
@@ -473,28 +474,28 @@ impl MessageStore for RocksStore {
         if let Some(record) = logged {
             return record.read().map(Some);
         }
-        let place = Place::Record(gcn);
+        let place = StoredItem::Record(gcn);
         let name = gcn.0.to_be_bytes();
-        let value = match one(place, Column::Log, self.db.get(Column::Log, &name)) {
+        let value = match required_value(place, Column::Log, self.db.get(Column::Log, &name)) {
             Err(ReadError::Missing { .. }) => return Ok(None),
             other => other?,
         };
-        let len = frame::open(place, &name, &value)?;
+        let len = frame::verify(place, &name, &value)?;
         Ok((len > 0).then(|| Bytes::copy_from_slice(&value[..len])))
     }
 
     fn read_body(&self, id: &BodyId) -> Result<Bytes, ReadError> {
-        let place = Place::Body(*id);
-        let value = one(place, Column::Body, self.db.get(Column::Body, &id.0))?;
-        let len = frame::open(place, &id.0, &value)?;
+        let place = StoredItem::Body(*id);
+        let value = required_value(place, Column::Body, self.db.get(Column::Body, &id.0))?;
+        let len = frame::verify(place, &id.0, &value)?;
         Ok(Bytes::copy_from_slice(&value[..len]))
     }
 
     fn checkpoints(&self, each: &mut dyn FnMut(Slot, &[u8])) -> Result<(), StoreError> {
         self.db.scan(Column::Checkpoint, (&[], None), &mut |name, value| {
-            let (slot, len) = walk::checkpoint(name, value).map_err(whole_store)?;
+            let (slot, len) = walk::checkpoint(name, value).map_err(into_store_error)?;
             each(slot, &value[..len]);
-            Ok(Scan::GoOn)
+            Ok(Scan::Continue)
         })
     }
 
@@ -508,9 +509,9 @@ impl MessageStore for RocksStore {
             let end = encode::after(&last);
             let bounds = (first.as_slice(), Some(end.as_slice()));
             self.db.scan(Column::ChunkIndex, bounds, &mut |name, value| {
-                let (key, index, _) = walk::chunk_index(name, value).map_err(whole_store)?;
+                let (key, index, _) = walk::chunk_index(name, value).map_err(into_store_error)?;
                 each(key, index);
-                Ok(Scan::GoOn)
+                Ok(Scan::Continue)
             })?;
         }
         Ok(())
@@ -521,33 +522,33 @@ impl MessageStore for RocksStore {
             let writer = self.writer.lock();
             (writer.retired.next().0.to_be_bytes(), writer.log.records().clone())
         };
-        let mut show_logged = |upto: Gcn, each: &mut dyn FnMut(Gcn, &[u8])| {
+        let mut visit_logged = |upto: Gcn, each: &mut dyn FnMut(Gcn, &[u8])| {
             while let Some(record) = logged.pop_front_if(|record| record.gcn < upto) {
-                each(record.gcn, &record.read().map_err(whole_store)?);
+                each(record.gcn, &record.read().map_err(into_store_error)?);
             }
             Ok(())
         };
         self.db.scan(Column::Log, (&first, None), &mut |name, value| {
-            let (gcn, len) = walk::record(name, value).map_err(whole_store)?;
-            show_logged(gcn, each)?;
+            let (gcn, len) = walk::record(name, value).map_err(into_store_error)?;
+            visit_logged(gcn, each)?;
             if len > 0 {
                 each(gcn, &value[..len]);
             }
-            Ok(Scan::GoOn)
+            Ok(Scan::Continue)
         })?;
-        show_logged(Gcn(u64::MAX), each)
+        visit_logged(Gcn(u64::MAX), each)
     }
 
     fn body_refs(&self, slot: Slot, each: &mut dyn FnMut(BodyId)) -> Result<(), StoreError> {
         let (first, end) = encode::refs_of_slot(slot);
         self.db.scan(Column::BodyRef, (&first, Some(&end)), &mut |name, _| {
-            let (id, _) = ref_keys::parse_by_slot(name).ok_or_else(encode::odd_ref)?;
+            let (id, _) = ref_keys::parse_by_slot(name).ok_or_else(encode::malformed_ref)?;
             each(id);
-            Ok(Scan::GoOn)
+            Ok(Scan::Continue)
         })
     }
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> StoreStats {
         let counters = &self.counters;
         let sum = |name| columns::COLUMNS.map(|column| self.db.property(column, name)).iter().sum();
         let tables: u64 = sum("rocksdb.live-sst-files-size");
@@ -556,7 +557,7 @@ impl MessageStore for RocksStore {
         let state = |name| self.db.property(Column::Default, name) > 0;
         let data_bytes = self.data.lock().bytes();
         let writer = self.writer.lock();
-        Figures {
+        StoreStats {
             written: writer.last,
             durable: self.durable(),
             retired: writer.retired,
@@ -589,7 +590,7 @@ impl Drop for RocksStore {
         // Closing waits for a running compaction otherwise.
         self.db.db.cancel_all_background_work(true);
         // A failure in one of RocksDB's own threads shows in this sync.
-        if self.go_on().is_ok() && self.db.db.flush_wal(true).is_ok() {
+        if self.ensure_running().is_ok() && self.db.db.flush_wal(true).is_ok() {
             self.lock.note_clean_shutdown();
         }
     }
@@ -597,17 +598,17 @@ impl Drop for RocksStore {
 
 impl std::fmt::Debug for RocksStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RocksStore").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("RocksStore").field("folder", &self.directory).finish_non_exhaustive()
     }
 }
 
 impl Writer {
     /// What the batch changed, now that it is written.
-    fn take_effect(&mut self, change: encode::Change) {
+    fn apply(&mut self, change: encode::Change) {
         self.last = change.gcn;
         self.window.push(change.gcn, change.record_bytes);
-        for (key, home) in change.new_chunks {
-            self.chunks.add(&key, home);
+        for (key, location) in change.new_chunks {
+            self.chunks.add(&key, location);
         }
         change.dropped_chunks.iter().for_each(|key| self.chunks.remove(key));
         change.dropped_slots.iter().for_each(|slot| self.chunks.remove_slot(*slot));
@@ -636,8 +637,8 @@ impl Counters {
 }
 
 /// The value of one key, where damage concerns that key alone.
-fn one<T>(
-    place: Place,
+fn required_value<T>(
+    place: StoredItem,
     column: Column,
     value: Result<Option<T>, rocksdb::Error>,
 ) -> Result<T, ReadError> {
@@ -652,10 +653,10 @@ fn one<T>(
 }
 
 /// Damage that cannot be isolated.
-fn whole_store(error: ReadError) -> StoreError {
+fn into_store_error(error: ReadError) -> StoreError {
     match error {
-        ReadError::Damaged { place, detail } => StoreError::damaged(place, detail),
-        ReadError::Missing { place } => StoreError::damaged(place, "it is missing"),
+        ReadError::Damaged { place, detail } => StoreError::corrupt(place, detail),
+        ReadError::Missing { place } => StoreError::corrupt(place, "it is missing"),
         ReadError::Store(error) => error,
     }
 }

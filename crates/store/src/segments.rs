@@ -26,30 +26,30 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::Gcn;
-use crate::frame::SpotName;
+use crate::frame::SpanAddress;
 
-mod bytes_on_disk;
+mod layout;
 mod part;
 mod scan;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use part::Part;
-pub(crate) use scan::AtDamage;
+pub(crate) use scan::OnCorruption;
 
 /// Entries begin at multiples of this: a page that is written as a whole need not be read before.
 const BLOCK: usize = 4096;
 
 /// A file that is new grows by this much at a time while records are small: few syncs pay for it, and none of them much.
-const AHEAD: usize = 128 << 10;
+const PREALLOCATE: usize = 128 << 10;
 
 /// Records from this size let a new file grow as they come, and so do chunks: what growing costs is little beside them.
-const LARGE: usize = AHEAD / 2;
+const LARGE: usize = PREALLOCATE / 2;
 
 /// Files that are kept as a rule although nothing is in them.
 pub(crate) const SPARE: usize = 4;
 
-static ZEROS: [u8; AHEAD] = [0; AHEAD];
+static ZEROS: [u8; PREALLOCATE] = [0; PREALLOCATE];
 
 /// What a kind of segments is for, and how their names end.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -83,7 +83,7 @@ pub(crate) fn number_of(path: &Path) -> Option<u64> {
 /// The segments of one kind.
 #[derive(Debug)]
 pub(crate) struct Segments {
-    folder: PathBuf,
+    directory: PathBuf,
     kind: Kind,
     segment_bytes: u64,
     /// By number. One that nobody else refers to is free.
@@ -108,7 +108,7 @@ pub(crate) struct Segment {
 
 /// Where an entry is. It keeps the segment.
 #[derive(Clone, Debug)]
-pub(crate) struct Spot {
+pub(crate) struct Span {
     segment: Arc<Segment>,
     at: u64,
     bytes: u32,
@@ -126,9 +126,9 @@ struct Tail {
 
 impl Segments {
     /// The segments in `folder`.
-    pub(crate) fn open(folder: &Path, kind: Kind, segment_bytes: u64) -> io::Result<Self> {
+    pub(crate) fn open(directory: &Path, kind: Kind, segment_bytes: u64) -> io::Result<Self> {
         let mut all = Vec::new();
-        for entry in std::fs::read_dir(folder)? {
+        for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();
             let named = path.extension().is_some_and(|extension| extension == kind.extension());
             let number = number_of(&path);
@@ -139,8 +139,8 @@ impl Segments {
         }
         all.sort_unstable_by_key(|segment| segment.number);
         let number = all.last().map_or(0, |last| last.number);
-        let (folder, pin, retired) = (folder.into(), Arc::default(), Gcn(0));
-        Ok(Self { folder, kind, segment_bytes, all, number, retired, tail: None, pin })
+        let (directory, pin, retired) = (directory.into(), Arc::default(), Gcn(0));
+        Ok(Self { directory, kind, segment_bytes, all, number, retired, tail: None, pin })
     }
 
     /// Entries up to this group commit will not be asked for any more.
@@ -149,40 +149,40 @@ impl Segments {
     }
 
     /// Whether so many bytes find room in a segment.
-    pub(crate) fn takes(&self, bytes: usize) -> bool {
-        (BLOCK + room(bytes)) as u64 <= self.segment_bytes
+    pub(crate) fn fits(&self, bytes: usize) -> bool {
+        (BLOCK + padded_len(bytes)) as u64 <= self.segment_bytes
     }
 
     /// Whether an entry of so many bytes goes to another segment than the last.
-    pub(crate) fn begins_another(&self, bytes: usize) -> bool {
-        let end = |tail: &Tail| tail.at + room(bytes) as u64;
+    pub(crate) fn needs_new_segment(&self, bytes: usize) -> bool {
+        let end = |tail: &Tail| tail.at + padded_len(bytes) as u64;
         self.tail.as_ref().is_none_or(|tail| end(tail) > self.segment_bytes)
     }
 
     /// Appends an entry that [`Segments::takes`]. It is durable when [`Segments::last_file`] is synced. There may be zeros behind
     /// the content afterwards.
-    pub(crate) fn append(&mut self, gcn: Gcn, content: &mut Vec<u8>) -> io::Result<Spot> {
-        let (len, room) = (content.len(), room(content.len()));
-        if self.begins_another(len) {
+    pub(crate) fn append(&mut self, gcn: Gcn, content: &mut Vec<u8>) -> io::Result<Span> {
+        let (len, padded_len) = (content.len(), padded_len(content.len()));
+        if self.needs_new_segment(len) {
             self.begin(gcn)?;
         }
         let Some(tail) = &mut self.tail else { return Err(io::ErrorKind::NotFound.into()) };
-        let ahead = if self.kind == Kind::Commits && room < LARGE { AHEAD } else { 0 };
-        tail.make_room(room, ahead, self.segment_bytes)?;
+        let ahead = if self.kind == Kind::Commits && padded_len < LARGE { PREALLOCATE } else { 0 };
+        tail.grow(padded_len, ahead, self.segment_bytes)?;
         let mut first = [0; BLOCK];
-        let head = bytes_on_disk::entry_head(tail.segment.number, gcn, content);
+        let head = layout::entry_header(tail.segment.number, gcn, content);
         let beginning = len.min(BLOCK - head.len());
         first[..head.len()].copy_from_slice(&head);
         first[head.len()..head.len() + beginning].copy_from_slice(&content[..beginning]);
         tail.file.write_all_at(&first, tail.at)?;
-        if room > BLOCK {
-            content.resize(room - head.len(), 0);
+        if padded_len > BLOCK {
+            content.resize(padded_len - head.len(), 0);
             tail.file.write_all_at(&content[beginning..], tail.at + BLOCK as u64)?;
         }
         let bytes = u32::try_from(len).unwrap_or(u32::MAX);
-        let spot = Spot { segment: Arc::clone(&tail.segment), at: tail.at, bytes };
-        tail.at += room as u64;
-        Ok(spot)
+        let span = Span { segment: Arc::clone(&tail.segment), at: tail.at, bytes };
+        tail.at += padded_len as u64;
+        Ok(span)
     }
 
     /// Goes on in another file from `first` on: what the segments before hold of that or later does not count.
@@ -195,8 +195,8 @@ impl Segments {
         }
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
         // The name has to be there when the first entry is.
-        File::open(&self.folder)?.sync_all()?;
-        file.write_all_at(&bytes_on_disk::segment_head(self.number, first), 0)?;
+        File::open(&self.directory)?.sync_all()?;
+        file.write_all_at(&layout::segment_header(self.number, first), 0)?;
         let end = file.metadata()?.len();
         let segment = Arc::new(Segment { number: self.number, path, first: Some(first) });
         self.all.push(Arc::clone(&segment));
@@ -264,20 +264,22 @@ impl Segments {
     }
 
     /// The spot of that name, which keeps its segment. Whether there is anything, reading tells.
-    pub(crate) fn spot(&self, name: SpotName) -> Spot {
-        let known = self.all.binary_search_by_key(&name.number, |segment| segment.number);
+    pub(crate) fn span(&self, address: SpanAddress) -> Span {
+        let known = self.all.binary_search_by_key(&address.number, |segment| segment.number);
         match known.ok().and_then(|known| self.all.get(known)) {
-            Some(segment) => Spot { segment: Arc::clone(segment), at: name.at, bytes: name.bytes },
-            None => Spot::named(&self.folder, self.kind, name),
+            Some(segment) => {
+                Span { segment: Arc::clone(segment), at: address.at, bytes: address.bytes }
+            }
+            None => Span::from_address(&self.directory, self.kind, address),
         }
     }
 
     fn path_of(&self, number: u64) -> PathBuf {
-        path_of(&self.folder, self.kind, number)
+        path_of(&self.directory, self.kind, number)
     }
 
     /// The number of the segment that is being written, and how large each is.
-    pub(crate) fn last_and_size(&self) -> (u64, u64) {
+    pub(crate) fn last_number_and_size(&self) -> (u64, u64) {
         (self.number, self.segment_bytes)
     }
 
@@ -289,8 +291,8 @@ impl Segments {
 
 impl Tail {
     /// Lets the file grow if `room` bytes do not fit into what it has, by up to `ahead` bytes more.
-    fn make_room(&mut self, room: usize, ahead: usize, segment_bytes: u64) -> io::Result<()> {
-        let end = self.at + room as u64;
+    fn grow(&mut self, padded_len: usize, ahead: usize, segment_bytes: u64) -> io::Result<()> {
+        let end = self.at + padded_len as u64;
         if end <= self.end {
             return Ok(());
         }
@@ -301,11 +303,11 @@ impl Tail {
     }
 }
 
-impl Spot {
+impl Span {
     /// The spot of that name; it does not keep its segment.
-    pub(crate) fn named(folder: &Path, kind: Kind, name: SpotName) -> Self {
-        let SpotName { number, at, bytes } = name;
-        let path = path_of(folder, kind, number);
+    pub(crate) fn from_address(directory: &Path, kind: Kind, address: SpanAddress) -> Self {
+        let SpanAddress { number, at, bytes } = address;
+        let path = path_of(directory, kind, number);
         Self { segment: Arc::new(Segment { number, path, first: None }), at, bytes }
     }
 
@@ -314,23 +316,23 @@ impl Spot {
     /// # Errors
     /// The disk's.
     pub(crate) fn read(&self) -> io::Result<Result<(Gcn, Bytes), String>> {
-        let bytes = match self.segment.read(self.at, bytes_on_disk::HEAD + self.bytes as usize)? {
+        let bytes = match self.segment.read(self.at, layout::ENTRY_HEADER + self.bytes as usize)? {
             Ok(bytes) => bytes,
-            Err(wrong) => return Ok(Err(wrong)),
+            Err(defect) => return Ok(Err(defect)),
         };
-        let Some((gcn, len)) = bytes_on_disk::parse(self.segment.number, &bytes) else {
+        let Some((gcn, len)) = layout::parse(self.segment.number, &bytes) else {
             return Ok(Err("its checksum is wrong".into()));
         };
-        Ok(Ok((gcn, Bytes::from(bytes).slice(bytes_on_disk::HEAD..bytes_on_disk::HEAD + len))))
+        Ok(Ok((gcn, Bytes::from(bytes).slice(layout::ENTRY_HEADER..layout::ENTRY_HEADER + len))))
     }
 
-    pub(crate) fn name(&self) -> SpotName {
-        SpotName { number: self.segment.number, at: self.at, bytes: self.bytes }
+    pub(crate) fn address(&self) -> SpanAddress {
+        SpanAddress { number: self.segment.number, at: self.at, bytes: self.bytes }
     }
 
     /// The file that it is in, and where there.
     #[cfg(test)]
-    pub(crate) fn place(&self) -> (&Path, u64) {
+    pub(crate) fn path_and_offset(&self) -> (&Path, u64) {
         (&self.segment.path, self.at)
     }
 
@@ -361,11 +363,11 @@ impl Segment {
     }
 }
 
-fn path_of(folder: &Path, kind: Kind, number: u64) -> PathBuf {
-    folder.join(format!("{number}.{}", kind.extension()))
+fn path_of(directory: &Path, kind: Kind, number: u64) -> PathBuf {
+    directory.join(format!("{number}.{}", kind.extension()))
 }
 
 /// What an entry takes in a segment.
-fn room(bytes: usize) -> usize {
-    (bytes_on_disk::HEAD + bytes).next_multiple_of(BLOCK)
+fn padded_len(bytes: usize) -> usize {
+    (layout::ENTRY_HEADER + bytes).next_multiple_of(BLOCK)
 }

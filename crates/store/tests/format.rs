@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 use leveret_store::{
     Batch, BodyId, ChunkIndex, ChunkKey, Gcn, MessageStore, RocksOptions, RocksStore, Slot,
-    StoreId, check_folder,
+    StoreId, check_directory,
 };
 
 /// A copy that the test may write to.
-struct Copy(PathBuf);
+struct FixtureCopy(PathBuf);
 
-impl Copy {
+impl FixtureCopy {
     fn of(name: &str) -> Self {
         let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name);
         let to = std::env::temp_dir().join(format!("leveret-{name}-{}", std::process::id()));
@@ -22,7 +22,7 @@ impl Copy {
     }
 }
 
-impl Drop for Copy {
+impl Drop for FixtureCopy {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -42,32 +42,32 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_store_of_format_1_is_read_and_goes_on() {
-    let folder = Copy::of("format-1");
-    let store = open(&folder, Gcn(7));
+fn format_1_store_is_readable_and_writable() {
+    let directory = FixtureCopy::of("format-1");
+    let store = open(&directory, Gcn(7));
     let record = |n: u8| Batch { record: vec![n; 20], ..Batch::default() };
     assert_eq!(store.write(record(6)), Ok(Gcn(8)));
     drop(store);
-    let store = RocksStore::open(&folder.0, &RocksOptions::new(StoreId(0))).expect("it opens");
+    let store = RocksStore::open(&directory.0, &RocksOptions::new(StoreId(0))).expect("it opens");
     assert_eq!(store.read_record(Gcn(8)).expect("whole").as_deref(), Some(&[6; 20][..]));
 }
 
 #[test]
-fn a_store_of_format_2_is_read() {
-    let folder = Copy::of("format-2");
-    let store = open(&folder, Gcn(9));
+fn format_2_store_is_readable() {
+    let directory = FixtureCopy::of("format-2");
+    let store = open(&directory, Gcn(9));
     let key = ChunkKey { slot: Slot(0), priority: 6, first_seq: 6, gcn: Gcn(8) };
     assert_eq!(store.read_chunk(&key).expect("whole"), vec![6; 20_000]);
     assert_eq!(store.read_record(Gcn(9)).expect("whole").as_deref(), Some(&[7; 20][..]));
 }
 
 /// Opens a store that ends with `last` and looks for what all of them hold.
-fn open(folder: &Copy, last: Gcn) -> RocksStore {
-    let report = check_folder(&folder.0).expect("it can be walked");
-    assert!(report.is_whole(), "{report}");
-    let store = RocksStore::open(&folder.0, &RocksOptions::new(StoreId(0))).expect("it opens");
+fn open(directory: &FixtureCopy, last: Gcn) -> RocksStore {
+    let report = check_directory(&directory.0).expect("it can be walked");
+    assert!(report.is_intact(), "{report}");
+    let store = RocksStore::open(&directory.0, &RocksOptions::new(StoreId(0))).expect("it opens");
     assert_eq!(store.id(), StoreId(0x1e7e_4e70));
-    assert_eq!(store.opened().last, last);
+    assert_eq!(store.open_report().last, last);
     let mut records = Vec::new();
     store.records(&mut |gcn, record| records.push((gcn, record.to_vec()))).expect("whole");
     assert_eq!(records[..4], [2u8, 3, 4, 5].map(|n| (Gcn(u64::from(n) + 1), vec![n; 20])));

@@ -13,47 +13,47 @@ use std::process::Command;
 
 use leveret_store::{Batch, Gcn, MessageStore, RocksOptions, RocksStore, StoreError, StoreId};
 
-const FOLDER: &str = "LEVERET_FULL_DISK_FOLDER";
+const DIRECTORY: &str = "LEVERET_FULL_DISK_FOLDER";
 const MOUNTED: &str = "LEVERET_FULL_DISK_MOUNTED";
 
 fn record(n: u64) -> Batch {
     Batch { record: vec![n as u8; 64 << 10], ..Batch::default() }
 }
 
-fn mount(options: &str, folder: &str) -> bool {
+fn mount(options: &str, directory: &str) -> bool {
     let mut mount = Command::new("mount");
-    mount.args(["-t", "tmpfs", "-o", options, "tmpfs", folder]);
+    mount.args(["-t", "tmpfs", "-o", options, "tmpfs", directory]);
     mount.status().is_ok_and(|status| status.success())
 }
 
 /// Runs the other test of this file where it may mount.
 #[test]
-fn a_full_disk_stops_the_store_and_loses_nothing_that_was_synced() {
-    let folder = std::env::temp_dir().join(format!("leveret-full-disk-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).expect("a folder");
+fn full_disk_stops_the_store_and_keeps_synced_data() {
+    let directory = std::env::temp_dir().join(format!("leveret-full-disk-{}", std::process::id()));
+    std::fs::create_dir_all(&directory).expect("a folder");
     let this = std::env::current_exe().expect("this program");
     let mut inside = Command::new("unshare");
     inside.args(["--user", "--map-root-user", "--mount"]).arg(this);
     inside.args(["--exact", "inside_a_small_disk", "--ignored", "--nocapture"]);
-    let ran = inside.env(FOLDER, &folder).output();
-    std::fs::remove_dir_all(&folder).expect("nothing is mounted out here");
+    let ran = inside.env(DIRECTORY, &directory).output();
+    std::fs::remove_dir_all(&directory).expect("nothing is mounted out here");
     let Ok(ran) = ran else { return eprintln!("skipped: there is no unshare") };
-    let said = String::from_utf8_lossy(&ran.stdout);
-    if !said.contains(MOUNTED) && !said.contains("panicked") {
+    let stdout = String::from_utf8_lossy(&ran.stdout);
+    if !stdout.contains(MOUNTED) && !stdout.contains("panicked") {
         return eprintln!("skipped: mounting is not allowed here");
     }
-    assert!(ran.status.success(), "{said}{}", String::from_utf8_lossy(&ran.stderr));
+    assert!(ran.status.success(), "{stdout}{}", String::from_utf8_lossy(&ran.stderr));
 }
 
 #[test]
 #[ignore = "needs a mount namespace; the other test makes one"]
 fn inside_a_small_disk() {
-    let Ok(folder) = std::env::var(FOLDER) else { return };
-    if !mount("size=16m", &folder) {
+    let Ok(directory) = std::env::var(DIRECTORY) else { return };
+    if !mount("size=16m", &directory) {
         return;
     }
     println!("{MOUNTED}");
-    let path = PathBuf::from(&folder).join("store");
+    let path = PathBuf::from(&directory).join("store");
     let options = RocksOptions::new(StoreId(1));
     let store = RocksStore::open(&path, &options).expect("a new store");
     let (mut written, mut synced) = (Gcn(0), Gcn(0));
@@ -75,10 +75,10 @@ fn inside_a_small_disk() {
     drop(store);
 
     let full = RocksStore::open(&path, &options);
-    assert!(full.is_err() || full.is_ok_and(|store| store.opened().last >= synced));
-    assert!(mount("remount,size=64m", &folder), "more room");
+    assert!(full.is_err() || full.is_ok_and(|store| store.open_report().last >= synced));
+    assert!(mount("remount,size=64m", &directory), "more room");
     let store = RocksStore::open(&path, &options).expect("it starts when there is room");
-    let last = store.opened().last;
+    let last = store.open_report().last;
     assert!(synced <= last && last <= written, "{last} of {written}, {synced} synced");
     let mut next = 1;
     let read = store.records(&mut |gcn, record| {

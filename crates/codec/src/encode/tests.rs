@@ -26,7 +26,7 @@ fn delivery(frame_max: u32, body: &[u8]) -> BytesMut {
 }
 
 #[test]
-fn a_delivery_is_its_three_parts() {
+fn delivery_equals_its_three_frames() {
     for (frame_max, len) in [(4096, 16), (0, 70_000), (4096, 0), (4096, 4088), (4096, 4089)] {
         let body = vec![7; len];
         let mut parts = BytesMut::new();
@@ -38,7 +38,7 @@ fn a_delivery_is_its_three_parts() {
 }
 
 #[test]
-fn frames_made_once_are_the_same_frames() {
+fn delivery_frames_match_put_delivery() {
     for (tag, properties) in
         [(&b"ctag"[..], &b"\x10\x00\x02"[..]), (b"", b"\0\0"), (&[b't'; 300], b"\0\0")]
     {
@@ -70,7 +70,7 @@ fn frames_made_once_are_the_same_frames() {
 }
 
 #[test]
-fn frames_made_once_take_other_properties_of_the_same_length() {
+fn delivery_frames_accept_new_properties_of_same_length() {
     let mut frames = DeliveryFrames::new(5, b"ctag", ADDRESS, b"\x10\x00\x01", 4096);
     frames.set_properties(b"\x08\x00\x07");
     let (mut out, mut expected) = (BytesMut::new(), BytesMut::new());
@@ -141,7 +141,7 @@ fn amq_protocol_reads_every_other_encoder() {
 }
 
 #[test]
-fn an_empty_body_is_no_frame_at_all() {
+fn empty_body_writes_no_frame() {
     let mut out = BytesMut::new();
     put_body(&mut out, 1, 4096, b"");
     assert!(out.is_empty());
@@ -149,7 +149,7 @@ fn an_empty_body_is_no_frame_at_all() {
 }
 
 #[test]
-fn a_body_by_reference_is_the_same_frame() {
+fn body_frame_head_matches_put_body() {
     let mut by_copy = BytesMut::new();
     put_body(&mut by_copy, 9, 0, b"large");
     let by_reference = [&body_frame_head(9, 5)[..], b"large", &[FRAME_END]].concat();
@@ -157,7 +157,7 @@ fn a_body_by_reference_is_the_same_frame() {
 }
 
 #[test]
-fn a_name_that_is_too_long_is_cut_not_corrupting() {
+fn overlong_short_string_is_truncated() {
     let mut out = BytesMut::new();
     put_deliver(&mut out, 1, &[b'c'; 300], 1, false, ADDRESS);
     put_return(&mut out, 1, 312, &"t".repeat(300), ADDRESS);

@@ -15,7 +15,7 @@ pub fn fuzz_properties(data: &[u8]) {
         Ok(summary) => {
             assert_eq!(kept, Ok(()));
             assert_eq!(same, data, "no change changed something");
-            agree(&summary, &all);
+            check_summary(&summary, &all);
             rebuilt(data, &all);
             changed(data, &all);
             oracle(data, &all);
@@ -46,7 +46,7 @@ fn collect(from: Properties<'_>) -> PropertiesWriter<'_> {
     }
 }
 
-fn agree(summary: &Summary<'_>, all: &PropertiesWriter<'_>) {
+fn check_summary(summary: &Summary<'_>, all: &PropertiesWriter<'_>) {
     assert_eq!(summary.headers.map(crate::TableView::as_bytes), all.headers);
     assert_eq!(summary.is_persistent(), all.delivery_mode == Some(2));
     assert_eq!(summary.priority(), all.priority.unwrap_or(0));

@@ -3,7 +3,7 @@
 use amq_protocol::types::FieldTable;
 use amq_protocol::types::parsing::parse_field_table;
 
-use crate::method::has_odd_keys;
+use crate::method::has_irregular_keys;
 use crate::{DecodeError, TABLE_DEPTH_MAX, Table, TableView, TableWriter, ValueView};
 
 /// The bytes of a table, without their length.
@@ -18,9 +18,9 @@ pub fn fuzz_table(data: &[u8]) {
     assert!(checked.is_ok());
     copies(view);
     lookups(view);
-    let Ok(odd_keys) = has_odd_keys(view) else { return };
+    let Ok(irregular_keys) = has_irregular_keys(view) else { return };
     owned(&table);
-    if !odd_keys {
+    if !irregular_keys {
         oracle(data, &table);
     }
 }

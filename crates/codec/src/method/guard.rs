@@ -68,16 +68,16 @@ pub(crate) fn check(payload: &[u8]) -> Result<bool, DecodeError> {
     let (class, method) = method_id(payload).ok_or(DecodeError::Truncated)?;
     let fields = layout(class, method).ok_or(DecodeError::UnknownMethod { class, method })?;
     let mut cursor = Cursor(payload.get(IDS..).unwrap_or_default());
-    let mut odd_keys = false;
+    let mut irregular_keys = false;
     for field in fields {
         match field {
             b's' => utf8(cursor.short()?)?,
-            b't' => odd_keys |= check_arguments(cursor.long()?)?,
+            b't' => irregular_keys |= check_arguments(cursor.long()?)?,
             _ => skip(&mut cursor, *field)?,
         }
     }
     cursor.finish()?;
-    Ok(odd_keys)
+    Ok(irregular_keys)
 }
 
 fn skip(cursor: &mut Cursor<'_>, field: u8) -> Result<(), DecodeError> {
@@ -99,29 +99,29 @@ fn utf8(bytes: &[u8]) -> Result<(), DecodeError> {
 /// Depth and validity first, so that what comes after may recurse.
 fn check_arguments(bytes: &[u8]) -> Result<bool, DecodeError> {
     check_table(bytes)?;
-    has_odd_keys(TableView::new(bytes))
+    has_irregular_keys(TableView::new(bytes))
 }
 
 /// Whether a key is there twice or is not UTF-8, at any depth.
-pub(crate) fn has_odd_keys(table: TableView<'_>) -> Result<bool, DecodeError> {
+pub(crate) fn has_irregular_keys(table: TableView<'_>) -> Result<bool, DecodeError> {
     let mut keys = Vec::new();
     let mut found = false;
     for field in table.fields() {
         let field = field?;
         keys.push(field.key);
-        found |= str::from_utf8(field.key).is_err() || value_has_odd_keys(field.value)?;
+        found |= str::from_utf8(field.key).is_err() || value_has_irregular_keys(field.value)?;
     }
     keys.sort_unstable();
     Ok(found || keys.windows(2).any(|pair| matches!(pair, [a, b] if a == b)))
 }
 
-fn value_has_odd_keys(value: ValueView<'_>) -> Result<bool, DecodeError> {
+fn value_has_irregular_keys(value: ValueView<'_>) -> Result<bool, DecodeError> {
     match value {
-        ValueView::Table(table) => has_odd_keys(table),
+        ValueView::Table(table) => has_irregular_keys(table),
         ValueView::Array(array) => {
             let mut found = false;
             for element in array.iter() {
-                found |= value_has_odd_keys(element?)?;
+                found |= value_has_irregular_keys(element?)?;
             }
             Ok(found)
         }
@@ -132,7 +132,7 @@ fn value_has_odd_keys(value: ValueView<'_>) -> Result<bool, DecodeError> {
 /// The payload without the second and later fields of a key, and with every key as text, at every depth.
 /// The catalogue's tables let the last one win and take no other bytes; RabbitMQ looks up the first.
 // rabbitmq: field tables
-pub(super) fn with_plain_keys(payload: &[u8]) -> Result<Vec<u8>, DecodeError> {
+pub(super) fn normalise_keys(payload: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let (class, method) = method_id(payload).ok_or(DecodeError::Truncated)?;
     let fields = layout(class, method).ok_or(DecodeError::UnknownMethod { class, method })?;
     let mut cursor = Cursor(payload);

@@ -10,7 +10,7 @@ use crate::{TABLE_DEPTH_MAX, Value, key_bytes, put_method};
 const PUBLISH: &[u8] = b"\x00\x3C\x00\x28\x00\x00\x02ex\x03key\x01";
 
 #[test]
-fn publish_borrows_both_names_and_the_bytes_of_both() {
+fn publish_borrows_exchange_routing_key_and_address() {
     let Ok(Method::Publish(publish)) = decode_method(PUBLISH) else { panic!("not a publish") };
     assert_eq!((publish.exchange, publish.routing_key), (&b"ex"[..], &b"key"[..]));
     assert_eq!(publish.address, b"\x02ex\x03key");
@@ -18,7 +18,7 @@ fn publish_borrows_both_names_and_the_bytes_of_both() {
 }
 
 #[test]
-fn publish_cut_anywhere_is_truncated_and_longer_is_trailing() {
+fn publish_of_wrong_length_is_rejected() {
     for len in 0..PUBLISH.len() {
         assert_eq!(decode_method(&PUBLISH[..len]), Err(DecodeError::Truncated), "{len}");
     }
@@ -34,7 +34,7 @@ fn publish_names_may_be_any_bytes() {
 }
 
 #[test]
-fn settlements_of_a_wrong_length_are_named() {
+fn ack_of_wrong_length_is_rejected() {
     let ack = b"\x00\x3C\x00\x50\x00\x00\x00\x00\x00\x00\x00\x09\x01";
     assert_eq!(decode_method(ack), Ok(Method::Ack { delivery_tag: 9, multiple: true }));
     assert_eq!(decode_method(&ack[..12]), Err(DecodeError::Truncated));
@@ -43,7 +43,7 @@ fn settlements_of_a_wrong_length_are_named() {
 }
 
 #[test]
-fn unknown_methods_and_short_payloads() {
+fn unknown_method_and_short_payload_are_rejected() {
     let unknown = DecodeError::UnknownMethod { class: 77, method: 10 };
     assert_eq!(decode_method(b"\x00\x4D\x00\x0A"), Err(unknown));
     assert_eq!(decode_method(b""), Err(DecodeError::Truncated));
@@ -70,7 +70,7 @@ fn declared(arguments: &[u8]) -> Result<Table, DecodeError> {
 }
 
 #[test]
-fn of_equal_keys_the_first_counts_at_every_depth() {
+fn first_duplicate_key_wins_at_every_depth() {
     let inner = b"\x01aI\x00\x00\x00\x01\x01aI\x00\x00\x00\x02";
     let mut arguments = b"\x01kt\x01\x01zV\x01kS\x00\x00\x00\x01x\x01nA\x00\x00\x00\x13F".to_vec();
     arguments.extend((inner.len() as u32).to_be_bytes());
@@ -84,14 +84,14 @@ fn of_equal_keys_the_first_counts_at_every_depth() {
 }
 
 #[test]
-fn the_order_of_a_declares_arguments_is_found() {
+fn declare_arguments_keep_wire_order() {
     let table = declare_arguments(&declare(b"\x01bV\x01at\x01\x01bt\x00"));
     assert_eq!(table.0, [("b".into(), Value::Void), ("a".into(), Value::Bool(true))]);
     assert!(declare_arguments(b"\x00\x32\x00\x0B").is_empty());
 }
 
 #[test]
-fn arguments_of_bad_types_or_lengths_are_named() {
+fn arguments_with_bad_type_or_length_are_rejected() {
     assert_eq!(declared(b"\x01kZ"), Err(DecodeError::BadTableType(b'Z')));
     assert_eq!(declared(b"\x01kU\x00\x01"), Err(DecodeError::BadTableType(b'U')));
     assert_eq!(declared(b"\x01kS\x00\x00\x00\x05x"), Err(DecodeError::Truncated));
@@ -101,7 +101,7 @@ fn arguments_of_bad_types_or_lengths_are_named() {
 }
 
 #[test]
-fn keys_of_tables_may_be_any_bytes() {
+fn table_keys_may_be_any_bytes() {
     let keys = |table: &Table| -> Vec<u8> {
         table.iter().flat_map(|(key, _)| key_bytes(key).into_vec()).collect()
     };
@@ -111,13 +111,13 @@ fn keys_of_tables_may_be_any_bytes() {
 }
 
 #[test]
-fn names_that_are_not_utf8_are_refused_outside_publish() {
+fn non_utf8_names_are_rejected_outside_publish() {
     let declare = b"\x00\x32\x00\x0A\x00\x00\x02\xFF\xFE\x00\x00\x00\x00\x00";
     assert_eq!(decode_method(declare), Err(DecodeError::BadShortString));
 }
 
 #[test]
-fn a_table_as_deep_as_a_frame_allows_is_refused_before_anything_recurses() {
+fn deeply_nested_table_is_rejected_without_stack_overflow() {
     let deep = |depth: usize| {
         (1..depth).fold(Vec::new(), |inner: Vec<u8>, _| {
             let mut outer = b"\x00F".to_vec();
@@ -132,7 +132,7 @@ fn a_table_as_deep_as_a_frame_allows_is_refused_before_anything_recurses() {
 }
 
 #[test]
-fn put_method_writes_what_decode_method_reads() {
+fn put_method_round_trips() {
     let mut arguments = FieldTable::default();
     arguments.insert("x-max-length".into(), AMQPValue::LongInt(5));
     let consume = basic::Consume { queue: "q".into(), arguments, ..basic::Consume::default() };
@@ -145,7 +145,7 @@ fn put_method_writes_what_decode_method_reads() {
 }
 
 #[test]
-fn the_prefetch_size_that_the_catalogue_drops_is_found() {
+fn qos_prefetch_size_is_read_from_payload() {
     let qos = b"\x00\x3C\x00\x0A\x00\x00\x04\x00\x00\x05\x00";
     assert!(matches!(decode_method(qos), Ok(Method::Other(_))));
     assert_eq!(qos_prefetch_size(qos), Some(1024));
@@ -153,7 +153,7 @@ fn the_prefetch_size_that_the_catalogue_drops_is_found() {
 }
 
 #[test]
-fn deliver_is_read_and_other_methods_are_named() {
+fn decode_deliver_rejects_other_methods() {
     let payload = b"\x00\x3C\x00\x3C\x01c\x00\x00\x00\x00\x00\x00\x00\x05\x01\x00\x01q";
     let expected =
         Deliver { consumer_tag: b"c", delivery_tag: 5, redelivered: true, address: b"\x00\x01q" };

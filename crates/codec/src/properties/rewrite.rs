@@ -92,8 +92,8 @@ fn append(
         }
         bit >>= 1;
     }
-    if let Some(place) = out.get_mut(start..start + 2) {
-        place.copy_from_slice(&after.to_be_bytes());
+    if let Some(target) = out.get_mut(start..start + 2) {
+        target.copy_from_slice(&after.to_be_bytes());
     }
     cursor.finish()
 }

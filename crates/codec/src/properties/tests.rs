@@ -62,7 +62,7 @@ fn no_properties_are_two_zero_bytes() {
 }
 
 #[test]
-fn every_cut_is_truncated_and_more_is_trailing() {
+fn properties_of_wrong_length_are_rejected() {
     let bytes = all().to_bytes().unwrap();
     for len in 0..bytes.len() {
         assert_eq!(Properties::new(&bytes[..len]).check(), Err(DecodeError::Truncated), "{len}");
@@ -73,7 +73,7 @@ fn every_cut_is_truncated_and_more_is_trailing() {
 }
 
 #[test]
-fn damage_within_headers_is_found() {
+fn malformed_headers_are_rejected() {
     let headers = Some(&b"\x01kZ"[..]);
     let bytes = PropertiesWriter { headers, ..Default::default() }.to_bytes().unwrap();
     assert_eq!(Properties::new(&bytes).check(), Err(DecodeError::BadTableType(b'Z')));
@@ -91,7 +91,7 @@ fn unused_flag_bits_are_ignored_and_kept() {
 }
 
 #[test]
-fn a_rewrite_changes_what_it_is_told_to() {
+fn rewrite_applies_only_requested_changes() {
     let original = all().to_bytes().unwrap();
     let check = |changes: PropertyChanges<'_>, expected: PropertiesWriter<'_>| {
         let mut out = b"kept".to_vec();
@@ -118,7 +118,7 @@ fn a_rewrite_changes_what_it_is_told_to() {
 }
 
 #[test]
-fn a_failed_rewrite_leaves_the_output_alone() {
+fn failed_rewrite_leaves_output_unchanged() {
     let mut out = b"kept".to_vec();
     let long = [b'x'; 256];
     let changes = PropertyChanges { reply_to: Change::Set(&long), ..Default::default() };

@@ -47,8 +47,8 @@ impl PropertiesWriter<'_> {
         out.extend_from_slice(&[0; 2]);
         match self.values(out) {
             Ok(flags) => {
-                if let Some(place) = out.get_mut(start..start + 2) {
-                    place.copy_from_slice(&flags.to_be_bytes());
+                if let Some(target) = out.get_mut(start..start + 2) {
+                    target.copy_from_slice(&flags.to_be_bytes());
                 }
                 Ok(())
             }

@@ -12,7 +12,7 @@ fn frame(kind: u8, channel: u16, payload: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn every_prefix_of_a_frame_asks_for_more() {
+fn partial_frame_needs_more_bytes() {
     let bytes = frame(3, 7, b"hello");
     let splitter = Splitter::new(4096);
     for len in 0..bytes.len() {
@@ -24,7 +24,7 @@ fn every_prefix_of_a_frame_asks_for_more() {
 }
 
 #[test]
-fn bytes_behind_a_frame_are_left_alone() {
+fn bytes_after_a_frame_are_not_consumed() {
     let mut bytes = frame(8, 0, b"");
     bytes.extend(b"\x01");
     let (found, used) = Splitter::new(4096).split(&bytes).unwrap().unwrap();
@@ -33,7 +33,7 @@ fn bytes_behind_a_frame_are_left_alone() {
 
 // rabbitmq: a payload of frame_max is taken, one more byte is not
 #[test]
-fn size_is_refused_as_soon_as_the_head_is_there() {
+fn oversized_frame_is_rejected_from_its_header() {
     let splitter = Splitter::new(8192);
     let head = |size: u32| [&[3, 0, 1][..], &size.to_be_bytes()].concat();
     assert_eq!(splitter.split(&head(8192)), Ok(None));
@@ -42,7 +42,7 @@ fn size_is_refused_as_soon_as_the_head_is_there() {
 }
 
 #[test]
-fn no_frame_max_leaves_the_cap() {
+fn unlimited_frame_max_still_applies_cap() {
     let splitter = Splitter::new(0);
     let head = |size: u32| [&[3, 0, 1][..], &size.to_be_bytes()].concat();
     assert_eq!(splitter.split(&head(FRAME_PAYLOAD_CAP)), Ok(None));
@@ -53,7 +53,7 @@ fn no_frame_max_leaves_the_cap() {
 }
 
 #[test]
-fn a_smaller_frame_max_holds_for_the_next_frame() {
+fn new_frame_max_applies_to_next_frame() {
     let mut splitter = Splitter::new(131_072);
     splitter.set_frame_max(4096);
     assert_eq!(splitter.frame_max(), 4096);
@@ -63,7 +63,7 @@ fn a_smaller_frame_max_holds_for_the_next_frame() {
 }
 
 #[test]
-fn a_wrong_end_octet_is_named() {
+fn wrong_end_octet_is_rejected() {
     let mut bytes = frame(8, 0, b"");
     bytes[7] = 0xCF;
     assert_eq!(Splitter::new(4096).split(&bytes), Err(DecodeError::BadFrameEnd(0xCF)));

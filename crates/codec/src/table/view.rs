@@ -98,7 +98,7 @@ impl<'a> TableView<'a> {
 
     /// The fields in order; ends after the first error.
     pub fn fields(self) -> impl Iterator<Item = Result<Field<'a>, DecodeError>> + Clone {
-        Walk { cursor: Cursor(self.0), read: read_field }
+        Items { cursor: Cursor(self.0), read: read_field }
     }
 
     /// Keys and values in order; ends after the first error.
@@ -149,7 +149,7 @@ impl<'a> ArrayView<'a> {
 
     /// The values in order; ends after the first error.
     pub fn iter(self) -> impl Iterator<Item = Result<ValueView<'a>, DecodeError>> + Clone {
-        Walk { cursor: Cursor(self.0), read: read_value }
+        Items { cursor: Cursor(self.0), read: read_value }
     }
 }
 
@@ -209,12 +209,12 @@ impl<'a> ValueView<'a> {
 
 /// Reads one item after the other and stops at the first error.
 #[derive(Clone)]
-struct Walk<'a, T> {
+struct Items<'a, T> {
     cursor: Cursor<'a>,
     read: fn(&mut Cursor<'a>) -> Result<T, DecodeError>,
 }
 
-impl<T> Iterator for Walk<'_, T> {
+impl<T> Iterator for Items<'_, T> {
     type Item = Result<T, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -112,13 +112,13 @@ fn with_length<T>(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>) -> T) -> T 
     out.extend_from_slice(&[0; 4]);
     let result = fill(out);
     let len = (out.len() - at - 4) as u32;
-    if let Some(place) = out.get_mut(at..at + 4) {
-        place.copy_from_slice(&len.to_be_bytes());
+    if let Some(target) = out.get_mut(at..at + 4) {
+        target.copy_from_slice(&len.to_be_bytes());
     }
     result
 }
 
-fn put_counted(out: &mut Vec<u8>, bytes: &[u8]) {
+fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
     out.extend_from_slice(bytes);
 }
@@ -143,10 +143,12 @@ fn put_value(out: &mut Vec<u8>, value: ValueView<'_>) {
             out.push(scale);
             out.extend_from_slice(&value.to_be_bytes());
         }
-        ValueView::LongString(bytes) | ValueView::ByteArray(bytes) => put_counted(out, bytes),
-        ValueView::Array(array) => put_counted(out, array.as_bytes()),
+        ValueView::LongString(bytes) | ValueView::ByteArray(bytes) => {
+            put_length_prefixed(out, bytes)
+        }
+        ValueView::Array(array) => put_length_prefixed(out, array.as_bytes()),
         ValueView::Timestamp(value) => out.extend_from_slice(&value.to_be_bytes()),
-        ValueView::Table(table) => put_counted(out, table.as_bytes()),
+        ValueView::Table(table) => put_length_prefixed(out, table.as_bytes()),
         ValueView::Void => {}
     }
 }

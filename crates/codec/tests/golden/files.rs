@@ -13,13 +13,13 @@ pub(crate) struct Golden {
 }
 
 /// Where the golden files are.
-pub(crate) fn folder() -> PathBuf {
+pub(crate) fn directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
 /// Every golden stream, by name.
 pub(crate) fn load() -> Vec<Golden> {
-    let mut all: Vec<_> = std::fs::read_dir(folder())
+    let mut all: Vec<_> = std::fs::read_dir(directory())
         .expect("the golden folder is beside the tests")
         .map(|entry| entry.expect("a readable folder").path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "hex"))

@@ -29,16 +29,16 @@ pub(crate) fn check(batch: &Batch, last: Gcn) -> Result<(), StoreError> {
     if !batch.chunks.iter().all(written) {
         return Err(NOT_IN_RECORD);
     }
-    if has_twice(batch.chunks.iter().map(|chunk| chunk.key(Gcn(0)))) {
+    if has_duplicates(batch.chunks.iter().map(|chunk| chunk.key(Gcn(0)))) {
         return Err(StoreError::Misuse("two chunks of a batch begin at the same position"));
     }
-    if has_twice(batch.dropped_chunks.iter().copied()) {
+    if has_duplicates(batch.dropped_chunks.iter().copied()) {
         return Err(StoreError::Misuse("a chunk is dropped twice"));
     }
-    if has_twice(batch.body_refs.iter().copied()) {
+    if has_duplicates(batch.body_refs.iter().copied()) {
         return Err(StoreError::Misuse("a slot refers twice to one body"));
     }
-    if has_twice(batch.released_refs.iter().copied()) {
+    if has_duplicates(batch.released_refs.iter().copied()) {
         return Err(StoreError::Misuse("a reference is released twice"));
     }
     let referred = |id| batch.body_refs.iter().any(|body_ref| body_ref.id == id);
@@ -48,7 +48,7 @@ pub(crate) fn check(batch: &Batch, last: Gcn) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn has_twice<T: Ord>(items: impl ExactSizeIterator<Item = T>) -> bool {
+fn has_duplicates<T: Ord>(items: impl ExactSizeIterator<Item = T>) -> bool {
     if items.len() < 2 {
         return false;
     }

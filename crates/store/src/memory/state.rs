@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::batch::check::NOT_IN_RECORD;
-use crate::frame::{self, DataName};
+use crate::frame::{self, ChunkAddress};
 use crate::keys::CHUNK_KEY;
-use crate::{Batch, BodyId, BodyRef, ChunkKey, ChunkPut, Gcn, Place, Slot, StoreError, keys};
+use crate::{Batch, BodyId, BodyRef, ChunkKey, ChunkPut, Gcn, Slot, StoreError, StoredItem, keys};
 
 type ChunkName = [u8; CHUNK_KEY];
 
@@ -44,7 +44,7 @@ impl Sealed {
     pub(super) fn new(batch: Batch, gcn: Gcn) -> Self {
         let chunks = batch.chunks.into_iter().map(|mut chunk| {
             let name = keys::chunk(&chunk.key(gcn));
-            let index = frame::seal_index(&name, &chunk.index, DataName::Database);
+            let index = frame::seal_index(&name, &chunk.index, ChunkAddress::Database);
             let mut data = chunk.data.take_bytes();
             frame::seal_chunk(&name, &chunk.index, &mut data);
             (name, data.into(), index.into())
@@ -67,23 +67,23 @@ impl Sealed {
         }
     }
 
-    pub(super) fn damage(&mut self, place: Place) {
+    pub(super) fn corrupt(&mut self, place: StoredItem) {
         match place {
-            Place::Record(gcn) if gcn == self.gcn => flip(&mut self.record),
-            Place::Record(_) => {}
-            Place::Checkpoint(wanted) => {
+            StoredItem::Record(gcn) if gcn == self.gcn => flip(&mut self.record),
+            StoredItem::Record(_) => {}
+            StoredItem::Checkpoint(wanted) => {
                 let found = self.checkpoints.iter_mut().filter(|(slot, _)| *slot == wanted);
                 found.for_each(|(_, value)| flip(value));
             }
-            Place::Chunk(key) => {
+            StoredItem::Chunk(key) => {
                 let found = self.chunks.iter_mut().filter(|(name, ..)| *name == keys::chunk(&key));
                 found.for_each(|(_, data, _)| flip(data));
             }
-            Place::ChunkIndex(key) => {
+            StoredItem::ChunkIndex(key) => {
                 let found = self.chunks.iter_mut().filter(|(name, ..)| *name == keys::chunk(&key));
                 found.for_each(|(.., index)| flip(index));
             }
-            Place::Body(wanted) => {
+            StoredItem::Body(wanted) => {
                 let found = self.bodies.iter_mut().filter(|(id, _)| *id == wanted);
                 found.for_each(|(_, value)| flip(value));
             }
@@ -118,7 +118,7 @@ impl State {
         for chunk in chunks {
             let Some(gcn) = chunk.data.record() else { continue };
             let record = self.log.get(&gcn).map(|sealed| &sealed[..]).unwrap_or_default();
-            let opened = frame::open(Place::Record(gcn), &gcn.0.to_be_bytes(), record);
+            let opened = frame::verify(StoredItem::Record(gcn), &gcn.0.to_be_bytes(), record);
             let bytes = opened.ok().and_then(|len| chunk.data.copy_from(&record[..len]));
             chunk.data = bytes.ok_or(NOT_IN_RECORD)?.into();
         }
@@ -165,13 +165,13 @@ impl State {
         self.by_slot.range((slot, first)..=(slot, last)).map(|(_, id)| *id).collect()
     }
 
-    pub(super) fn damage(&mut self, place: Place) -> bool {
+    pub(super) fn corrupt(&mut self, place: StoredItem) -> bool {
         let value = match place {
-            Place::Record(gcn) => self.log.get_mut(&gcn),
-            Place::Checkpoint(slot) => self.checkpoints.get_mut(&slot),
-            Place::Chunk(key) => self.chunks.get_mut(&keys::chunk(&key)),
-            Place::ChunkIndex(key) => self.index.get_mut(&keys::chunk(&key)),
-            Place::Body(id) => self.bodies.get_mut(&id),
+            StoredItem::Record(gcn) => self.log.get_mut(&gcn),
+            StoredItem::Checkpoint(slot) => self.checkpoints.get_mut(&slot),
+            StoredItem::Chunk(key) => self.chunks.get_mut(&keys::chunk(&key)),
+            StoredItem::ChunkIndex(key) => self.index.get_mut(&keys::chunk(&key)),
+            StoredItem::Body(id) => self.bodies.get_mut(&id),
         };
         value.map(flip).is_some()
     }

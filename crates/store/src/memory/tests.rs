@@ -5,12 +5,13 @@ use proptest::prelude::*;
 use super::MemoryStore;
 use crate::testing::{Model, Step, Subject, conformance, run};
 use crate::{
-    Batch, ChunkIndex, ChunkPut, Gcn, MessageStore, Place, ReadError, Slot, StoreError, StoreId,
+    Batch, ChunkIndex, ChunkPut, Gcn, MessageStore, ReadError, Slot, StoreError, StoreId,
+    StoredItem,
 };
 
-struct Twin(MemoryStore);
+struct InMemory(MemoryStore);
 
-impl Subject for Twin {
+impl Subject for InMemory {
     fn store(&self) -> &dyn MessageStore {
         &self.0
     }
@@ -32,13 +33,13 @@ impl Subject for Twin {
     }
 }
 
-fn twin() -> Twin {
-    Twin(MemoryStore::new(StoreId(42)))
+fn subject() -> InMemory {
+    InMemory(MemoryStore::new(StoreId(42)))
 }
 
 #[test]
-fn the_memory_store_keeps_the_contract() {
-    conformance(&mut || Box::new(twin()));
+fn memory_store_passes_conformance_suite() {
+    conformance(&mut || Box::new(subject()));
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -53,13 +54,13 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
     #[test]
-    fn random_lives_of_the_memory_store(steps in prop::collection::vec(step(), 1..40)) {
-        run(&mut twin(), &steps);
+    fn memory_store_matches_model_on_random_steps(steps in prop::collection::vec(step(), 1..40)) {
+        run(&mut subject(), &steps);
     }
 }
 
 #[test]
-fn a_crash_can_leave_every_prefix_of_what_was_not_synced() {
+fn crash_can_keep_any_prefix_of_unsynced_batches() {
     let store = MemoryStore::new(StoreId(1));
     let slot = store.allocate_slot().expect("a slot");
     let mut models = vec![Model::default()];
@@ -87,13 +88,13 @@ fn a_crash_can_leave_every_prefix_of_what_was_not_synced() {
         }
     }
     for kept in 0..=store.unsynced() {
-        models[10 + kept].assert_held_by(&store.crash(kept));
+        models[10 + kept].assert_matches(&store.crash(kept));
     }
-    models[30].assert_held_by(&store);
+    models[30].assert_matches(&store);
 }
 
 #[test]
-fn damage_is_told_and_stays_over_a_crash() {
+fn corruption_is_reported_and_survives_a_crash() {
     let store = MemoryStore::new(StoreId(1));
     let slot = store.allocate_slot().expect("a slot");
     let chunk = ChunkPut {
@@ -111,15 +112,18 @@ fn damage_is_told_and_stays_over_a_crash() {
         ..Batch::default()
     };
     store.write(batch).expect("written");
-    for place in
-        [Place::Record(Gcn(1)), Place::Chunk(key), Place::ChunkIndex(key), Place::Checkpoint(slot)]
-    {
-        assert!(store.damage(place), "{place}");
+    for place in [
+        StoredItem::Record(Gcn(1)),
+        StoredItem::Chunk(key),
+        StoredItem::ChunkIndex(key),
+        StoredItem::Checkpoint(slot),
+    ] {
+        assert!(store.corrupt(place), "{place}");
     }
     for store in [store.crash(1), store] {
-        let damaged = |error: ReadError| matches!(error, ReadError::Damaged { .. });
-        assert!(store.read_chunk(&key).is_err_and(damaged));
-        assert!(store.read_record(Gcn(1)).is_err_and(damaged));
+        let is_corrupt = |error: ReadError| matches!(error, ReadError::Damaged { .. });
+        assert!(store.read_chunk(&key).is_err_and(is_corrupt));
+        assert!(store.read_record(Gcn(1)).is_err_and(is_corrupt));
         let whole = |error: StoreError| matches!(error, StoreError::Damaged { .. });
         assert!(store.records(&mut |_, _| {}).is_err_and(whole));
         assert!(store.checkpoints(&mut |_, _| {}).is_err_and(whole));

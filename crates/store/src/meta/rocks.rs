@@ -23,7 +23,7 @@ use rocksdb::{
 };
 
 use super::{MetaError, MetaKey, MetaSnapshot, MetaStore};
-use crate::rocks::folder::sync_folder;
+use crate::rocks::directory::sync_directory;
 use crate::rocks::marker::Marker;
 use crate::{Gcn, StoreError, failpoint};
 
@@ -61,14 +61,14 @@ pub struct RocksMeta {
     db: DB,
     path: PathBuf,
     starts: u64,
-    mark: Mutex<Mark>,
+    mark: Mutex<MarkerState>,
 }
 
 /// How far the store was synced, as numbers that RocksDB gives to writes.
-struct Mark {
+struct MarkerState {
     marker: Marker,
     /// Synced writes that the marker may not know of after power loss.
-    unmarked: u32,
+    unsynced_marks: u32,
 }
 
 impl RocksMeta {
@@ -77,31 +77,31 @@ impl RocksMeta {
     /// # Errors
     /// When the directory cannot be used, its content is damaged or of another format.
     pub fn open(path: &Path) -> Result<Self, MetaError> {
-        let mut meta = Self::attach(path)?;
+        let mut meta = Self::open_database(path)?;
         meta.check_format()?;
         meta.starts = meta.count_start()?;
         Ok(meta)
     }
 
     /// Opens the database if it has all that was synced.
-    fn attach(path: &Path) -> Result<Self, MetaError> {
+    fn open_database(path: &Path) -> Result<Self, MetaError> {
         let options = database_options();
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         std::fs::create_dir_all(path).map_err(|error| io(path, &error))?;
-        let said = Marker::read(path).map_err(|error| of_store(path, &error))?;
-        if said.is_none() {
+        let marked_gcn = Marker::read(path).map_err(|error| from_store_error(path, &error))?;
+        if marked_gcn.is_none() {
             // The directory is new, and its name has to be as durable as its content.
-            sync_folder(&path.join("..")).map_err(|error| of_store(path, &error))?;
+            sync_directory(&path.join("..")).map_err(|error| from_store_error(path, &error))?;
         }
         let db = DB::open_cf_descriptors(&options, path, families)
             .map_err(|error| translate(path, &error))?;
         // What is read again has been written to tables by now, and those are synced.
         let reached = Gcn(db.latest_sequence_number());
-        if said.is_some_and(|said| reached < said) {
+        if marked_gcn.is_some_and(|marked_gcn| reached < marked_gcn) {
             return Err(MetaError::Short { path: path.to_owned() });
         }
-        let marker = Marker::open(path, reached).map_err(|error| of_store(path, &error))?;
-        let mark = Mutex::new(Mark { marker, unmarked: 0 });
+        let marker = Marker::open(path, reached).map_err(|error| from_store_error(path, &error))?;
+        let mark = Mutex::new(MarkerState { marker, unsynced_marks: 0 });
         Ok(Self { db, path: path.to_owned(), starts: 0, mark })
     }
 
@@ -115,8 +115,8 @@ impl RocksMeta {
         let _mark = self.mark.lock().unwrap_or_else(PoisonError::into_inner);
         let reached = Gcn(self.db.latest_sequence_number());
         let copied = Checkpoint::new(&self.db).and_then(|c| c.create_checkpoint(target));
-        self.failed(copied)?;
-        Marker::open(target, reached).map_err(|error| of_store(target, &error))?;
+        self.translated(copied)?;
+        Marker::open(target, reached).map_err(|error| from_store_error(target, &error))?;
         Ok(())
     }
 
@@ -127,21 +127,21 @@ impl RocksMeta {
     pub fn check(path: &Path) -> Result<(), MetaError> {
         // Opening would make the folder.
         std::fs::read_dir(path).map_err(|error| io(path, &error))?;
-        let said = Marker::read(path).map_err(|error| of_store(path, &error))?;
+        let marked_gcn = Marker::read(path).map_err(|error| from_store_error(path, &error))?;
         let mut options = database_options();
         options.create_if_missing(false);
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         // The log is not an error: it is what makes the database complete.
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
             .map_err(|error| translate(path, &error))?;
-        if said.is_some_and(|said| Gcn(db.latest_sequence_number()) < said) {
+        if marked_gcn.is_some_and(|marked_gcn| Gcn(db.latest_sequence_number()) < marked_gcn) {
             return Err(MetaError::Short { path: path.to_owned() });
         }
         for family in FAMILIES.into_iter().filter_map(|name| db.cf_handle(name)) {
             for entry in db.iterator_cf(family, IteratorMode::Start) {
                 let (key, value) = entry.map_err(|error| translate(path, &error))?;
-                if !is_whole(&key, &value) {
-                    return Err(damaged_at(path, &key));
+                if !checksum_matches(&key, &value) {
+                    return Err(checksum_error(path, &key));
                 }
             }
         }
@@ -149,7 +149,7 @@ impl RocksMeta {
     }
 
     fn check_format(&self) -> Result<(), MetaError> {
-        match self.failed(self.db.get(FORMAT_KEY))? {
+        match self.translated(self.db.get(FORMAT_KEY))? {
             None => {
                 let mut batch = WriteBatch::default();
                 batch.put(FORMAT_KEY, FORMAT.to_le_bytes());
@@ -157,7 +157,7 @@ impl RocksMeta {
             }
             Some(bytes) => {
                 let found = bytes.try_into().map(u32::from_le_bytes);
-                let found = found.map_err(|_| self.damaged("the format is no number"))?;
+                let found = found.map_err(|_| self.corrupt("the format is no number"))?;
                 if found == FORMAT {
                     return Ok(());
                 }
@@ -176,7 +176,7 @@ impl RocksMeta {
             None => 0,
             Some(bytes) => {
                 let number = bytes.try_into().map(u64::from_le_bytes);
-                number.map_err(|_| self.damaged("the number of starts is none"))?
+                number.map_err(|_| self.corrupt("the number of starts is none"))?
             }
         };
         self.write_state(STARTS_KEY, &(before + 1).to_le_bytes())?;
@@ -184,11 +184,11 @@ impl RocksMeta {
     }
 
     fn family(&self, name: &str) -> Result<&ColumnFamily, MetaError> {
-        self.db.cf_handle(name).ok_or_else(|| self.damaged(&format!("{name} is missing")))
+        self.db.cf_handle(name).ok_or_else(|| self.corrupt(&format!("{name} is missing")))
     }
 
     fn read_state(&self, key: &[u8]) -> Result<Option<Vec<u8>>, MetaError> {
-        let found = self.failed(self.db.get_cf(self.family(STATE)?, key))?;
+        let found = self.translated(self.db.get_cf(self.family(STATE)?, key))?;
         found.map(|bytes| self.checked(key, bytes)).transpose()
     }
 
@@ -201,7 +201,7 @@ impl RocksMeta {
     /// Writes what the next synced write makes durable. Not during one: the marker would take it for synced.
     fn write(&self, batch: WriteBatch) -> Result<(), MetaError> {
         let _mark = self.mark.lock().unwrap_or_else(PoisonError::into_inner);
-        self.failed(self.db.write_opt(batch, &WriteOptions::default()))
+        self.translated(self.db.write_opt(batch, &WriteOptions::default()))
     }
 
     /// Writes, and waits until it and everything before it is on the platter.
@@ -209,29 +209,32 @@ impl RocksMeta {
         let mut mark = self.mark.lock().unwrap_or_else(PoisonError::into_inner);
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.failed(self.db.write_opt(batch, &options))?;
+        self.translated(self.db.write_opt(batch, &options))?;
         failpoint::pass("after-meta");
         let reached = Gcn(self.db.latest_sequence_number());
-        mark.unmarked = (mark.unmarked + 1) % MARK_EVERY;
-        let marked =
-            if mark.unmarked == 0 { mark.marker.settle(reached) } else { mark.marker.jot(reached) };
-        marked.map_err(|error| of_store(&self.path, &error))
+        mark.unsynced_marks = (mark.unsynced_marks + 1) % MARK_EVERY;
+        let marked = if mark.unsynced_marks == 0 {
+            mark.marker.sync(reached)
+        } else {
+            mark.marker.write_unsynced(reached)
+        };
+        marked.map_err(|error| from_store_error(&self.path, &error))
     }
 
     /// The value behind its checksum.
     fn checked(&self, key: &[u8], mut value: Vec<u8>) -> Result<Vec<u8>, MetaError> {
-        if !is_whole(key, &value) {
-            return Err(damaged_at(&self.path, key));
+        if !checksum_matches(key, &value) {
+            return Err(checksum_error(&self.path, key));
         }
         value.drain(..CHECKSUM_BYTES);
         Ok(value)
     }
 
-    fn damaged(&self, what: &str) -> MetaError {
+    fn corrupt(&self, what: &str) -> MetaError {
         MetaError::Damaged { path: self.path.clone(), what: what.to_owned() }
     }
 
-    fn failed<T>(&self, result: Result<T, rocksdb::Error>) -> Result<T, MetaError> {
+    fn translated<T>(&self, result: Result<T, rocksdb::Error>) -> Result<T, MetaError> {
         result.map_err(|error| translate(&self.path, &error))
     }
 
@@ -242,7 +245,7 @@ impl RocksMeta {
             let (parts, header) = rest.split_first_chunk::<4>()?;
             Some((u64::from_le_bytes(*number), u32::from_le_bytes(*parts), header.to_vec()))
         });
-        split.map(Some).ok_or_else(|| self.damaged("the entry of the snapshot is too short"))
+        split.map(Some).ok_or_else(|| self.corrupt("the entry of the snapshot is too short"))
     }
 }
 
@@ -278,12 +281,12 @@ impl MetaStore for RocksMeta {
         let (log, start) = (self.family(LOG)?, from.to_be_bytes());
         let mode = IteratorMode::From(&start, Direction::Forward);
         let entries = self.db.iterator_cf_opt(log, options, mode);
-        entries.map(|entry| self.log_entry(self.failed(entry)?)).collect()
+        entries.map(|entry| self.log_entry(self.translated(entry)?)).collect()
     }
 
     fn last(&self) -> Result<Option<(u64, Vec<u8>)>, MetaError> {
         let mut entries = self.db.iterator_cf(self.family(LOG)?, IteratorMode::End);
-        entries.next().map(|entry| self.log_entry(self.failed(entry)?)).transpose()
+        entries.next().map(|entry| self.log_entry(self.translated(entry)?)).transpose()
     }
 
     fn put(&self, key: MetaKey, value: &[u8]) -> Result<(), MetaError> {
@@ -317,8 +320,8 @@ impl MetaStore for RocksMeta {
         let (family, mut data) = (self.family(SNAPSHOT)?, Vec::new());
         for part in 0..n_parts {
             let key = part_key(number, part);
-            let bytes = self.failed(self.db.get_cf(family, key))?;
-            let bytes = bytes.ok_or_else(|| self.damaged("a part of the snapshot is missing"))?;
+            let bytes = self.translated(self.db.get_cf(family, key))?;
+            let bytes = bytes.ok_or_else(|| self.corrupt("a part of the snapshot is missing"))?;
             data.extend(self.checked(&key, bytes)?);
         }
         Ok(Some(MetaSnapshot { header, data }))
@@ -332,7 +335,7 @@ impl MetaStore for RocksMeta {
 impl RocksMeta {
     fn log_entry(&self, (key, value): (Box<[u8]>, Box<[u8]>)) -> Result<(u64, Vec<u8>), MetaError> {
         let index = <[u8; 8]>::try_from(&*key).map(u64::from_be_bytes);
-        let index = index.map_err(|_| damaged_at(&self.path, &key))?;
+        let index = index.map_err(|_| checksum_error(&self.path, &key))?;
         Ok((index, self.checked(&key, value.into_vec())?))
     }
 }
@@ -343,7 +346,7 @@ impl Drop for RocksMeta {
         let reached = Gcn(self.db.latest_sequence_number());
         if self.db.flush_wal(true).is_ok() {
             // The marker may lag; that is what it is for.
-            let _ = mark.marker.settle(reached);
+            let _ = mark.marker.sync(reached);
         }
     }
 }
@@ -373,12 +376,12 @@ fn checksum(key: &[u8], value: &[u8]) -> u32 {
 }
 
 /// Whether a value is behind its checksum.
-fn is_whole(key: &[u8], value: &[u8]) -> bool {
+fn checksum_matches(key: &[u8], value: &[u8]) -> bool {
     let split = value.split_first_chunk();
     split.is_some_and(|(sum, bytes)| u32::from_le_bytes(*sum) == checksum(key, bytes))
 }
 
-fn damaged_at(path: &Path, key: &[u8]) -> MetaError {
+fn checksum_error(path: &Path, key: &[u8]) -> MetaError {
     let what = format!("the checksum of {} is wrong", key.escape_ascii());
     MetaError::Damaged { path: path.to_owned(), what }
 }
@@ -425,7 +428,7 @@ fn io(path: &Path, error: &std::io::Error) -> MetaError {
     MetaError::Io { path: path.to_owned(), reason: error.to_string() }
 }
 
-fn of_store(path: &Path, error: &StoreError) -> MetaError {
+fn from_store_error(path: &Path, error: &StoreError) -> MetaError {
     let (path, reason) = (path.to_owned(), error.to_string());
     match error {
         StoreError::DiskFull { .. } => MetaError::Full { path, reason },

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use super::*;
 
 /// A directory that goes with the test.
-struct Scratch(PathBuf);
+struct TempDir(PathBuf);
 
-impl Scratch {
+impl TempDir {
     fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -26,7 +26,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -34,8 +34,8 @@ impl Drop for Scratch {
 
 fn on_both(check: impl Fn(&dyn MetaStore)) {
     check(&MemoryMeta::default());
-    let scratch = Scratch::new();
-    check(&scratch.open());
+    let temp = TempDir::new();
+    check(&temp.open());
 }
 
 fn log_of(store: &dyn MetaStore) -> Vec<(u64, Vec<u8>)> {
@@ -51,7 +51,7 @@ fn snapshot(header: &[u8], bytes: usize) -> MetaSnapshot {
 }
 
 #[test]
-fn a_log_is_appended_cut_and_purged() {
+fn log_supports_append_truncate_and_purge() {
     on_both(|store| {
         assert_eq!(store.last().unwrap(), None);
         store.append(1, &[b"a", b"", b"c"]).unwrap();
@@ -71,7 +71,7 @@ fn a_log_is_appended_cut_and_purged() {
 }
 
 #[test]
-fn values_replace_one_another() {
+fn put_replaces_previous_value() {
     on_both(|store| {
         assert_eq!(store.get(MetaKey::Vote).unwrap(), None);
         store.put(MetaKey::Vote, b"one").unwrap();
@@ -82,7 +82,7 @@ fn values_replace_one_another() {
 }
 
 #[test]
-fn the_newest_snapshot_counts_whatever_its_size() {
+fn newest_snapshot_of_any_size_is_returned() {
     on_both(|store| {
         assert_eq!(store.snapshot().unwrap(), None);
         for bytes in [3 << 20, 0, 1, 700_000] {
@@ -94,9 +94,9 @@ fn the_newest_snapshot_counts_whatever_its_size() {
 }
 
 #[test]
-fn everything_is_there_when_it_is_opened_again() {
-    let scratch = Scratch::new();
-    let store = scratch.open();
+fn state_survives_reopening() {
+    let temp = TempDir::new();
+    let store = temp.open();
     assert_eq!(store.starts(), 1);
     store.append(0, &[b"gone", b"a", b"b", b"cut"]).unwrap();
     store.truncate(3).unwrap();
@@ -105,10 +105,10 @@ fn everything_is_there_when_it_is_opened_again() {
     store.put(MetaKey::Vote, b"vote").unwrap();
     store.put_snapshot(&snapshot(b"old", 10)).unwrap();
     store.put_snapshot(&snapshot(b"new", 600_000)).unwrap();
-    assert_eq!(RocksMeta::check(&as_killed(&scratch).0), Ok(()));
+    assert_eq!(RocksMeta::check(&copy_as_if_killed(&temp).0), Ok(()));
     drop(store);
-    assert_eq!(RocksMeta::check(&scratch.0), Ok(()));
-    let store = scratch.open();
+    assert_eq!(RocksMeta::check(&temp.0), Ok(()));
+    let store = temp.open();
     assert_eq!(store.starts(), 2);
     assert_eq!(log_of(&store), entries(&[(1, b"a"), (2, b"b"), (3, b"c")]));
     assert_eq!(store.get(MetaKey::Vote).unwrap().as_deref(), Some(&b"vote"[..]));
@@ -117,8 +117,8 @@ fn everything_is_there_when_it_is_opened_again() {
 }
 
 /// Copies the files of a store that is open: what a process that is killed leaves behind.
-fn as_killed(of: &Scratch) -> Scratch {
-    let copy = Scratch::new();
+fn copy_as_if_killed(of: &TempDir) -> TempDir {
+    let copy = TempDir::new();
     for entry in std::fs::read_dir(&of.0).unwrap() {
         let entry = entry.unwrap();
         if entry.file_name() != "LOCK" {
@@ -128,23 +128,23 @@ fn as_killed(of: &Scratch) -> Scratch {
     copy
 }
 
-fn newest_wal(of: &Scratch) -> PathBuf {
+fn newest_wal(of: &TempDir) -> PathBuf {
     let files = std::fs::read_dir(&of.0).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|e| e == "log")).max().unwrap()
 }
 
 #[test]
-fn a_record_that_a_crash_cut_off_is_as_if_it_never_was() {
-    let scratch = Scratch::new();
-    let store = scratch.open();
+fn truncated_unsynced_write_is_discarded() {
+    let temp = TempDir::new();
+    let store = temp.open();
     store.append(0, &[b"answered"]).unwrap();
-    let before = std::fs::metadata(newest_wal(&scratch)).unwrap().len();
+    let before = std::fs::metadata(newest_wal(&temp)).unwrap().len();
     // Is not synced before the next append.
     store.purge(0, &[7; 1000]).unwrap();
-    let after = std::fs::metadata(newest_wal(&scratch)).unwrap().len();
+    let after = std::fs::metadata(newest_wal(&temp)).unwrap().len();
     assert!(after > before + 1000);
     for left in [before, before + 1, before + 7, before + 500, after - 1] {
-        let copy = as_killed(&scratch);
+        let copy = copy_as_if_killed(&temp);
         let wal = std::fs::OpenOptions::new().write(true).open(newest_wal(&copy)).unwrap();
         wal.set_len(left).unwrap();
         assert_eq!(log_of(&copy.open()), entries(&[(0, b"answered")]), "{left} bytes");
@@ -152,12 +152,12 @@ fn a_record_that_a_crash_cut_off_is_as_if_it_never_was() {
 }
 
 #[test]
-fn damage_is_told_and_not_passed_on() {
-    let scratch = Scratch::new();
-    let store = scratch.open();
+fn corrupt_synced_entry_prevents_opening() {
+    let temp = TempDir::new();
+    let store = temp.open();
     store.append(0, &[b"one"]).unwrap();
     store.append(1, &[b"two"]).unwrap();
-    let copy = as_killed(&scratch);
+    let copy = copy_as_if_killed(&temp);
     let mut bytes = std::fs::read(newest_wal(&copy)).unwrap();
     let at = bytes.windows(3).position(|window| window == b"two").unwrap();
     bytes[at] ^= 1;
@@ -169,14 +169,14 @@ fn damage_is_told_and_not_passed_on() {
         assert_eq!(error, MetaError::Short { path: copy.0.clone() });
     }
     // Whoever has no backup can go on with what is left.
-    let damaged = RocksMeta::repair(&copy.0).unwrap();
+    let corrupt = RocksMeta::repair(&copy.0).unwrap();
     assert_eq!(log_of(&copy.open()), entries(&[(0, b"one")]));
-    assert!(RocksMeta::open(&damaged).is_err(), "it is as it was");
-    std::fs::remove_dir_all(damaged).unwrap();
+    assert!(RocksMeta::open(&corrupt).is_err(), "it is as it was");
+    std::fs::remove_dir_all(corrupt).unwrap();
 }
 
 /// Changes the first byte of `content`, which has to be in a table.
-fn damage_table(of: &Path, content: &[u8]) {
+fn corrupt_table(of: &Path, content: &[u8]) {
     for entry in std::fs::read_dir(of).unwrap() {
         let path = entry.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
@@ -190,9 +190,9 @@ fn damage_table(of: &Path, content: &[u8]) {
 }
 
 #[test]
-fn a_repair_keeps_what_makes_sense_without_the_rest() {
-    let scratch = Scratch::new();
-    let path = scratch.0.join("meta");
+fn repair_keeps_consistent_remainder() {
+    let temp = TempDir::new();
+    let path = temp.0.join("meta");
     let kept = snapshot(b"header", 600_000);
     let store = RocksMeta::open(&path).unwrap();
     store.put_snapshot(&kept).unwrap();
@@ -202,8 +202,8 @@ fn a_repair_keeps_what_makes_sense_without_the_rest() {
     drop(store);
     // A start writes to tables what it reads.
     drop(RocksMeta::open(&path).unwrap());
-    damage_table(&path, b"the eighth");
-    assert!(RocksMeta::check(&path).unwrap_err().is_damage());
+    corrupt_table(&path, b"the eighth");
+    assert!(RocksMeta::check(&path).unwrap_err().is_corruption());
     RocksMeta::repair(&path).unwrap();
     assert_eq!(RocksMeta::check(&path), Ok(()));
     let store = RocksMeta::open(&path).unwrap();
@@ -211,42 +211,42 @@ fn a_repair_keeps_what_makes_sense_without_the_rest() {
     assert_eq!(store.get(MetaKey::Vote).unwrap().as_deref(), Some(&b"vote"[..]));
     assert_eq!(log_of(&store), [], "both are in one block");
     drop(store);
-    damage_table(&path, b"header");
-    assert!(RocksMeta::repair(&path).unwrap_err().is_damage(), "nothing is left to go on with");
+    corrupt_table(&path, b"header");
+    assert!(RocksMeta::repair(&path).unwrap_err().is_corruption(), "nothing is left to go on with");
     assert!(path.exists());
 }
 
 #[test]
-fn an_end_that_was_never_synced_may_be_anything() {
-    let scratch = Scratch::new();
-    let store = scratch.open();
+fn corrupt_unsynced_tail_is_ignored() {
+    let temp = TempDir::new();
+    let store = temp.open();
     store.append(0, &[b"answered"]).unwrap();
-    let before = std::fs::metadata(newest_wal(&scratch)).unwrap().len() as usize;
+    let before = std::fs::metadata(newest_wal(&temp)).unwrap().len() as usize;
     store.purge(0, &[7; 9000]).unwrap();
     // The pages of the last write reached the disk in another order, but for the first.
-    for damage in [before + 10, before + 4096, before + 8000] {
-        let copy = as_killed(&scratch);
+    for offset in [before + 10, before + 4096, before + 8000] {
+        let copy = copy_as_if_killed(&temp);
         let mut bytes = std::fs::read(newest_wal(&copy)).unwrap();
-        bytes[damage..].iter_mut().take(700).for_each(|byte| *byte = 0);
+        bytes[offset..].iter_mut().take(700).for_each(|byte| *byte = 0);
         std::fs::write(newest_wal(&copy), bytes).unwrap();
-        assert_eq!(log_of(&copy.open()), entries(&[(0, b"answered")]), "from {damage}");
+        assert_eq!(log_of(&copy.open()), entries(&[(0, b"answered")]), "from {offset}");
     }
 }
 
 #[test]
-fn another_format_is_refused_by_number() {
-    let scratch = Scratch::new();
-    let store = scratch.open();
+fn unknown_format_is_rejected() {
+    let temp = TempDir::new();
+    let store = temp.open();
     store.set_format(99);
     drop(store);
-    let error = RocksMeta::open(&scratch.0).unwrap_err();
-    assert_eq!(error, MetaError::Format { path: scratch.0.clone(), found: 99, known: 1 });
+    let error = RocksMeta::open(&temp.0).unwrap_err();
+    assert_eq!(error, MetaError::Format { path: temp.0.clone(), found: 99, known: 1 });
 }
 
 #[test]
-fn a_copy_of_a_running_store_opens_with_what_was_there_when_it_was_made() {
-    let (scratch, copies) = (Scratch::new(), Scratch::new());
-    let store = scratch.open();
+fn online_backup_holds_state_at_backup_time() {
+    let (temp, copies) = (TempDir::new(), TempDir::new());
+    let store = temp.open();
     store.append(0, &[b"a", b"b"]).unwrap();
     store.put_snapshot(&snapshot(b"header", 600_000)).unwrap();
     let target = copies.0.join("copy");

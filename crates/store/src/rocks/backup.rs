@@ -8,15 +8,15 @@ use rocksdb::WriteOptions;
 use rocksdb::checkpoint::Checkpoint;
 
 use super::columns::Column;
-use super::db::{Db, Missing, store_error};
-use super::draft::Draft;
+use super::db::{Db, IfMissing, store_error};
 use super::marker::Marker;
 use super::open::open_error;
-use super::{CheckReport, RocksOptions, RocksStore, folder, inspect, mark};
+use super::staging::StagingDir;
+use super::{CheckReport, RocksOptions, RocksStore, directory, inspect, mark};
 use crate::segments::{Kind, is_segment, number_of};
 use crate::{Gcn, MessageStore, StoreError, StoreId};
 
-const DOING: &str = "making a backup";
+const OPERATION: &str = "making a backup";
 
 /// A backup that was made.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -28,32 +28,33 @@ pub struct BackupReport {
 }
 
 pub(super) fn backup(store: &RocksStore, target: &Path) -> Result<BackupReport, StoreError> {
-    let draft = Draft::of(target)?;
+    let staging = StagingDir::create(target)?;
     store.sync()?;
     let (_pins, last) = pin(store)?;
-    let said = store.durable();
+    let marked_gcn = store.durable();
     // Memory tables are flushed: with a limit for the log this version of RocksDB would copy the
     // log only.
     Checkpoint::new(&store.db.db)
-        .and_then(|checkpoint| checkpoint.create_checkpoint(folder::database(draft.path())))
-        .map_err(|error| store_error(DOING, &error))?;
-    copy_segments(&store.database(), &folder::database(draft.path()), last)?;
-    folder::set_identity(draft.path(), store.id)?;
-    Marker::open(draft.path(), said)?;
-    draft.finish()?;
-    let bytes = size_of(&folder::database(target)).map_err(|e| StoreError::of_io(DOING, &e))?;
-    Ok(BackupReport { at_least: said, bytes })
+        .and_then(|checkpoint| checkpoint.create_checkpoint(directory::database(staging.path())))
+        .map_err(|error| store_error(OPERATION, &error))?;
+    copy_segments(&store.database(), &directory::database(staging.path()), last)?;
+    directory::set_identity(staging.path(), store.id)?;
+    Marker::open(staging.path(), marked_gcn)?;
+    staging.finish()?;
+    let bytes =
+        size_of(&directory::database(target)).map_err(|e| StoreError::from_io(OPERATION, &e))?;
+    Ok(BackupReport { at_least: marked_gcn, bytes })
 }
 
 /// Keeps all segments as they are, as long as what is returned lives, and for as long as they have a second name. Nothing more
 /// is written to those there are; of the commit log these are the ones up to the number that is returned.
 fn pin(store: &RocksStore) -> Result<([Arc<()>; 2], u64), StoreError> {
-    let failed = |error: std::io::Error| StoreError::of_io(DOING, &error);
+    let failed = |error: std::io::Error| StoreError::from_io(OPERATION, &error);
     let (log, (last, _)) = {
         let mut writer = store.writer.lock();
         store.sync_newest().map_err(|error| store.stop(error))?;
         writer.log.segments.end_last().map_err(failed)?;
-        (writer.log.segments.pin(), writer.log.segments.last_and_size())
+        (writer.log.segments.pin(), writer.log.segments.last_number_and_size())
     };
     let mut data = store.data.lock();
     data.end_last().map_err(failed)?;
@@ -80,8 +81,8 @@ fn copy_segments(from: &Path, to: &Path, last: u64) -> Result<(), StoreError> {
         }
         Ok(())
     };
-    copied().map_err(|e| StoreError::of_io("copying segments", &e))?;
-    folder::sync_folder(to)
+    copied().map_err(|e| StoreError::from_io("copying segments", &e))?;
+    directory::sync_directory(to)
 }
 
 /// Makes the store `target`, which must not exist, from a backup, with an identity of its own, and checks
@@ -91,39 +92,39 @@ fn copy_segments(from: &Path, to: &Path, last: u64) -> Result<(), StoreError> {
 /// `Misuse` when `target` exists; `Locked`, `OtherFormat` and `Damaged` for the backup; the disk's.
 /// Then nothing is left at `target`.
 pub fn restore(backup: &Path, target: &Path, id: StoreId) -> Result<CheckReport, StoreError> {
-    let draft = Draft::of(target)?;
+    let staging = StagingDir::create(target)?;
     if !backup.exists() {
         return Err(StoreError::Misuse("there is no such backup"));
     }
-    let _lock = folder::lock_to_read(backup)?;
-    if folder::identity(backup)?.is_none() {
+    let _lock = directory::lock_to_read(backup)?;
+    if directory::identity(backup)?.is_none() {
         return Err(StoreError::Misuse("there is no backup of a store in this folder"));
     }
-    let said = Marker::read(backup)?;
-    folder::copy(&folder::database(backup), &folder::database(draft.path()))?;
-    folder::set_identity(draft.path(), id)?;
-    rename_store(draft.path(), id)?;
-    Marker::open(draft.path(), said.unwrap_or_default())?;
-    draft.finish()?;
+    let marked_gcn = Marker::read(backup)?;
+    directory::copy(&directory::database(backup), &directory::database(staging.path()))?;
+    directory::set_identity(staging.path(), id)?;
+    rename_store(staging.path(), id)?;
+    Marker::open(staging.path(), marked_gcn.unwrap_or_default())?;
+    staging.finish()?;
     inspect::check(target)
 }
 
 /// Gives the database in `folder` another identity.
-fn rename_store(folder: &Path, id: StoreId) -> Result<(), StoreError> {
+fn rename_store(directory: &Path, id: StoreId) -> Result<(), StoreError> {
     let options = RocksOptions::new(id);
-    let database = folder::database(folder);
-    let db = Db::open(&database, &options, Missing::Refuse)
-        .map_err(|error| open_error(folder, &error))?;
-    let mut durably = WriteOptions::default();
-    durably.set_sync(true);
+    let database = directory::database(directory);
+    let db = Db::open(&database, &options, IfMissing::Fail)
+        .map_err(|error| open_error(directory, &error))?;
+    let mut sync_write = WriteOptions::default();
+    sync_write.set_sync(true);
     let column = db.handle(Column::Default);
-    let put = db.db.put_cf_opt(column, mark::ID, id.0.to_be_bytes(), &durably);
+    let put = db.db.put_cf_opt(column, mark::ID, id.0.to_be_bytes(), &sync_write);
     put.map_err(|error| store_error("restoring a backup", &error))
 }
 
-fn size_of(folder: &Path) -> std::io::Result<u64> {
+fn size_of(directory: &Path) -> std::io::Result<u64> {
     let mut bytes = 0;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         bytes += entry?.metadata()?.len();
     }
     Ok(bytes)

@@ -10,88 +10,91 @@ use rocksdb::WriteBatch;
 
 use super::columns::Column;
 use super::db::{Db, store_error};
-use super::{RocksStore, one, whole_store};
+use super::{RocksStore, into_store_error, required_value};
 use crate::batch::check::NOT_IN_RECORD;
-use crate::frame::{self, DataName, PartName};
+use crate::frame::{self, ChunkAddress, PartAddress};
 use crate::keys::{self, CHUNK_KEY};
-use crate::segments::{Kind, Part, Spot};
+use crate::segments::{Kind, Part, Span};
 use crate::{
-    ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, Place, ReadError, RecordPart,
-    StoreError,
+    ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, ReadError, RecordPart,
+    StoreError, StoredItem,
 };
 
 /// Where the data of a chunk is.
 #[derive(Clone, Debug)]
-pub(super) enum Home {
+pub(super) enum ChunkLocation {
     Database,
-    Segment(Spot),
+    Segment(Span),
     Record(Part),
 }
 
-impl Home {
-    pub(super) fn name(&self) -> DataName {
+impl ChunkLocation {
+    pub(super) fn address(&self) -> ChunkAddress {
         match self {
-            Self::Database => DataName::Database,
-            Self::Segment(spot) => DataName::Segment(spot.name()),
-            Self::Record(part) => DataName::Record(part.name()),
+            Self::Database => ChunkAddress::Database,
+            Self::Segment(span) => ChunkAddress::Segment(span.address()),
+            Self::Record(part) => ChunkAddress::Record(part.address()),
         }
     }
 
     /// The place in a segment of that kind, if it is in one.
-    pub(super) fn spot_in(&self, kind: Kind) -> Option<&Spot> {
+    pub(super) fn span_in(&self, kind: Kind) -> Option<&Span> {
         match (self, kind) {
-            (Self::Segment(spot), Kind::Chunks) => Some(spot),
-            (Self::Record(part), Kind::Commits) => Some(part.spot()),
+            (Self::Segment(span), Kind::Chunks) => Some(span),
+            (Self::Record(part), Kind::Commits) => Some(part.span()),
             _ => None,
         }
     }
 }
 
 /// Finds a place for the data of each chunk, and takes it out of `chunks` where that is not the database.
-pub(super) fn place(store: &RocksStore, chunks: &mut [ChunkPut]) -> Result<Vec<Home>, StoreError> {
-    let mut homes = vec![Home::Database; chunks.len()];
-    leave_in_records(store, chunks, &mut homes)?;
-    write_large(store, chunks, &mut homes)?;
-    Ok(homes)
+pub(super) fn locate(
+    store: &RocksStore,
+    chunks: &mut [ChunkPut],
+) -> Result<Vec<ChunkLocation>, StoreError> {
+    let mut locations = vec![ChunkLocation::Database; chunks.len()];
+    reference_in_records(store, chunks, &mut locations)?;
+    write_large(store, chunks, &mut locations)?;
+    Ok(locations)
 }
 
 /// Data that a record has stays in the commit log if most of the record does, since it keeps the whole file. The rest is
 /// copied out of it.
-fn leave_in_records(
+fn reference_in_records(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
-    homes: &mut [Home],
+    locations: &mut [ChunkLocation],
 ) -> Result<(), StoreError> {
     let mut by_record: BTreeMap<Gcn, Vec<_>> = BTreeMap::new();
-    for (chunk, home) in chunks.iter_mut().zip(homes) {
+    for (chunk, location) in chunks.iter_mut().zip(locations) {
         if let Some(gcn) = chunk.data.record() {
-            by_record.entry(gcn).or_default().push((&mut chunk.data, home));
+            by_record.entry(gcn).or_default().push((&mut chunk.data, location));
         }
     }
     for (gcn, chunks) in by_record {
         let needed: usize = chunks.iter().map(|(data, _)| data.len()).sum();
         let logged = store.writer.lock().log.get(gcn).cloned();
-        let stays = logged.filter(|record| needed as u64 >= record.spot.bytes() / 2);
+        let stays = logged.filter(|record| needed as u64 >= record.span.bytes() / 2);
         // Read only if one of them needs it.
         let mut record = None;
-        for (data, home) in chunks {
+        for (data, location) in chunks {
             if let (Some(logged), ChunkData::InRecord(part)) = (&stays, &*data)
                 && let Some(part) = logged.part(*part)
             {
-                *home = Home::Record(part);
+                *location = ChunkLocation::Record(part);
                 continue;
             }
             let record = match &mut record {
                 Some(record) => record,
                 None => {
-                    let read = store.read_record(gcn).map_err(whole_store)?;
+                    let read = store.read_record(gcn).map_err(into_store_error)?;
                     record.insert(read.ok_or(NOT_IN_RECORD)?)
                 }
             };
             match &stays {
                 Some(logged) => {
-                    let part = place_of(data, &logged.spot, record).ok_or(NOT_IN_RECORD)?;
-                    *home = Home::Record(part);
+                    let part = part_for(data, &logged.span, record).ok_or(NOT_IN_RECORD)?;
+                    *location = ChunkLocation::Record(part);
                 }
                 None => *data = data.copy_from(record).ok_or(NOT_IN_RECORD)?.into(),
             }
@@ -101,8 +104,8 @@ fn leave_in_records(
 }
 
 /// Where the data of a chunk is in the record at `spot`.
-fn place_of(data: &ChunkData, spot: &Spot, record: &[u8]) -> Option<Part> {
-    let part = |part: &RecordPart| Some(spot.part(part.at, part.of(record)?));
+fn part_for(data: &ChunkData, span: &Span, record: &[u8]) -> Option<Part> {
+    let part = |part: &RecordPart| Some(span.part(part.at, part.of(record)?));
     match data {
         ChunkData::Bytes(_) => None,
         ChunkData::InRecord(whole) => part(whole),
@@ -115,10 +118,10 @@ fn place_of(data: &ChunkData, spot: &Spot, record: &[u8]) -> Option<Part> {
 fn write_large(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
-    homes: &mut [Home],
+    locations: &mut [ChunkLocation],
 ) -> Result<(), StoreError> {
-    let large = chunks.iter_mut().zip(homes).filter(|(chunk, home)| {
-        matches!(home, Home::Database) && chunk.data.len() >= store.large_chunk_bytes
+    let large = chunks.iter_mut().zip(locations).filter(|(chunk, location)| {
+        matches!(location, ChunkLocation::Database) && chunk.data.len() >= store.large_chunk_bytes
     });
     let mut large = large.peekable();
     if large.peek().is_none() {
@@ -128,21 +131,25 @@ fn write_large(
     let gcn = store.newest.lock().gcn.next();
     let mut segments = store.data.lock();
     let write = || -> std::io::Result<()> {
-        for (chunk, home) in large {
-            if segments.takes(chunk.data.len() + frame::NAME) {
+        for (chunk, location) in large {
+            if segments.fits(chunk.data.len() + frame::TRAILER) {
                 let mut data = chunk.data.take_bytes();
-                frame::name_chunk(&keys::chunk(&chunk.key(gcn)), &chunk.index, &mut data);
-                *home = Home::Segment(segments.append(gcn, &mut data)?);
+                frame::append_chunk_trailer(&keys::chunk(&chunk.key(gcn)), &chunk.index, &mut data);
+                *location = ChunkLocation::Segment(segments.append(gcn, &mut data)?);
             }
         }
         segments.sync()
     };
-    write().map_err(|error| StoreError::of_io("writing chunks", &error))
+    write().map_err(|error| StoreError::from_io("writing chunks", &error))
 }
 
 /// What the database has of a chunk in place of its data, if a record has that: the index entry once more. So a repair finds
 /// it without the index.
-pub(super) fn seal_pointer(name: &[u8; CHUNK_KEY], index: &ChunkIndex, data: DataName) -> Vec<u8> {
+pub(super) fn seal_pointer(
+    name: &[u8; CHUNK_KEY],
+    index: &ChunkIndex,
+    data: ChunkAddress,
+) -> Vec<u8> {
     frame::seal_index(&pointer_key(name), index, data)
 }
 
@@ -152,9 +159,9 @@ pub(super) fn follow_pointer(
     key: &ChunkKey,
     value: &[u8],
 ) -> Result<(Bytes, ChunkIndex), ReadError> {
-    let place = Place::Chunk(*key);
-    match frame::open_index(place, &pointer_key(&keys::chunk(key)), value)? {
-        (index, DataName::Record(part)) => Ok((part_of_record(place, database, part)?, index)),
+    let place = StoredItem::Chunk(*key);
+    match frame::verify_index(place, &pointer_key(&keys::chunk(key)), value)? {
+        (index, ChunkAddress::Record(part)) => Ok((part_of_record(place, database, part)?, index)),
         _ => Err(ReadError::Damaged { place, detail: "it names no record".into() }),
     }
 }
@@ -164,9 +171,13 @@ fn pointer_key(name: &[u8; CHUNK_KEY]) -> Vec<u8> {
     [name.as_slice(), b"in a record"].concat()
 }
 
-fn part_of_record(place: Place, database: &Path, part: PartName) -> Result<Bytes, ReadError> {
-    let read = Part::named(database, part).read();
-    let read = read.map_err(|error| StoreError::of_io("reading a chunk", &error))?;
+fn part_of_record(
+    place: StoredItem,
+    database: &Path,
+    part: PartAddress,
+) -> Result<Bytes, ReadError> {
+    let read = Part::from_address(database, part).read();
+    let read = read.map_err(|error| StoreError::from_io("reading a chunk", &error))?;
     read.map_err(|detail| ReadError::Damaged { place, detail })
 }
 
@@ -176,22 +187,22 @@ pub(super) fn read(
     database: &Path,
     key: &ChunkKey,
 ) -> Result<(Bytes, ChunkIndex), ReadError> {
-    let (place, name) = (Place::Chunk(*key), keys::chunk(key));
-    let value = one(place, Column::ChunkIndex, db.get(Column::ChunkIndex, &name))?;
-    let (index, data) = frame::open_index(place, &name, &value)?;
-    let spot = match data {
-        DataName::Database => {
-            let value = one(place, Column::Chunk, db.get(Column::Chunk, &name))?;
-            let (len, index) = frame::open_chunk(place, &name, &value)?;
+    let (place, name) = (StoredItem::Chunk(*key), keys::chunk(key));
+    let value = required_value(place, Column::ChunkIndex, db.get(Column::ChunkIndex, &name))?;
+    let (index, data) = frame::verify_index(place, &name, &value)?;
+    let span = match data {
+        ChunkAddress::Database => {
+            let value = required_value(place, Column::Chunk, db.get(Column::Chunk, &name))?;
+            let (len, index) = frame::verify_chunk(place, &name, &value)?;
             return Ok((Bytes::copy_from_slice(&value[..len]), index));
         }
-        DataName::Record(part) => return Ok((part_of_record(place, database, part)?, index)),
-        DataName::Segment(spot) => spot,
+        ChunkAddress::Record(part) => return Ok((part_of_record(place, database, part)?, index)),
+        ChunkAddress::Segment(span) => span,
     };
-    let content = Spot::named(database, Kind::Chunks, spot).read();
-    let content = content.map_err(|error| StoreError::of_io("reading a chunk", &error))?;
+    let content = Span::from_address(database, Kind::Chunks, span).read();
+    let content = content.map_err(|error| StoreError::from_io("reading a chunk", &error))?;
     let (_, content) = content.map_err(|detail| ReadError::Damaged { place, detail })?;
-    match frame::named_chunk(&content) {
+    match frame::parse_chunk_trailer(&content) {
         // All but the group commit.
         Some((found, index, len)) if found[..17] == name[..17] => Ok((content.slice(..len), index)),
         _ => Err(ReadError::Damaged { place, detail: "another one is in its place".into() }),
@@ -209,27 +220,27 @@ pub(super) fn rewrite(store: &RocksStore, key: &ChunkKey) -> Result<Option<u64>,
         read => read?,
     };
     let mut content = data.to_vec();
-    frame::name_chunk(&name, &index, &mut content);
+    frame::append_chunk_trailer(&name, &index, &mut content);
     let (doing, bytes) = ("collecting chunks", content.len() as u64);
-    let mut write = || -> std::io::Result<Spot> {
+    let mut write = || -> std::io::Result<Span> {
         let mut segments = store.data.lock();
-        let spot = segments.append(key.gcn, &mut content)?;
+        let span = segments.append(key.gcn, &mut content)?;
         segments.sync()?;
-        Ok(spot)
+        Ok(span)
     };
-    let spot = write().map_err(|e| store.stop(StoreError::of_io(doing, &e)))?;
+    let span = write().map_err(|e| store.stop(StoreError::from_io(doing, &e)))?;
     let mut writer = store.writer.lock();
-    store.go_on()?;
-    let Some(before) = writer.chunks.home(key) else { return Ok(None) };
+    store.ensure_running()?;
+    let Some(before) = writer.chunks.location(key) else { return Ok(None) };
     let mut ops = WriteBatch::default();
-    if matches!(before, Home::Record(_)) {
+    if matches!(before, ChunkLocation::Record(_)) {
         ops.delete_cf(store.db.handle(Column::Chunk), name);
     }
-    let entry = frame::seal_index(&name, &index, DataName::Segment(spot.name()));
+    let entry = frame::seal_index(&name, &index, ChunkAddress::Segment(span.address()));
     ops.put_cf(store.db.handle(Column::ChunkIndex), name, entry);
     // The spot before is free from now on.
     let written = store.db.db.write(ops).and_then(|()| store.db.db.flush_wal(true));
     written.map_err(|error| store.stop(store_error(doing, &error)))?;
-    writer.chunks.add(key, Home::Segment(spot));
+    writer.chunks.add(key, ChunkLocation::Segment(span));
     Ok(Some(bytes))
 }

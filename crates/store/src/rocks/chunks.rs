@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::chunk_data::Home;
+use super::chunk_data::ChunkLocation;
 use crate::keys::{self, CHUNK_KEY};
-use crate::segments::{Kind, Spot};
+use crate::segments::{Kind, Span};
 use crate::{ChunkKey, Gcn, Slot};
 
 type Name = [u8; CHUNK_KEY];
@@ -15,20 +15,20 @@ type Level = (Slot, u8);
 /// About sixty bytes per chunk: 10 MB for 40 GB in chunks of 256 KiB.
 #[derive(Debug, Default)]
 pub(super) struct Chunks {
-    levels: BTreeMap<Level, BTreeMap<(u64, Gcn), Home>>,
+    levels: BTreeMap<Level, BTreeMap<(u64, Gcn), ChunkLocation>>,
     count: u64,
     /// How many have a value in the database: their data, or what says where that is.
     in_database: u64,
     /// Places that nothing here refers to any more, and perhaps what is on disk.
-    gone: Vec<Home>,
+    gone: Vec<ChunkLocation>,
 }
 
 impl Chunks {
     /// Adds a chunk, or says that its data is elsewhere now.
-    pub(super) fn add(&mut self, key: &ChunkKey, home: Home) {
-        self.count_in(&home);
+    pub(super) fn add(&mut self, key: &ChunkKey, location: ChunkLocation) {
+        self.count_in(&location);
         let level = self.levels.entry(level(key)).or_default();
-        if let Some(before) = level.insert((key.first_seq, key.gcn), home) {
+        if let Some(before) = level.insert((key.first_seq, key.gcn), location) {
             self.count_out(before);
         }
     }
@@ -39,42 +39,42 @@ impl Chunks {
         if chunks.is_empty() {
             self.levels.remove(&level(key));
         }
-        gone.into_iter().for_each(|home| self.count_out(home));
+        gone.into_iter().for_each(|location| self.count_out(location));
     }
 
     pub(super) fn remove_slot(&mut self, slot: Slot) {
         let levels: Vec<Level> = self.of(slot).map(|(level, _)| *level).collect();
         for level in levels {
             let gone = self.levels.remove(&level).unwrap_or_default();
-            gone.into_values().for_each(|home| self.count_out(home));
+            gone.into_values().for_each(|location| self.count_out(location));
         }
     }
 
-    fn count_in(&mut self, home: &Home) {
+    fn count_in(&mut self, location: &ChunkLocation) {
         self.count += 1;
-        self.in_database += u64::from(has_value(home));
+        self.in_database += u64::from(has_value(location));
     }
 
-    fn count_out(&mut self, home: Home) {
+    fn count_out(&mut self, location: ChunkLocation) {
         self.count -= 1;
-        self.in_database -= u64::from(has_value(&home));
-        if !matches!(home, Home::Database) {
-            self.gone.push(home);
+        self.in_database -= u64::from(has_value(&location));
+        if !matches!(location, ChunkLocation::Database) {
+            self.gone.push(location);
         }
     }
 
     /// Lets the files be used again that had chunks which are gone: that they are is on disk.
-    pub(super) fn let_go(&mut self) {
+    pub(super) fn release_dropped(&mut self) {
         self.gone.clear();
     }
 
     /// Where the data of a chunk is; none if there is no such chunk.
-    pub(super) fn home(&self, key: &ChunkKey) -> Option<&Home> {
+    pub(super) fn location(&self, key: &ChunkKey) -> Option<&ChunkLocation> {
         self.levels.get(&level(key))?.get(&(key.first_seq, key.gcn))
     }
 
     pub(super) fn contains(&self, key: &ChunkKey) -> bool {
-        self.home(key).is_some()
+        self.location(key).is_some()
     }
 
     pub(super) fn count(&self) -> u64 {
@@ -95,8 +95,8 @@ impl Chunks {
         from: u64,
     ) -> Vec<ChunkKey> {
         let mut needed: HashMap<u64, u64> = HashMap::new();
-        for (_, spot) in self.in_segments(kind).filter(|(_, spot)| spot.number() < last) {
-            *needed.entry(spot.number()).or_default() += spot.bytes();
+        for (_, span) in self.in_segments(kind).filter(|(_, span)| span.number() < last) {
+            *needed.entry(span.number()).or_default() += span.bytes();
         }
         let all = needed.len() as u64 * segment_bytes;
         // What many chunks have together is counted for each: one file can need more than it has.
@@ -105,14 +105,15 @@ impl Chunks {
             return Vec::new();
         }
         let sparse = |needed: &u64| *needed < segment_bytes / 2;
-        let is_sparse = |spot: &Spot| needed.get(&spot.number()).is_some_and(sparse);
-        self.in_segments(kind).filter(|(_, spot)| is_sparse(spot)).map(|(key, _)| key).collect()
+        let is_sparse = |span: &Span| needed.get(&span.number()).is_some_and(sparse);
+        self.in_segments(kind).filter(|(_, span)| is_sparse(span)).map(|(key, _)| key).collect()
     }
 
-    fn in_segments(&self, kind: Kind) -> impl Iterator<Item = (ChunkKey, &Spot)> {
+    fn in_segments(&self, kind: Kind) -> impl Iterator<Item = (ChunkKey, &Span)> {
         self.levels.iter().flat_map(move |(level, chunks)| {
-            let spots = chunks.iter().filter_map(move |(at, home)| Some((at, home.spot_in(kind)?)));
-            spots.map(|((first_seq, gcn), spot)| (key(*level, *first_seq, *gcn), spot))
+            let spans =
+                chunks.iter().filter_map(move |(at, location)| Some((at, location.span_in(kind)?)));
+            spans.map(|((first_seq, gcn), span)| (key(*level, *first_seq, *gcn), span))
         })
     }
 
@@ -130,7 +131,7 @@ impl Chunks {
 
     /// First and last key of each level of a slot, highest priority first.
     pub(super) fn ranges_of(&self, slot: Slot) -> Vec<(Name, Name)> {
-        let ends = |(level, chunks): (&Level, &BTreeMap<(u64, Gcn), Home>)| {
+        let ends = |(level, chunks): (&Level, &BTreeMap<(u64, Gcn), ChunkLocation>)| {
             let name = |(first_seq, gcn): &(u64, Gcn)| keys::chunk(&key(*level, *first_seq, *gcn));
             Some((name(chunks.first_key_value()?.0), name(chunks.last_key_value()?.0)))
         };
@@ -140,7 +141,8 @@ impl Chunks {
     /// Up to `n` of the chunks that were written first, of those in the database.
     pub(super) fn oldest(&self, n: usize) -> Vec<ChunkKey> {
         let all = self.levels.iter().flat_map(|(level, chunks)| {
-            let here = chunks.iter().filter(|(_, home)| matches!(home, Home::Database));
+            let here =
+                chunks.iter().filter(|(_, location)| matches!(location, ChunkLocation::Database));
             here.map(|((first_seq, gcn), _)| key(*level, *first_seq, *gcn))
         });
         let mut all: Vec<ChunkKey> = all.collect();
@@ -149,14 +151,17 @@ impl Chunks {
         all
     }
 
-    fn of(&self, slot: Slot) -> impl Iterator<Item = (&Level, &BTreeMap<(u64, Gcn), Home>)> {
+    fn of(
+        &self,
+        slot: Slot,
+    ) -> impl Iterator<Item = (&Level, &BTreeMap<(u64, Gcn), ChunkLocation>)> {
         self.levels.range((slot, 0)..=(slot, 255))
     }
 }
 
 /// Whether the database has a value under the chunk's name.
-fn has_value(home: &Home) -> bool {
-    matches!(home, Home::Database | Home::Record(_))
+fn has_value(location: &ChunkLocation) -> bool {
+    matches!(location, ChunkLocation::Database | ChunkLocation::Record(_))
 }
 
 fn level(key: &ChunkKey) -> Level {
@@ -172,17 +177,17 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::frame::SpotName;
+    use crate::frame::SpanAddress;
 
     fn key(priority: u8, first_seq: u64) -> ChunkKey {
         ChunkKey { slot: Slot(7), priority, first_seq, gcn: Gcn(3) }
     }
 
     #[test]
-    fn the_range_follows_the_head_and_ends_with_the_last_chunk() {
+    fn range_spans_first_to_last_live_chunk() {
         let mut chunks = Chunks::default();
         for seq in [10, 20, 30] {
-            chunks.add(&key(0, seq), Home::Database);
+            chunks.add(&key(0, seq), ChunkLocation::Database);
         }
         chunks.remove(&key(0, 10));
         let ends = (keys::chunk(&key(0, 20)), keys::chunk(&key(0, 30)));
@@ -196,11 +201,11 @@ mod tests {
     }
 
     #[test]
-    fn high_priorities_come_first_and_other_slots_not_at_all() {
+    fn slot_keys_are_ordered_by_descending_priority() {
         let mut chunks = Chunks::default();
-        chunks.add(&key(1, 0), Home::Database);
-        chunks.add(&key(9, 5), Home::Database);
-        chunks.add(&ChunkKey { slot: Slot(8), gcn: Gcn(1), ..key(5, 0) }, Home::Database);
+        chunks.add(&key(1, 0), ChunkLocation::Database);
+        chunks.add(&key(9, 5), ChunkLocation::Database);
+        chunks.add(&ChunkKey { slot: Slot(8), gcn: Gcn(1), ..key(5, 0) }, ChunkLocation::Database);
         assert!(chunks.keys_of(Slot(7)).eq([key(9, 5), key(1, 0)]));
         assert_eq!(chunks.oldest(1)[0].slot, Slot(8));
         chunks.remove_slot(Slot(7));
@@ -208,12 +213,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_which_many_chunks_have_the_same_part_hides_no_garbage_in_others() {
+    fn shared_part_does_not_hide_garbage_in_other_segments() {
         let mut chunks = Chunks::default();
         for (seq, number, bytes) in [(1, 1, 90), (2, 1, 90), (3, 1, 90), (4, 2, 10)] {
-            let name = SpotName { number, at: 0, bytes };
-            let spot = Spot::named(Path::new("db"), Kind::Chunks, name);
-            chunks.add(&key(0, seq), Home::Segment(spot));
+            let name = SpanAddress { number, at: 0, bytes };
+            let span = Span::from_address(Path::new("db"), Kind::Chunks, name);
+            chunks.add(&key(0, seq), ChunkLocation::Segment(span));
         }
         assert_eq!(chunks.in_sparse_segments(Kind::Chunks, 3, 100, 50), [key(0, 4)]);
     }

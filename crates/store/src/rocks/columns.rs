@@ -43,7 +43,7 @@ const SMALL_BUFFER: usize = 8 << 20;
 
 /// Values from this size go to blob files: a chunk of any useful size does, and compaction then moves
 /// keys only.
-const BLOB_FROM: u64 = 4 << 10;
+const BLOB_BYTES_MIN: u64 = 4 << 10;
 
 /// A blob file goes when nothing in it is alive: not so large that one long-lived chunk holds much, not so
 /// small that a long queue has thousands of files.
@@ -148,7 +148,7 @@ fn data(options: &RocksOptions) -> Options {
     data.set_write_buffer_size(options.data_buffer_bytes);
     data.set_max_write_buffer_number(3);
     data.set_enable_blob_files(true);
-    data.set_min_blob_size(BLOB_FROM);
+    data.set_min_blob_size(BLOB_BYTES_MIN);
     data.set_blob_file_size(BLOB_FILE);
     // Texts shrink to a half or a third for little time; what does not shrink is stored as it is.
     data.set_blob_compression_type(DBCompressionType::Lz4);

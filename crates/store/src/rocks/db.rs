@@ -17,9 +17,9 @@ pub(super) struct Db {
 
 /// Whether a database that is not there is made.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Missing {
-    Make,
-    Refuse,
+pub(super) enum IfMissing {
+    Create,
+    Fail,
 }
 
 /// What is shown the entries of a scan.
@@ -28,7 +28,7 @@ pub(super) type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Scan, StoreError
 /// What the visitor of a scan wants.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Scan {
-    GoOn,
+    Continue,
     Stop,
 }
 
@@ -36,11 +36,11 @@ impl Db {
     pub(super) fn open(
         path: &Path,
         options: &RocksOptions,
-        missing: Missing,
+        missing: IfMissing,
     ) -> Result<Self, rocksdb::Error> {
         let mut database = columns::database(options)?;
-        database.create_if_missing(missing == Missing::Make);
-        database.create_missing_column_families(missing == Missing::Make);
+        database.create_if_missing(missing == IfMissing::Create);
+        database.create_missing_column_families(missing == IfMissing::Create);
         let db = DB::open_cf_descriptors(&database, path, columns::descriptors(options))?;
         Ok(Self { db })
     }
@@ -156,7 +156,7 @@ pub(super) fn store_error(doing: &'static str, error: &rocksdb::Error) -> StoreE
     match error.kind() {
         ErrorKind::IOError if is_full(&detail) => StoreError::DiskFull { doing, detail },
         ErrorKind::Corruption => {
-            StoreError::damaged(format_args!("the database ({doing})"), detail)
+            StoreError::corrupt(format_args!("the database ({doing})"), detail)
         }
         _ => StoreError::Io { doing, detail },
     }

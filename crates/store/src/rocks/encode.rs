@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rocksdb::WriteBatch;
 
-use super::chunk_data::{self, Home};
+use super::chunk_data::{self, ChunkLocation};
 use super::columns::Column;
 use super::db::{Db, Scan};
 use super::ref_keys::{self, REF_KEY};
@@ -15,7 +15,7 @@ use crate::{Batch, BodyId, BodyPut, BodyRef, ChunkKey, ChunkPut, Gcn, Slot, Stor
 
 /// A dropped slot with more chunks than this is removed by range: a range costs every later read a
 /// little until the next flush, a key costs once.
-const KEYS_BY_HAND: u64 = 256;
+const POINT_DELETES_MAX: u64 = 256;
 
 /// Room for keys, checksums and lengths in a batch of the usual size; one with more grows once.
 const FRAMING: usize = 1024;
@@ -24,7 +24,7 @@ const FRAMING: usize = 1024;
 pub(super) struct Change {
     pub(super) gcn: Gcn,
     pub(super) record_bytes: usize,
-    pub(super) new_chunks: Vec<(ChunkKey, Home)>,
+    pub(super) new_chunks: Vec<(ChunkKey, ChunkLocation)>,
     pub(super) dropped_chunks: Vec<ChunkKey>,
     pub(super) dropped_slots: Vec<Slot>,
     pub(super) retire_upto: Option<Gcn>,
@@ -36,7 +36,7 @@ pub(super) fn encode(
     db: &Db,
     writer: &Writer,
     batch: Batch,
-    homes: Vec<Home>,
+    locations: Vec<ChunkLocation>,
 ) -> Result<(WriteBatch, Change), StoreError> {
     let gcn = writer.last.next();
     // At once: growing step by step would copy the record as often as it is written.
@@ -45,8 +45,8 @@ pub(super) fn encode(
     // Each batch leaves a record, also an empty one: the last key of the log is the last number.
     let record_bytes = encoder.record(gcn, batch.record);
     let new_chunks: Vec<ChunkKey> = batch.chunks.iter().map(|chunk| chunk.key(gcn)).collect();
-    for (chunk, home) in batch.chunks.into_iter().zip(&homes) {
-        encoder.chunk(chunk, home, gcn);
+    for (chunk, location) in batch.chunks.into_iter().zip(&locations) {
+        encoder.chunk(chunk, location, gcn);
     }
     batch.dropped_chunks.iter().for_each(|key| encoder.drop_chunk(key));
     for (slot, state) in batch.checkpoints {
@@ -69,7 +69,7 @@ pub(super) fn encode(
     let change = Change {
         gcn,
         record_bytes,
-        new_chunks: new_chunks.into_iter().zip(homes).collect(),
+        new_chunks: new_chunks.into_iter().zip(locations).collect(),
         dropped_chunks: batch.dropped_chunks,
         dropped_slots: batch.dropped_slots,
         retire_upto: batch.retire_upto,
@@ -105,16 +105,16 @@ impl Encoder<'_> {
         record.len()
     }
 
-    fn chunk(&mut self, mut chunk: ChunkPut, home: &Home, gcn: Gcn) {
-        let (name, data) = (keys::chunk(&chunk.key(gcn)), home.name());
-        match home {
-            Home::Database => {
+    fn chunk(&mut self, mut chunk: ChunkPut, location: &ChunkLocation, gcn: Gcn) {
+        let (name, data) = (keys::chunk(&chunk.key(gcn)), location.address());
+        match location {
+            ChunkLocation::Database => {
                 let mut value = chunk.data.take_bytes();
                 frame::seal_chunk(&name, &chunk.index, &mut value);
                 self.put(Column::Chunk, &name, &value);
             }
-            Home::Segment(_) => {}
-            Home::Record(_) => {
+            ChunkLocation::Segment(_) => {}
+            ChunkLocation::Record(_) => {
                 let pointer = chunk_data::seal_pointer(&name, &chunk.index, data);
                 self.put(Column::Chunk, &name, &pointer);
             }
@@ -124,7 +124,7 @@ impl Encoder<'_> {
 
     fn drop_chunk(&mut self, key: &ChunkKey) {
         let name = keys::chunk(key);
-        if !matches!(self.writer.chunks.home(key), Some(Home::Segment(_))) {
+        if !matches!(self.writer.chunks.location(key), Some(ChunkLocation::Segment(_))) {
             self.delete(Column::Chunk, &name);
         }
         self.delete(Column::ChunkIndex, &name);
@@ -152,7 +152,7 @@ impl Encoder<'_> {
         let new = new.iter().filter(|key| key.slot == slot);
         new.for_each(|key| self.drop_chunk(key));
         let chunks = &self.writer.chunks;
-        if chunks.count_of(slot) <= KEYS_BY_HAND {
+        if chunks.count_of(slot) <= POINT_DELETES_MAX {
             let left = chunks.keys_of(slot).filter(|key| !dropped.contains(key));
             left.for_each(|key| self.drop_chunk(&key));
             return;
@@ -171,9 +171,9 @@ impl Encoder<'_> {
         if self.writer.has_refs {
             let (first, end) = refs_of_slot(slot);
             self.db.scan(Column::BodyRef, (&first, Some(&end)), &mut |name, _| {
-                let (id, slot) = ref_keys::parse_by_slot(name).ok_or_else(odd_ref)?;
+                let (id, slot) = ref_keys::parse_by_slot(name).ok_or_else(malformed_ref)?;
                 refs.push(BodyRef { id, slot });
-                Ok(Scan::GoOn)
+                Ok(Scan::Continue)
             })?;
         }
         Ok(refs)
@@ -190,21 +190,21 @@ impl Encoder<'_> {
         bodies.dedup();
         for id in bodies {
             let kept = |held: &BodyRef| held.id == id && !released.contains(held);
-            if !new.iter().any(kept) && !self.is_held(id, released)? {
+            if !new.iter().any(kept) && !self.is_referenced(id, released)? {
                 self.delete(Column::Body, &id.0);
             }
         }
         Ok(())
     }
 
-    fn is_held(&self, id: BodyId, released: &BTreeSet<BodyRef>) -> Result<bool, StoreError> {
+    fn is_referenced(&self, id: BodyId, released: &BTreeSet<BodyRef>) -> Result<bool, StoreError> {
         let first = ref_keys::by_body(id, Slot(0));
         let end = after(&ref_keys::by_body(id, Slot(u64::MAX)));
         let mut held = false;
         self.db.scan(Column::BodyRef, (&first, Some(&end)), &mut |name, _| {
-            let (id, slot) = ref_keys::parse_by_body(name).ok_or_else(odd_ref)?;
+            let (id, slot) = ref_keys::parse_by_body(name).ok_or_else(malformed_ref)?;
             held = !released.contains(&BodyRef { id, slot });
-            Ok(if held { Scan::Stop } else { Scan::GoOn })
+            Ok(if held { Scan::Stop } else { Scan::Continue })
         })?;
         Ok(held)
     }
@@ -232,6 +232,6 @@ pub(super) fn refs_of_slot(slot: Slot) -> ([u8; REF_KEY], Vec<u8>) {
     (ref_keys::by_slot(BodyId([0; 16]), slot), end)
 }
 
-pub(super) fn odd_ref() -> StoreError {
-    StoreError::damaged("a reference to a shared body", "its key has another form")
+pub(super) fn malformed_ref() -> StoreError {
+    StoreError::corrupt("a reference to a shared body", "its key has another form")
 }

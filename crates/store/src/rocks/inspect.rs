@@ -6,19 +6,19 @@ use std::path::Path;
 use super::columns::Column;
 use super::db::Db;
 use super::marker::Marker;
-use super::open::{carried, commit_log, last_record, open_error};
+use super::open::{carried_marks, commit_log, last_record, open_error};
 use super::window::Window;
-use super::{RocksOptions, before, chunk_data, folder, one, ref_keys, walk};
+use super::{RocksOptions, chunk_data, directory, ref_keys, required_value, rollback, walk};
 use crate::commit_log::{CommitLog, Record};
 use crate::keys::number;
-use crate::{BodyId, Gcn, Place, ReadError, StoreError, StoreId, frame};
+use crate::{BodyId, Gcn, ReadError, StoreError, StoreId, StoredItem, frame};
 
 /// Damage that is told one by one; beyond it only the number grows.
-const TOLD: usize = 1000;
+const REPORTED_MAX: usize = 1000;
 
 /// Something that cannot be read as it was written.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Damage {
+pub struct Corruption {
     /// What it is; a chunk is named by slot, priority and position.
     pub what: String,
     /// What was expected and what was found.
@@ -49,7 +49,7 @@ pub struct CheckReport {
     /// References to them.
     pub body_refs: u64,
     /// What is damaged, up to a thousand.
-    pub damaged: Vec<Damage>,
+    pub damaged: Vec<Corruption>,
     /// How much is damaged.
     pub n_damaged: u64,
 }
@@ -57,30 +57,34 @@ pub struct CheckReport {
 impl CheckReport {
     /// Whether everything could be read as it was written.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.n_damaged == 0
     }
 
-    pub(super) fn tell(&mut self, what: impl std::fmt::Display, detail: impl Into<String>) {
+    pub(super) fn add_corruption(
+        &mut self,
+        what: impl std::fmt::Display,
+        detail: impl Into<String>,
+    ) {
         self.n_damaged += 1;
-        if self.damaged.len() < TOLD {
-            self.damaged.push(Damage { what: what.to_string(), detail: detail.into() });
+        if self.damaged.len() < REPORTED_MAX {
+            self.damaged.push(Corruption { what: what.to_string(), detail: detail.into() });
         }
     }
 
     /// Notes what concerns one thing; the disk's errors end the walk.
-    pub(super) fn note<T>(
+    pub(super) fn record_result<T>(
         &mut self,
         result: Result<T, ReadError>,
     ) -> Result<Option<T>, StoreError> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(ReadError::Damaged { place, detail }) => {
-                self.tell(place, detail);
+                self.add_corruption(place, detail);
                 Ok(None)
             }
             Err(ReadError::Missing { place }) => {
-                self.tell(place, "it is missing");
+                self.add_corruption(place, "it is missing");
                 Ok(None)
             }
             Err(ReadError::Store(error)) => Err(error),
@@ -98,8 +102,8 @@ impl std::fmt::Display for CheckReport {
         let refs = self.body_refs;
         writeln!(f, "bodies       {:>10} {:>14} bytes, {refs} uses", self.bodies, self.body_bytes)?;
         write!(f, "damaged      {:>10}", self.n_damaged)?;
-        for damage in &self.damaged {
-            write!(f, "\n  {}: {}", damage.what, damage.detail)?;
+        for corruption in &self.damaged {
+            write!(f, "\n  {}: {}", corruption.what, corruption.detail)?;
         }
         Ok(())
     }
@@ -110,27 +114,28 @@ impl std::fmt::Display for CheckReport {
 ///
 /// # Errors
 /// `Locked`, `OtherFormat`, the disk's, and `Damaged` when so much is damaged that nothing can be read.
-pub fn check(folder: &Path) -> Result<CheckReport, StoreError> {
-    let _lock = folder::lock(folder)?;
-    if folder::identity(folder)?.is_none() {
-        return Err(StoreError::damaged("the store", "there is none in this folder"));
+pub fn check(directory: &Path) -> Result<CheckReport, StoreError> {
+    let _lock = directory::lock(directory)?;
+    if directory::identity(directory)?.is_none() {
+        return Err(StoreError::corrupt("the store", "there is none in this folder"));
     }
-    before::settle(folder)?;
-    let said = Marker::read(folder)?;
+    rollback::undo_interrupted(directory)?;
+    let marked_gcn = Marker::read(directory)?;
     let options = RocksOptions::new(StoreId(0));
-    let database = folder::database(folder);
-    let db = Db::open_read_only(&database, &options).map_err(|error| open_error(folder, &error))?;
-    let log = whole_log(&db, &database, &options)?;
-    inspect(&db, &database, log.records(), said)
+    let database = directory::database(directory);
+    let db =
+        Db::open_read_only(&database, &options).map_err(|error| open_error(directory, &error))?;
+    let log = contiguous_log(&db, &database, &options)?;
+    inspect(&db, &database, log.records(), marked_gcn)
 }
 
 /// The commit log up to the first record that does not follow on another, whatever is damaged in the database.
-pub(super) fn whole_log(
+pub(super) fn contiguous_log(
     db: &Db,
     database: &Path,
     options: &RocksOptions,
 ) -> Result<CommitLog, StoreError> {
-    let (retired, _) = carried(db).unwrap_or_default();
+    let (retired, _) = carried_marks(db).unwrap_or_default();
     let mut window = Window::default();
     let mut note = |name: &[u8], _: &[u8]| window.push(Gcn(number(name).unwrap_or_default()), 0);
     walk::salvage(db, Column::Log, &mut note, &mut |_| {});
@@ -142,17 +147,18 @@ pub(super) fn inspect(
     db: &Db,
     database: &Path,
     logged: &VecDeque<Record>,
-    said: Option<Gcn>,
+    marked_gcn: Option<Gcn>,
 ) -> Result<CheckReport, StoreError> {
     let last = last_record(db)?.max(logged.back().map_or(Gcn(0), |record| record.gcn));
     let mut report = CheckReport { last, ..CheckReport::default() };
-    if let Some(said) = said.filter(|said| *said > report.last) {
-        let detail = format!("it ends with group commit {}, and {said} was synced", report.last);
-        report.tell("the commit log", detail);
+    if let Some(marked_gcn) = marked_gcn.filter(|marked_gcn| *marked_gcn > report.last) {
+        let detail =
+            format!("it ends with group commit {}, and {marked_gcn} was synced", report.last);
+        report.add_corruption("the commit log", detail);
     }
     records(db, &mut report)?;
     for record in logged {
-        if let Some(content) = report.note(record.read())? {
+        if let Some(content) = report.record_result(record.read())? {
             report.records += 1;
             report.record_bytes += content.len() as u64;
         }
@@ -165,7 +171,7 @@ pub(super) fn inspect(
 
 fn records(db: &Db, report: &mut CheckReport) -> Result<(), StoreError> {
     walk_column(db, Column::Log, report, |report, name, value| {
-        if let Some((_, len)) = report.note(walk::record(name, value))? {
+        if let Some((_, len)) = report.record_result(walk::record(name, value))? {
             report.records += 1;
             report.record_bytes += len as u64;
         }
@@ -175,7 +181,7 @@ fn records(db: &Db, report: &mut CheckReport) -> Result<(), StoreError> {
 
 fn checkpoints(db: &Db, report: &mut CheckReport) -> Result<(), StoreError> {
     walk_column(db, Column::Checkpoint, report, |report, name, value| {
-        if report.note(walk::checkpoint(name, value))?.is_some() {
+        if report.record_result(walk::checkpoint(name, value))?.is_some() {
             report.checkpoints += 1;
         }
         Ok(())
@@ -184,10 +190,10 @@ fn checkpoints(db: &Db, report: &mut CheckReport) -> Result<(), StoreError> {
 
 fn chunks(db: &Db, database: &Path, report: &mut CheckReport) -> Result<(), StoreError> {
     walk_column(db, Column::ChunkIndex, report, |report, name, value| {
-        let Some((key, index, _)) = report.note(walk::chunk_index(name, value))? else {
+        let Some((key, index, _)) = report.record_result(walk::chunk_index(name, value))? else {
             return Ok(());
         };
-        if let Some((data, _)) = report.note(chunk_data::read(db, database, &key))? {
+        if let Some((data, _)) = report.record_result(chunk_data::read(db, database, &key))? {
             report.chunks += 1;
             report.chunk_messages += u64::from(index.n);
             report.chunk_bytes += data.len() as u64;
@@ -204,10 +210,10 @@ fn bodies(db: &Db, report: &mut CheckReport) -> Result<(), StoreError> {
         if last.replace(id) == Some(id) {
             return Ok(());
         }
-        let place = Place::Body(id);
-        let data = one(place, Column::Body, db.get(Column::Body, &id.0));
-        let len = data.and_then(|data| frame::open(place, &id.0, &data));
-        if let Some(len) = report.note(len)? {
+        let place = StoredItem::Body(id);
+        let data = required_value(place, Column::Body, db.get(Column::Body, &id.0));
+        let len = data.and_then(|data| frame::verify(place, &id.0, &data));
+        if let Some(len) = report.record_result(len)? {
             report.bodies += 1;
             report.body_bytes += len as u64;
         }
@@ -224,14 +230,14 @@ pub(super) fn walk_column(
 ) -> Result<(), StoreError> {
     let mut failed = Ok(());
     let mut regions = Vec::new();
-    let mut show = |name: &[u8], value: &[u8]| {
+    let mut visit = |name: &[u8], value: &[u8]| {
         if failed.is_ok() {
             failed = each(report, name, value);
         }
     };
-    walk::salvage(db, column, &mut show, &mut |detail| regions.push(detail));
+    walk::salvage(db, column, &mut visit, &mut |detail| regions.push(detail));
     for detail in regions {
-        report.tell(format_args!("a part of column {}", column.name()), detail);
+        report.add_corruption(format_args!("a part of column {}", column.name()), detail);
     }
     failed
 }

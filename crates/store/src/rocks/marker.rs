@@ -9,9 +9,9 @@ use std::time::Instant;
 use crate::{Gcn, MARKER_EVERY, StoreError, failpoint};
 
 const FILE: &str = "durable";
-const DRAFT: &str = "durable.new";
+const TEMP_FILE: &str = "durable.new";
 /// Two places, written in turn, each in a sector of its own: one that is torn leaves the other.
-const PLACES: [u64; 2] = [0, 2048];
+const OFFSETS: [u64; 2] = [0, 2048];
 const FILE_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"lvdm";
 const ENTRY: usize = 16;
@@ -21,61 +21,61 @@ const ENTRY: usize = 16;
 pub(crate) struct Marker {
     file: File,
     /// What the disk has for certain.
-    said: Gcn,
+    synced_gcn: Gcn,
     /// The highest that was ever noted: two threads may come in either order.
-    noted: Gcn,
+    written: Gcn,
     turn: usize,
     last: Option<Instant>,
 }
 
 impl Marker {
     /// What the marker in `folder` says; none when there is no marker or nothing in it can be read.
-    pub(crate) fn read(folder: &Path) -> Result<Option<Gcn>, StoreError> {
-        match std::fs::read(folder.join(FILE)) {
-            Ok(bytes) => Ok(PLACES.iter().filter_map(|at| parse(&bytes, *at)).max()),
+    pub(crate) fn read(directory: &Path) -> Result<Option<Gcn>, StoreError> {
+        match std::fs::read(directory.join(FILE)) {
+            Ok(bytes) => Ok(OFFSETS.iter().filter_map(|at| parse(&bytes, *at)).max()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(StoreError::of_io("reading the durable marker", &error)),
+            Err(error) => Err(StoreError::from_io("reading the durable marker", &error)),
         }
     }
 
     /// Whether there is a marker file at all: it is the last thing that making a store does.
-    pub(super) fn exists(folder: &Path) -> bool {
-        folder.join(FILE).exists()
+    pub(super) fn exists(directory: &Path) -> bool {
+        directory.join(FILE).exists()
     }
 
     /// Removes the marker in `folder`, if there is one: nobody knows then how far it was synced.
-    pub(crate) fn remove(folder: &Path) -> Result<(), StoreError> {
-        match std::fs::remove_file(folder.join(FILE)) {
+    pub(crate) fn remove(directory: &Path) -> Result<(), StoreError> {
+        match std::fs::remove_file(directory.join(FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(StoreError::of_io("removing the durable marker", &error))
+                Err(StoreError::from_io("removing the durable marker", &error))
             }
             _ => Ok(()),
         }
     }
 
     /// Opens the marker for writing and makes it say `gcn`.
-    pub(crate) fn open(folder: &Path, gcn: Gcn) -> Result<Self, StoreError> {
-        let path = folder.join(FILE);
+    pub(crate) fn open(directory: &Path, gcn: Gcn) -> Result<Self, StoreError> {
+        let path = directory.join(FILE);
         if !path.metadata().is_ok_and(|found| found.len() == FILE_BYTES as u64) {
-            make(folder, gcn)?;
+            create(directory, gcn)?;
         }
         let file = OpenOptions::new().read(true).write(true).open(path);
-        let file = file.map_err(|e| StoreError::of_io("opening the durable marker", &e))?;
-        let mut marker = Self { file, said: Gcn(0), noted: gcn, turn: 0, last: None };
+        let file = file.map_err(|e| StoreError::from_io("opening the durable marker", &e))?;
+        let mut marker = Self { file, synced_gcn: Gcn(0), written: gcn, turn: 0, last: None };
         // Both places, so that nothing older is left to be believed.
-        for _ in PLACES {
+        for _ in OFFSETS {
             marker.write(gcn)?;
         }
         Ok(marker)
     }
 
     /// Notes that everything up to `gcn` is durable; waits for the disk if the last time is long enough ago.
-    pub(super) fn note(&mut self, gcn: Gcn, now: Instant) -> Result<(), StoreError> {
-        if gcn <= self.said {
+    pub(super) fn advance(&mut self, gcn: Gcn, now: Instant) -> Result<(), StoreError> {
+        if gcn <= self.synced_gcn {
             return Ok(());
         }
         if self.last.is_some_and(|last| now.duration_since(last) < MARKER_EVERY) {
-            return self.jot(gcn);
+            return self.write_unsynced(gcn);
         }
         self.write(gcn)?;
         self.last = Some(now);
@@ -84,50 +84,50 @@ impl Marker {
 
     /// Notes it without waiting for the disk. It is there when the process was killed, and after power loss if the system has
     /// written it, some seconds later. What the disk has for certain stays in the other place.
-    pub(crate) fn jot(&mut self, gcn: Gcn) -> Result<(), StoreError> {
+    pub(crate) fn write_unsynced(&mut self, gcn: Gcn) -> Result<(), StoreError> {
         self.put(gcn).map_err(|error| failed(&error))
     }
 
     /// Notes it and reaches the disk at once if it is news.
-    pub(crate) fn settle(&mut self, gcn: Gcn) -> Result<(), StoreError> {
-        if gcn > self.said { self.write(gcn) } else { Ok(()) }
+    pub(crate) fn sync(&mut self, gcn: Gcn) -> Result<(), StoreError> {
+        if gcn > self.synced_gcn { self.write(gcn) } else { Ok(()) }
     }
 
     fn write(&mut self, gcn: Gcn) -> Result<(), StoreError> {
         // The length does not change, so this is one write to disk, as with O_DSYNC.
         let synced = self.put(gcn).and_then(|()| self.file.sync_data());
         synced.map_err(|error| failed(&error))?;
-        self.turn = (self.turn + 1) % PLACES.len();
-        self.said = self.noted;
+        self.turn = (self.turn + 1) % OFFSETS.len();
+        self.synced_gcn = self.written;
         Ok(())
     }
 
     fn put(&mut self, gcn: Gcn) -> std::io::Result<()> {
-        self.noted = self.noted.max(gcn);
-        self.file.write_all_at(&entry(self.noted), PLACES[self.turn])
+        self.written = self.written.max(gcn);
+        self.file.write_all_at(&entry(self.written), OFFSETS[self.turn])
     }
 }
 
 fn failed(error: &std::io::Error) -> StoreError {
-    StoreError::of_io("writing the durable marker", error)
+    StoreError::from_io("writing the durable marker", error)
 }
 
 /// Whole or not at all: a start that finds no marker knows that making the store was cut short, one that finds an empty
 /// marker does not know what is lost.
-fn make(folder: &Path, gcn: Gcn) -> Result<(), StoreError> {
-    let draft = folder.join(DRAFT);
+fn create(directory: &Path, gcn: Gcn) -> Result<(), StoreError> {
+    let temp = directory.join(TEMP_FILE);
     let made = || -> std::io::Result<()> {
-        let file = File::create(&draft)?;
+        let file = File::create(&temp)?;
         file.set_len(FILE_BYTES as u64)?;
-        for at in PLACES {
+        for at in OFFSETS {
             file.write_all_at(&entry(gcn), at)?;
         }
         file.sync_all()?;
         failpoint::pass("marker-drafted");
-        std::fs::rename(&draft, folder.join(FILE))
+        std::fs::rename(&temp, directory.join(FILE))
     };
-    made().map_err(|e| StoreError::of_io("making the durable marker", &e))?;
-    super::folder::sync_folder(folder)
+    made().map_err(|e| StoreError::from_io("making the durable marker", &e))?;
+    super::directory::sync_directory(directory)
 }
 
 fn entry(gcn: Gcn) -> [u8; ENTRY] {

@@ -7,17 +7,18 @@ use std::path::{Path, PathBuf};
 use rocksdb::{DB, WriteBatch};
 
 use super::columns::{self, Column};
-use super::db::{Db, Missing, Scan, store_error};
-use super::inspect::{walk_column, whole_log};
+use super::db::{Db, IfMissing, Scan, store_error};
+use super::inspect::{contiguous_log, walk_column};
 use super::marker::Marker;
-use super::open::{carried, last_record, make, open_error};
+use super::open::{carried_marks, initialise, last_record, open_error};
 use super::{
-    CheckReport, RocksOptions, before, chunk_data, folder, mark, one, ref_keys, walk, whole_store,
+    CheckReport, RocksOptions, chunk_data, directory, into_store_error, mark, ref_keys,
+    required_value, rollback, walk,
 };
 use crate::commit_log::{CommitLog, Record};
-use crate::frame::{self, DataName};
-use crate::segments::{AtDamage, Kind, Segments};
-use crate::{BodyId, ChunkIndex, ChunkKey, Gcn, Place, Slot, StoreError, StoreId, keys};
+use crate::frame::{self, ChunkAddress};
+use crate::segments::{Kind, OnCorruption, Segments};
+use crate::{BodyId, ChunkIndex, ChunkKey, Gcn, Slot, StoreError, StoreId, StoredItem, keys};
 
 /// Bytes that are written to the new database at a time.
 const STEP_BYTES: usize = 4 << 20;
@@ -39,76 +40,77 @@ pub struct RepairReport {
 ///
 /// # Errors
 /// `Locked`, `OtherFormat`, the disk's, and `Damaged` when nothing can be read at all.
-pub fn repair(folder: &Path, new_id: StoreId) -> Result<RepairReport, StoreError> {
-    let _lock = folder::lock(folder)?;
-    if folder::identity(folder)?.is_none() {
-        return Err(StoreError::damaged("the store", "there is none in this folder"));
+pub fn repair(directory: &Path, new_id: StoreId) -> Result<RepairReport, StoreError> {
+    let _lock = directory::lock(directory)?;
+    if directory::identity(directory)?.is_none() {
+        return Err(StoreError::corrupt("the store", "there is none in this folder"));
     }
-    before::settle(folder)?;
-    let said = Marker::read(folder)?.unwrap_or_default();
-    let (old, new) = (folder::database(folder), folder.join("db.repaired"));
+    rollback::undo_interrupted(directory)?;
+    let marked_gcn = Marker::read(directory)?.unwrap_or_default();
+    let (old, new) = (directory::database(directory), directory.join("db.repaired"));
     let (options, doing) = (RocksOptions::new(new_id), "repairing the store");
     let kept = if old.exists() || !new.exists() {
-        folder::remove(&new)?;
-        let source = open_source(folder, &options)?;
-        let target =
-            Db::open(&new, &options, Missing::Make).map_err(|error| store_error(doing, &error))?;
-        make(&target, new_id)?;
-        let (retired, _) = carried(&source).unwrap_or_default();
-        let log = CommitLog::open(&old, options.segment_bytes, retired, AtDamage::GoOn)?;
-        let mut mending = Mending::new(&source, &old, target);
-        let whole = whole_log(&source, &old, &options)?;
+        directory::remove(&new)?;
+        let source = open_source(directory, &options)?;
+        let target = Db::open(&new, &options, IfMissing::Create)
+            .map_err(|error| store_error(doing, &error))?;
+        initialise(&target, new_id)?;
+        let (retired, _) = carried_marks(&source).unwrap_or_default();
+        let log = CommitLog::open(&old, options.segment_bytes, retired, OnCorruption::Continue)?;
+        let mut repairer = Repairer::new(&source, &old, target);
+        let whole = contiguous_log(&source, &old, &options)?;
         let whole = whole.last().unwrap_or_default().max(last_record(&source)?);
-        if whole < said {
+        if whole < marked_gcn {
             // Also when later ones are: what came before them may be in no table, and then nothing names it.
-            let detail = format!("of group commits {} to {said} some are not there", whole.next());
-            mending.report.tell("the commit log", detail);
+            let detail =
+                format!("of group commits {} to {marked_gcn} some are not there", whole.next());
+            repairer.report.add_corruption("the commit log", detail);
         }
-        mending.copy_all(log.records(), said)?;
-        mending.report
+        repairer.copy_all(log.records(), marked_gcn)?;
+        repairer.report
     } else {
         // The last repair got as far as setting the damaged database aside.
         CheckReport::default()
     };
-    folder::remove(&folder.join("db.salvage"))?;
-    let damaged = set_aside(folder)?;
-    std::fs::rename(&new, &old).map_err(|e| StoreError::of_io(doing, &e))?;
-    folder::sync_folder(folder)?;
+    directory::remove(&directory.join("db.salvage"))?;
+    let damaged = set_aside(directory)?;
+    std::fs::rename(&new, &old).map_err(|e| StoreError::from_io(doing, &e))?;
+    directory::sync_directory(directory)?;
     let (id, last) = identity_inside(&old, &options)?;
-    folder::set_identity(folder, id)?;
-    Marker::open(folder, last)?;
+    directory::set_identity(directory, id)?;
+    Marker::open(directory, last)?;
     Ok(RepairReport { kept: CheckReport { last, ..kept }, id, damaged })
 }
 
 /// The damaged database, read-only; or a copy of it, as it is or with a list of files made anew.
-fn open_source(folder: &Path, options: &RocksOptions) -> Result<Db, StoreError> {
-    let database = folder::database(folder);
+fn open_source(directory: &Path, options: &RocksOptions) -> Result<Db, StoreError> {
+    let database = directory::database(directory);
     if let Ok(db) = Db::open_read_only(&database, options) {
         return Ok(db);
     }
-    let copy = folder.join("db.salvage");
-    folder::remove(&copy)?;
-    folder::copy(&database, &copy)?;
+    let copy = directory.join("db.salvage");
+    directory::remove(&copy)?;
+    directory::copy(&database, &copy)?;
     if let Ok(db) = Db::open_copy(&copy, options) {
         return Ok(db);
     }
     columns::database(options)
         .and_then(|options| DB::repair(&options, &copy))
         .and_then(|()| Db::open_read_only(&copy, options))
-        .map_err(|error| open_error(folder, &error))
+        .map_err(|error| open_error(directory, &error))
 }
 
 /// Gives the damaged database a name under which nothing looks for it.
-fn set_aside(folder: &Path) -> Result<PathBuf, StoreError> {
+fn set_aside(directory: &Path) -> Result<PathBuf, StoreError> {
     let mut n = 1;
-    let mut aside = folder.join("db.damaged");
+    let mut aside = directory.join("db.damaged");
     while aside.exists() {
         n += 1;
-        aside = folder.join(format!("db.damaged-{n}"));
+        aside = directory.join(format!("db.damaged-{n}"));
     }
-    match std::fs::rename(folder::database(folder), &aside) {
+    match std::fs::rename(directory::database(directory), &aside) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(StoreError::of_io("setting the damaged database aside", &error))
+            Err(StoreError::from_io("setting the damaged database aside", &error))
         }
         _ => Ok(aside),
     }
@@ -122,14 +124,14 @@ fn identity_inside(database: &Path, options: &RocksOptions) -> Result<(StoreId, 
     let id = id.and_then(|id| Some(u128::from_be_bytes(id.as_ref().try_into().ok()?)));
     match id {
         Some(id) => Ok((StoreId(id), last_record(&db)?)),
-        None => Err(StoreError::damaged("the repaired store", "it has no identity")),
+        None => Err(StoreError::corrupt("the repaired store", "it has no identity")),
     }
 }
 
-struct Mending<'a> {
+struct Repairer<'a> {
     source: &'a Db,
     /// The damaged database's folder, which has the segments.
-    folder: &'a Path,
+    directory: &'a Path,
     target: Db,
     ops: WriteBatch,
     report: CheckReport,
@@ -139,20 +141,20 @@ struct Mending<'a> {
     unreadable: u64,
 }
 
-impl<'a> Mending<'a> {
-    fn new(source: &'a Db, folder: &'a Path, target: Db) -> Self {
+impl<'a> Repairer<'a> {
+    fn new(source: &'a Db, directory: &'a Path, target: Db) -> Self {
         let (ops, report) = (WriteBatch::default(), CheckReport::default());
-        Self { source, folder, target, ops, report, slots: 0, unreadable: 0 }
+        Self { source, directory, target, ops, report, slots: 0, unreadable: 0 }
     }
 
     /// `logged` are the records that were found in the commit log; they go to the database.
-    fn copy_all(&mut self, logged: &VecDeque<Record>, said: Gcn) -> Result<(), StoreError> {
+    fn copy_all(&mut self, logged: &VecDeque<Record>, marked_gcn: Gcn) -> Result<(), StoreError> {
         let found = last_record(self.source).unwrap_or_default();
         let found = logged.iter().map(|record| record.gcn).fold(found, Gcn::max);
-        let last = found.max(said);
+        let last = found.max(marked_gcn);
         self.each(Column::Log, Self::record)?;
         for record in logged {
-            let Some(content) = self.report.note(record.read())? else { continue };
+            let Some(content) = self.report.record_result(record.read())? else { continue };
             self.report.records += 1;
             let (name, mut content) = (record.gcn.0.to_be_bytes(), Vec::from(content));
             frame::seal(&name, &mut content);
@@ -168,7 +170,7 @@ impl<'a> Mending<'a> {
         self.each(Column::Checkpoint, Self::checkpoint)?;
         self.chunks()?;
         self.bodies()?;
-        let (retired, slots) = carried(self.source).unwrap_or_default();
+        let (retired, slots) = carried_marks(self.source).unwrap_or_default();
         let slots = slots.max(self.slots);
         self.put(Column::Default, mark::RETIRED, &retired.0.to_be_bytes())?;
         self.put(Column::Default, mark::SLOTS, &slots.to_be_bytes())?;
@@ -194,17 +196,19 @@ impl<'a> Mending<'a> {
     }
 
     fn record(&mut self, name: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        let Some((_, len)) = self.report.note(walk::record(name, value))? else { return Ok(()) };
+        let Some((_, len)) = self.report.record_result(walk::record(name, value))? else {
+            return Ok(());
+        };
         self.report.records += 1;
         self.report.record_bytes += len as u64;
         self.put(Column::Log, name, value)
     }
 
     fn checkpoint(&mut self, name: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        let found = self.report.note(walk::checkpoint(name, value))?;
+        let found = self.report.record_result(walk::checkpoint(name, value))?;
         let Some((slot, _)) = found else { return Ok(()) };
         self.report.checkpoints += 1;
-        self.saw(slot);
+        self.reserve_slot(slot);
         self.put(Column::Checkpoint, name, value)
     }
 
@@ -228,17 +232,17 @@ impl<'a> Mending<'a> {
         // Where the chunks of each slot and priority begin and end.
         let mut kept: HashMap<(Slot, u8), BTreeMap<u64, u64>> = HashMap::new();
         self.target.scan(Column::ChunkIndex, (&[], None), &mut |name, value| {
-            let (key, index, _) = walk::chunk_index(name, value).map_err(whole_store)?;
+            let (key, index, _) = walk::chunk_index(name, value).map_err(into_store_error)?;
             let level = kept.entry((key.slot, key.priority)).or_default();
             level.insert(key.first_seq, index.end_seq);
-            Ok(Scan::GoOn)
+            Ok(Scan::Continue)
         })?;
-        let found = Segments::open(self.folder, Kind::Chunks, 0)
-            .and_then(|segments| segments.entries(Gcn(0), AtDamage::GoOn))
-            .map_err(|e| StoreError::of_io("repairing the store", &e))?;
-        for (_, spot) in found.into_iter().rev() {
-            let Ok(Ok((_, content))) = spot.read() else { continue };
-            let Some((name, index, len)) = frame::named_chunk(&content) else { continue };
+        let found = Segments::open(self.directory, Kind::Chunks, 0)
+            .and_then(|segments| segments.entries(Gcn(0), OnCorruption::Continue))
+            .map_err(|e| StoreError::from_io("repairing the store", &e))?;
+        for (_, span) in found.into_iter().rev() {
+            let Ok(Ok((_, content))) = span.read() else { continue };
+            let Some((name, index, len)) = frame::parse_chunk_trailer(&content) else { continue };
             let Ok(key) = walk::chunk_key(name) else { continue };
             let level = kept.entry((key.slot, key.priority)).or_default();
             let before = level.range(..index.end_seq).next_back();
@@ -252,9 +256,9 @@ impl<'a> Mending<'a> {
     }
 
     fn indexed_chunk(&mut self, name: &[u8], index: &[u8]) -> Result<(), StoreError> {
-        let found = self.report.note(walk::chunk_index(name, index))?;
+        let found = self.report.record_result(walk::chunk_index(name, index))?;
         let Some((key, ..)) = found else { return Ok(()) };
-        match self.report.note(chunk_data::read(self.source, self.folder, &key))? {
+        match self.report.record_result(chunk_data::read(self.source, self.directory, &key))? {
             Some((data, index)) => self.chunk(&key, &index, &data),
             None => {
                 self.unreadable += 1;
@@ -268,10 +272,10 @@ impl<'a> Mending<'a> {
         if self.has(Column::ChunkIndex, name)? {
             return Ok(());
         }
-        if let Ok((len, index)) = frame::open_chunk(Place::Chunk(key), name, value) {
+        if let Ok((len, index)) = frame::verify_chunk(StoredItem::Chunk(key), name, value) {
             return self.chunk(&key, &index, &value[..len]);
         }
-        match chunk_data::follow_pointer(self.folder, &key, value) {
+        match chunk_data::follow_pointer(self.directory, &key, value) {
             Ok((data, index)) => self.chunk(&key, &index, &data),
             Err(_) => Ok(()),
         }
@@ -282,27 +286,33 @@ impl<'a> Mending<'a> {
         self.report.chunks += 1;
         self.report.chunk_messages += u64::from(index.n);
         self.report.chunk_bytes += data.len() as u64;
-        self.saw(key.slot);
+        self.reserve_slot(key.slot);
         let (name, mut value) = (keys::chunk(key), data.to_vec());
         frame::seal_chunk(&name, index, &mut value);
         self.put(Column::Chunk, &name, &value)?;
-        self.put(Column::ChunkIndex, &name, &frame::seal_index(&name, index, DataName::Database))
+        self.put(
+            Column::ChunkIndex,
+            &name,
+            &frame::seal_index(&name, index, ChunkAddress::Database),
+        )
     }
 
     /// Bodies that somebody refers to, with the references. The second order of the references
     /// is looked at only when the first is damaged.
     fn bodies(&mut self) -> Result<(), StoreError> {
         let (before, unreadable) = (self.report.n_damaged, self.unreadable);
-        self.each(Column::BodyRef, |mending, name, _| match ref_keys::parse_by_body(name) {
-            Some((id, slot)) => mending.body_ref(id, slot),
+        self.each(Column::BodyRef, |repairer, name, _| match ref_keys::parse_by_body(name) {
+            Some((id, slot)) => repairer.body_ref(id, slot),
             None => Ok(()),
         })?;
         if self.report.n_damaged - before == self.unreadable - unreadable {
             return Ok(());
         }
         self.flush()?;
-        self.each(Column::BodyRef, |mending, name, _| match ref_keys::parse_by_slot(name) {
-            Some((id, slot)) if !mending.has(Column::BodyRef, name)? => mending.body_ref(id, slot),
+        self.each(Column::BodyRef, |repairer, name, _| match ref_keys::parse_by_slot(name) {
+            Some((id, slot)) if !repairer.has(Column::BodyRef, name)? => {
+                repairer.body_ref(id, slot)
+            }
             _ => Ok(()),
         })
     }
@@ -311,10 +321,10 @@ impl<'a> Mending<'a> {
         // What is still in the batch is not shown by the target.
         self.flush()?;
         if !self.has(Column::Body, &id.0)? {
-            let place = Place::Body(id);
-            let value = one(place, Column::Body, self.source.get(Column::Body, &id.0));
-            let opened = value.and_then(|value| Ok((frame::open(place, &id.0, &value)?, value)));
-            let Some((len, value)) = self.report.note(opened)? else {
+            let place = StoredItem::Body(id);
+            let value = required_value(place, Column::Body, self.source.get(Column::Body, &id.0));
+            let opened = value.and_then(|value| Ok((frame::verify(place, &id.0, &value)?, value)));
+            let Some((len, value)) = self.report.record_result(opened)? else {
                 self.unreadable += 1;
                 return Ok(());
             };
@@ -323,7 +333,7 @@ impl<'a> Mending<'a> {
             self.put(Column::Body, &id.0, &value)?;
         }
         self.report.body_refs += 1;
-        self.saw(slot);
+        self.reserve_slot(slot);
         self.put(Column::BodyRef, &ref_keys::by_body(id, slot), &[])?;
         self.put(Column::BodyRef, &ref_keys::by_slot(id, slot), &[])
     }
@@ -333,7 +343,7 @@ impl<'a> Mending<'a> {
         Ok(found.map_err(|error| store_error("repairing the store", &error))?.is_some())
     }
 
-    fn saw(&mut self, slot: Slot) {
+    fn reserve_slot(&mut self, slot: Slot) {
         self.slots = self.slots.max(slot.0.saturating_add(1));
     }
 

@@ -15,7 +15,7 @@ use std::path::Path;
 
 use rustix::fs::{Advice, fadvise};
 
-use super::folder::Shutdown;
+use super::directory::Shutdown;
 use crate::StoreError;
 use crate::segments::{Kind, is_segment, number_of};
 
@@ -27,9 +27,9 @@ const STEP_BYTES: u64 = 4 << 20;
 pub(super) fn make_durable(database: &Path, shutdown: Shutdown) -> Result<(), StoreError> {
     match sync_files(database, shutdown) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(StoreError::damaged("the database", "its folder is missing"))
+            Err(StoreError::corrupt("the database", "its folder is missing"))
         }
-        other => other.map_err(|e| StoreError::of_io("syncing the log of the last run", &e)),
+        other => other.map_err(|e| StoreError::from_io("syncing the log of the last run", &e)),
     }
 }
 
@@ -70,12 +70,12 @@ fn rewrite(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rocks::{TempFolder, folder};
+    use crate::rocks::{TempDir, directory};
     use crate::{RocksOptions, RocksStore, StoreId};
 
     #[test]
-    fn a_rewrite_keeps_the_content_of_any_length() {
-        let temp = TempFolder::new();
+    fn rewrite_preserves_content_of_any_length() {
+        let temp = TempDir::new();
         let path = temp.0.join("1.log");
         for len in [0, 1, STEP_BYTES, STEP_BYTES + 4097] {
             let content: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
@@ -86,15 +86,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_store_that_synced_everything_shuts_down_cleanly() {
-        let temp = TempFolder::new();
+    fn shutdown_is_clean_only_if_everything_was_synced() {
+        let temp = TempDir::new();
         let open = || RocksStore::open(&temp.0, &RocksOptions::new(StoreId(1))).unwrap();
-        let last_shutdown = || folder::lock(&temp.0).unwrap().last_shutdown();
+        let last_shutdown = || directory::lock(&temp.0).unwrap().last_shutdown();
         open().close().unwrap();
         assert_eq!(last_shutdown(), Shutdown::Clean);
         assert_eq!(last_shutdown(), Shutdown::Unclean, "the lock was taken and not closed");
         let store = open();
-        store.stop(StoreError::of_io("syncing", &io::ErrorKind::Other.into()));
+        store.stop(StoreError::from_io("syncing", &io::ErrorKind::Other.into()));
         drop(store);
         assert_eq!(last_shutdown(), Shutdown::Unclean);
     }

@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 
-use super::{RocksOptions, RocksStore, Written, folder};
+use super::{RocksOptions, RocksStore, Written, directory};
 use crate::testing::{Step, Subject, conformance, run};
 use crate::{Gcn, MessageStore, Slot, StoreId};
 
-mod damage;
+mod corruption;
 mod large;
 mod maintenance;
-mod starts;
+mod recovery;
 
 /// A folder that goes with the test.
-pub(crate) struct TempFolder(pub(crate) PathBuf);
+pub(crate) struct TempDir(pub(crate) PathBuf);
 
-impl TempFolder {
+impl TempDir {
     pub(crate) fn new() -> Self {
         use std::sync::atomic::{AtomicU64, Ordering};
         static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -34,7 +34,7 @@ impl TempFolder {
     }
 }
 
-impl Drop for TempFolder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -73,10 +73,10 @@ pub(super) fn flush(store: &RocksStore) {
 }
 
 struct Disk {
-    temp: TempFolder,
+    temp: TempDir,
     /// Which folder is in use: after power loss it is another one, so that what the old process still
     /// does is of no consequence.
-    life: u32,
+    generation: u32,
     store: Option<RocksStore>,
     /// Lengths of the database's log files at the last sync.
     synced: RefCell<HashMap<PathBuf, u64>>,
@@ -85,35 +85,35 @@ struct Disk {
 impl Disk {
     fn new() -> Self {
         let mut disk =
-            Self { temp: TempFolder::new(), life: 0, store: None, synced: RefCell::default() };
+            Self { temp: TempDir::new(), generation: 0, store: None, synced: RefCell::default() };
         disk.open();
         disk
     }
 
-    fn folder(&self) -> PathBuf {
-        self.temp.join(&self.life.to_string())
+    fn directory(&self) -> PathBuf {
+        self.temp.join(&self.generation.to_string())
     }
 
     fn open(&mut self) {
-        self.store = Some(open(&self.folder()));
+        self.store = Some(open(&self.directory()));
         self.note_synced();
     }
 
     fn note_synced(&self) {
-        *self.synced.borrow_mut() = logs(&self.folder()).into_iter().collect();
+        *self.synced.borrow_mut() = logs(&self.directory()).into_iter().collect();
     }
 
     /// Whether the newest group commit is in the commit log: then the database is synced.
     fn is_in_log(&self) -> bool {
         let store = self.store.as_ref().expect("it is open");
-        matches!(store.newest.lock().place, Written::ToLog(_))
+        matches!(store.newest.lock().target, Written::ToLog(_))
     }
 
     /// The database's newest log file is cut behind what was synced. Tables and older log files stay: RocksDB may have
     /// synced those by itself.
     fn cut_database(&self, before: &Path, after: &Path, kept_percent: u64) {
         let (path, len) = logs(after).into_iter().max().expect("there is a log");
-        let name = folder::database(before).join(path.file_name().expect("a name"));
+        let name = directory::database(before).join(path.file_name().expect("a name"));
         let synced = self.synced.borrow().get(&name).copied().unwrap_or(0);
         let kept = len.saturating_sub(synced) * kept_percent / 100;
         let file = std::fs::OpenOptions::new().write(true).open(&path).expect("a log file");
@@ -128,8 +128,8 @@ impl Disk {
         let unsynced: Vec<_> = writer.log.records().iter().filter(|of| of.gcn > durable).collect();
         let kept = unsynced.len() * kept_percent as usize / 100;
         for record in &unsynced[kept..] {
-            let (path, at) = record.spot.place();
-            let path = folder::database(after).join(path.file_name().expect("a name"));
+            let (path, at) = record.span.path_and_offset();
+            let path = directory::database(after).join(path.file_name().expect("a name"));
             let file = std::fs::OpenOptions::new().write(true).open(&path).expect("a segment");
             file.write_all_at(&[0x5a; 100], at).expect("it can be overwritten");
         }
@@ -142,7 +142,7 @@ fn logs(store: &Path) -> Vec<(PathBuf, u64)> {
 }
 
 fn files_of(store: &Path, kind: &str) -> Vec<(PathBuf, u64)> {
-    let files = std::fs::read_dir(folder::database(store)).expect("the database");
+    let files = std::fs::read_dir(directory::database(store)).expect("the database");
     let files = files.map(|file| file.expect("a file").path());
     let of_kind = files.filter(|path| path.extension().is_some_and(|extension| extension == kind));
     // A file that was closed meanwhile may be gone.
@@ -175,11 +175,11 @@ impl Subject for Disk {
     }
 
     fn crash(&mut self, kept_percent: u8) {
-        let before = self.folder();
+        let before = self.directory();
         // No files come and go while they are copied.
         self.store.as_ref().expect("it is open").db.db.cancel_all_background_work(true);
-        self.life += 1;
-        let after = self.folder();
+        self.generation += 1;
+        let after = self.directory();
         copy_store(&before, &after);
         if self.is_in_log() {
             self.cut_log(&after, kept_percent.into());
@@ -193,20 +193,20 @@ impl Subject for Disk {
 
 /// Copies the files of a store that is open, as a disk would hold them without power.
 pub(super) fn copy_store(from: &Path, to: &Path) {
-    std::fs::create_dir_all(folder::database(to)).expect("a folder");
+    std::fs::create_dir_all(directory::database(to)).expect("a folder");
     for name in ["FORMAT", "durable"] {
         std::fs::copy(from.join(name), to.join(name)).expect("it is there");
     }
-    for file in std::fs::read_dir(folder::database(from)).expect("the database") {
+    for file in std::fs::read_dir(directory::database(from)).expect("the database") {
         let file = file.expect("a file").path();
         let name = file.file_name().expect("a name");
         // RocksDB deletes files in the background.
-        let _ = std::fs::copy(&file, folder::database(to).join(name));
+        let _ = std::fs::copy(&file, directory::database(to).join(name));
     }
 }
 
 #[test]
-fn the_rocksdb_store_keeps_the_contract() {
+fn rocksdb_store_passes_conformance_suite() {
     conformance(&mut || Box::new(Disk::new()));
 }
 
@@ -223,7 +223,7 @@ proptest! {
     // Each case opens the database some times, which takes tens of milliseconds.
     #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 60, ..ProptestConfig::default() })]
     #[test]
-    fn random_lives_of_the_rocksdb_store(steps in prop::collection::vec(step(), 1..40)) {
+    fn rocksdb_store_matches_model_on_random_steps(steps in prop::collection::vec(step(), 1..40)) {
         run(&mut Disk::new(), &steps);
     }
 }

@@ -3,35 +3,36 @@
 
 use super::columns::Column;
 use super::db::Db;
-use crate::frame::{self, DataName};
+use crate::frame::{self, ChunkAddress};
 use crate::keys::{self, CHUNK_KEY, number};
-use crate::{ChunkIndex, ChunkKey, Gcn, Place, ReadError, Slot};
+use crate::{ChunkIndex, ChunkKey, Gcn, ReadError, Slot, StoredItem};
 
 pub(super) fn record(name: &[u8], value: &[u8]) -> Result<(Gcn, usize), ReadError> {
-    let gcn = Gcn(number(name).ok_or_else(|| odd_key(Place::Record(Gcn(0)), name))?);
-    Ok((gcn, frame::open(Place::Record(gcn), name, value)?))
+    let gcn = Gcn(number(name).ok_or_else(|| malformed_key(StoredItem::Record(Gcn(0)), name))?);
+    Ok((gcn, frame::verify(StoredItem::Record(gcn), name, value)?))
 }
 
 pub(super) fn checkpoint(name: &[u8], value: &[u8]) -> Result<(Slot, usize), ReadError> {
-    let slot = Slot(number(name).ok_or_else(|| odd_key(Place::Checkpoint(Slot(0)), name))?);
-    Ok((slot, frame::open(Place::Checkpoint(slot), name, value)?))
+    let slot =
+        Slot(number(name).ok_or_else(|| malformed_key(StoredItem::Checkpoint(Slot(0)), name))?);
+    Ok((slot, frame::verify(StoredItem::Checkpoint(slot), name, value)?))
 }
 
 pub(super) fn chunk_index(
     name: &[u8],
     value: &[u8],
-) -> Result<(ChunkKey, ChunkIndex, DataName), ReadError> {
+) -> Result<(ChunkKey, ChunkIndex, ChunkAddress), ReadError> {
     let key = chunk_key(name)?;
-    let (index, data) = frame::open_index(Place::ChunkIndex(key), name, value)?;
+    let (index, data) = frame::verify_index(StoredItem::ChunkIndex(key), name, value)?;
     Ok((key, index, data))
 }
 
 pub(super) fn chunk_key(name: &[u8]) -> Result<ChunkKey, ReadError> {
     let none = ChunkKey { slot: Slot(0), priority: 0, first_seq: 0, gcn: Gcn(0) };
-    keys::parse_chunk(name).ok_or_else(|| odd_key(Place::ChunkIndex(none), name))
+    keys::parse_chunk(name).ok_or_else(|| malformed_key(StoredItem::ChunkIndex(none), name))
 }
 
-fn odd_key(place: Place, name: &[u8]) -> ReadError {
+fn malformed_key(place: StoredItem, name: &[u8]) -> ReadError {
     ReadError::Damaged { place, detail: format!("its key has {} bytes", name.len()) }
 }
 
@@ -41,7 +42,7 @@ pub(super) fn salvage(
     db: &Db,
     column: Column,
     each: &mut dyn FnMut(&[u8], &[u8]),
-    damaged: &mut dyn FnMut(String),
+    on_corrupt: &mut dyn FnMut(String),
 ) {
     let mut from = vec![0; key_bytes(column)];
     loop {
@@ -53,8 +54,8 @@ pub(super) fn salvage(
             iterator.next();
         }
         let Err(error) = iterator.status() else { return };
-        damaged(error.to_string());
-        match beyond(db, column, &from) {
+        on_corrupt(error.to_string());
+        match next_readable_key(db, column, &from) {
             Some(next) => from = next,
             None => return,
         }
@@ -62,7 +63,7 @@ pub(super) fn salvage(
 }
 
 /// The first key behind a damaged region that begins after `last`: keys are tried at doubling distance.
-fn beyond(db: &Db, column: Column, last: &[u8]) -> Option<Vec<u8>> {
+fn next_readable_key(db: &Db, column: Column, last: &[u8]) -> Option<Vec<u8>> {
     for bit in 0..last.len() * 8 {
         let from = plus(last, bit)?;
         let iterator = db.iterator(column, &from, None);
@@ -106,7 +107,7 @@ mod tests {
     use super::plus;
 
     #[test]
-    fn keys_are_numbers_of_any_length() {
+    fn plus_adds_to_keys_of_any_length() {
         assert_eq!(plus(&[0, 255], 0), Some(vec![1, 0]));
         assert_eq!(plus(&[1, 2, 3], 9), Some(vec![1, 4, 3]));
         assert_eq!(plus(&[255, 255], 0), None);

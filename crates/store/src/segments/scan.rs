@@ -5,21 +5,21 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{BLOCK, Kind, Segment, Segments, Spot, bytes_on_disk, room};
+use super::{BLOCK, Kind, Segment, Segments, Span, layout, padded_len};
 use crate::Gcn;
 
 /// Whether a segment is read on behind damage.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum AtDamage {
+pub(crate) enum OnCorruption {
     /// That is where its entries end.
     Stop,
     /// What can be read is looked for.
-    GoOn,
+    Continue,
 }
 
 impl Segments {
     /// All entries after group commit `after`, in the order in which they were written.
-    pub(crate) fn entries(&self, after: Gcn, at: AtDamage) -> io::Result<Vec<(Gcn, Spot)>> {
+    pub(crate) fn entries(&self, after: Gcn, at: OnCorruption) -> io::Result<Vec<(Gcn, Span)>> {
         let mut begun = Vec::with_capacity(self.all.len());
         for segment in &self.all {
             // One without a head holds nothing that was synced, or is damaged, which what is missing tells.
@@ -37,9 +37,9 @@ impl Segments {
         let mut entries = Vec::new();
         for ((segment, _), end) in begun.into_iter().zip(ends) {
             if end > after.next() {
-                read(segment, at, &mut |gcn, spot| {
+                read(segment, at, &mut |gcn, span| {
                     if gcn > after && gcn < end {
-                        entries.push((gcn, spot));
+                        entries.push((gcn, span));
                     }
                 })?;
             }
@@ -50,19 +50,19 @@ impl Segments {
 
 fn read(
     segment: &Arc<Segment>,
-    at_damage: AtDamage,
-    each: &mut dyn FnMut(Gcn, Spot),
+    on_corruption: OnCorruption,
+    each: &mut dyn FnMut(Gcn, Span),
 ) -> io::Result<()> {
     let bytes = std::fs::read(&segment.path)?;
     let mut at = BLOCK;
     while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
-        match bytes_on_disk::parse(segment.number, rest) {
+        match layout::parse(segment.number, rest) {
             Some((gcn, len)) => {
                 let segment = Arc::clone(segment);
-                each(gcn, Spot { segment, at: at as u64, bytes: len as u32 });
-                at += room(len);
+                each(gcn, Span { segment, at: at as u64, bytes: len as u32 });
+                at += padded_len(len);
             }
-            None if at_damage == AtDamage::Stop => break,
+            None if on_corruption == OnCorruption::Stop => break,
             None => at += BLOCK,
         }
     }
@@ -74,6 +74,6 @@ pub(super) fn first_of(path: &Path, number: u64) -> io::Result<Option<Gcn>> {
     let mut head = [0; BLOCK];
     match File::open(path)?.read_exact(&mut head) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
-        read => read.map(|()| bytes_on_disk::first_of(number, &head)),
+        read => read.map(|()| layout::first_of(number, &head)),
     }
 }

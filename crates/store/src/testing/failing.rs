@@ -4,8 +4,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    Batch, BodyId, ChunkIndex, ChunkKey, Figures, Gcn, MessageStore, ReadError, Slot, StoreError,
-    StoreId,
+    Batch, BodyId, ChunkIndex, ChunkKey, Gcn, MessageStore, ReadError, Slot, StoreError, StoreId,
+    StoreStats,
 };
 
 /// A kind of call that can fail.
@@ -62,7 +62,7 @@ impl<S> FailingStore<S> {
         &self.inner
     }
 
-    fn turn(&self, call: Call) -> Result<(), StoreError> {
+    fn inject_fault(&self, call: Call) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         let writes = call != Call::Read;
         if let Some(first) = state.first.as_ref().filter(|_| writes) {
@@ -97,34 +97,34 @@ impl<S: MessageStore> MessageStore for FailingStore<S> {
     }
 
     fn allocate_slot(&self) -> Result<Slot, StoreError> {
-        self.turn(Call::AllocateSlot)?;
+        self.inject_fault(Call::AllocateSlot)?;
         self.inner.allocate_slot()
     }
 
     fn write(&self, batch: Batch) -> Result<Gcn, StoreError> {
         if !batch.is_empty() {
-            self.turn(Call::Write)?;
+            self.inject_fault(Call::Write)?;
         }
         self.inner.write(batch)
     }
 
     fn sync(&self) -> Result<Gcn, StoreError> {
-        self.turn(Call::Sync)?;
+        self.inject_fault(Call::Sync)?;
         self.inner.sync()
     }
 
     fn read_chunk(&self, key: &ChunkKey) -> Result<Bytes, ReadError> {
-        self.turn(Call::Read)?;
+        self.inject_fault(Call::Read)?;
         self.inner.read_chunk(key)
     }
 
     fn read_record(&self, gcn: Gcn) -> Result<Option<Bytes>, ReadError> {
-        self.turn(Call::Read)?;
+        self.inject_fault(Call::Read)?;
         self.inner.read_record(gcn)
     }
 
     fn read_body(&self, id: &BodyId) -> Result<Bytes, ReadError> {
-        self.turn(Call::Read)?;
+        self.inject_fault(Call::Read)?;
         self.inner.read_body(id)
     }
 
@@ -148,7 +148,7 @@ impl<S: MessageStore> MessageStore for FailingStore<S> {
         self.inner.body_refs(slot, each)
     }
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> StoreStats {
         self.inner.figures()
     }
 }
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nth_write_fails_and_leaves_nothing_and_no_write_follows() {
+    fn failed_write_has_no_effect_and_stops_the_store() {
         let store = FailingStore::new(MemoryStore::new(StoreId(1)));
         store.fail(Call::Write, 1, Fault::DiskFull);
         assert_eq!(store.write(one(b"a")), Ok(Gcn(1)));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_leaves_is_lost_in_a_crash_at_worst() {
+    fn write_before_failed_sync_may_be_lost_in_a_crash() {
         let store = FailingStore::new(MemoryStore::new(StoreId(1)));
         store.fail(Call::Sync, 0, Fault::Io);
         store.write(one(b"a")).expect("written");
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_read_is_followed_by_one_that_works() {
+    fn failed_read_does_not_stop_the_store() {
         let store = FailingStore::new(MemoryStore::new(StoreId(1)));
         store.write(one(b"a")).expect("written");
         store.fail(Call::Read, 0, Fault::Io);

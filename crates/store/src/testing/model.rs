@@ -67,29 +67,30 @@ impl Model {
     ///
     /// # Panics
     /// Where the store answers something else.
-    pub fn assert_held_by(&self, store: &dyn MessageStore) {
-        let figures = store.figures();
-        assert_eq!(figures.written, self.gcn, "the last number");
-        assert_eq!(figures.retired, self.retired, "the last retired record");
-        assert_eq!(figures.chunks, self.chunks.len() as u64, "the number of chunks");
-        assert_eq!(figures.window_records, self.records.len() as u64, "the number of records");
+    pub fn assert_matches(&self, store: &dyn MessageStore) {
+        let stats = store.figures();
+        assert_eq!(stats.written, self.gcn, "the last number");
+        assert_eq!(stats.retired, self.retired, "the last retired record");
+        assert_eq!(stats.chunks, self.chunks.len() as u64, "the number of chunks");
+        assert_eq!(stats.window_records, self.records.len() as u64, "the number of records");
         self.assert_records(store);
         self.assert_chunks(store);
         self.assert_bodies(store);
         let mut checkpoints = Vec::new();
-        let shown = store.checkpoints(&mut |slot, state| checkpoints.push((slot, state.to_vec())));
-        shown.expect("checkpoints can be read");
+        let visited =
+            store.checkpoints(&mut |slot, state| checkpoints.push((slot, state.to_vec())));
+        visited.expect("checkpoints can be read");
         let expected: Vec<_> = self.checkpoints.clone().into_iter().collect();
         assert_eq!(checkpoints, expected, "the checkpoints");
     }
 
     fn assert_records(&self, store: &dyn MessageStore) {
-        let mut shown = Vec::new();
-        let read = store.records(&mut |gcn, record| shown.push((gcn, record.to_vec())));
+        let mut visited = Vec::new();
+        let read = store.records(&mut |gcn, record| visited.push((gcn, record.to_vec())));
         read.expect("records can be read");
         let with_content = self.records.iter().filter(|(_, record)| !record.is_empty());
         let expected: Vec<_> = with_content.map(|(gcn, record)| (*gcn, record.clone())).collect();
-        assert_eq!(shown, expected, "the records");
+        assert_eq!(visited, expected, "the records");
         for gcn in (0..=self.gcn.0 + 1).map(Gcn) {
             let record = store.read_record(gcn).expect("a record can be read");
             let expected = self.records.get(&gcn).filter(|record| !record.is_empty());
@@ -99,13 +100,13 @@ impl Model {
 
     fn assert_chunks(&self, store: &dyn MessageStore) {
         for slot in &self.slots {
-            let mut shown = Vec::new();
-            let read = store.chunk_indexes(*slot, &mut |key, index| shown.push((key, index)));
+            let mut visited = Vec::new();
+            let read = store.chunk_indexes(*slot, &mut |key, index| visited.push((key, index)));
             read.expect("chunk indexes can be read");
             let of_slot = self.chunks.iter().filter(|(key, _)| key.slot == *slot);
             let mut expected: Vec<_> = of_slot.map(|(key, (index, _))| (*key, *index)).collect();
             expected.sort_by_key(|(key, _)| (255 - key.priority, key.first_seq, key.gcn));
-            assert_eq!(shown, expected, "the chunks of slot {slot}");
+            assert_eq!(visited, expected, "the chunks of slot {slot}");
         }
         for key in &self.past_chunks {
             match (store.read_chunk(key), self.chunks.get(key)) {
@@ -125,11 +126,11 @@ impl Model {
             }
         }
         for slot in &self.slots {
-            let mut shown = BTreeSet::new();
-            let read = store.body_refs(*slot, &mut |id| assert!(shown.insert(id), "{id} twice"));
+            let mut visited = BTreeSet::new();
+            let read = store.body_refs(*slot, &mut |id| assert!(visited.insert(id), "{id} twice"));
             read.expect("references can be read");
             let of_slot = self.refs.iter().filter(|held| held.slot == *slot);
-            assert_eq!(shown, of_slot.map(|held| held.id).collect(), "references of slot {slot}");
+            assert_eq!(visited, of_slot.map(|held| held.id).collect(), "references of slot {slot}");
         }
     }
 }

@@ -25,48 +25,48 @@ pub enum Step {
 /// # Panics
 /// Where the store does not do what its contract says.
 pub fn run(subject: &mut dyn Subject, steps: &[Step]) {
-    let mut life = Life::new(subject);
+    let mut history = History::new(subject);
     for step in steps {
         match step {
-            Step::Write(seed) => life.write(subject, *seed),
+            Step::Write(seed) => history.write(subject, *seed),
             Step::Sync => {
                 let upto = subject.sync();
-                assert_eq!(upto, life.model().gcn, "a sync covers all that was written");
-                life.durable = upto;
+                assert_eq!(upto, history.model().gcn, "a sync covers all that was written");
+                history.durable = upto;
             }
             Step::Restart => {
                 subject.restart();
-                life.durable = life.model().gcn;
+                history.durable = history.model().gcn;
             }
             Step::Crash(kept_percent) => {
                 subject.crash(*kept_percent);
-                life.went_back(subject.store());
+                history.roll_back(subject.store());
             }
         }
-        life.model().assert_held_by(subject.store());
+        history.model().assert_matches(subject.store());
     }
 }
 
 /// What was written, and what must be held after each batch.
-struct Life {
+struct History {
     batches: Vec<Batch>,
     models: Vec<Model>,
     durable: Gcn,
     slots: Vec<Slot>,
-    handed_out: Vec<Slot>,
+    allocated: Vec<Slot>,
 }
 
-impl Life {
+impl History {
     fn new(subject: &mut dyn Subject) -> Self {
-        let mut life = Self {
+        let mut history = Self {
             batches: Vec::new(),
             models: vec![Model::default()],
             durable: Gcn(0),
             slots: Vec::new(),
-            handed_out: Vec::new(),
+            allocated: Vec::new(),
         };
-        (0..3).for_each(|_| life.new_slot(subject));
-        life
+        (0..3).for_each(|_| history.new_slot(subject));
+        history
     }
 
     fn model(&self) -> &Model {
@@ -75,13 +75,13 @@ impl Life {
 
     fn new_slot(&mut self, subject: &mut dyn Subject) {
         let slot = subject.allocate_slot();
-        assert!(!self.handed_out.contains(&slot), "slot {slot} was handed out before");
-        self.handed_out.push(slot);
+        assert!(!self.allocated.contains(&slot), "slot {slot} was handed out before");
+        self.allocated.push(slot);
         self.slots.push(slot);
     }
 
     fn write(&mut self, subject: &mut dyn Subject, seed: u64) {
-        let batch = self.batch(&mut Dice(seed));
+        let batch = self.batch(&mut Rng(seed));
         let gone = batch.dropped_slots.clone();
         let gcn = subject.store().write(batch.clone()).expect("a batch that keeps the contract");
         if batch.is_empty() {
@@ -98,7 +98,7 @@ impl Life {
     }
 
     /// After a crash: the store says how far it got, and must hold exactly that.
-    fn went_back(&mut self, store: &dyn MessageStore) {
+    fn roll_back(&mut self, store: &dyn MessageStore) {
         let survived = store.figures().written;
         assert!(survived >= self.durable, "{survived} survived, {} was synced", self.durable);
         assert!(survived <= self.model().gcn, "what survived was never written");
@@ -109,103 +109,103 @@ impl Life {
         self.durable = survived;
         let dropped: Vec<Slot> =
             self.batches.iter().flat_map(|batch| batch.dropped_slots.clone()).collect();
-        self.slots = self.handed_out.clone();
+        self.slots = self.allocated.clone();
         self.slots.retain(|slot| !dropped.contains(slot));
     }
 
-    fn batch(&self, dice: &mut Dice) -> Batch {
+    fn batch(&self, rng: &mut Rng) -> Batch {
         // Mostly small, some large enough to fill memory tables.
-        let bound = if dice.below(4) == 0 { 30_000 } else { 200 };
-        let mut batch = Batch { record: dice.bytes(bound), ..Batch::default() };
-        for n in 0..dice.below(3) {
-            batch.chunks.push(self.chunk(dice, n));
+        let bound = if rng.below(4) == 0 { 30_000 } else { 200 };
+        let mut batch = Batch { record: rng.bytes(bound), ..Batch::default() };
+        for n in 0..rng.below(3) {
+            batch.chunks.push(self.chunk(rng, n));
         }
-        self.drop_some(dice, &mut batch);
-        for _ in 0..dice.below(3) {
-            batch.checkpoints.push((self.slot(dice), dice.bytes(100)));
+        self.drop_some(rng, &mut batch);
+        for _ in 0..rng.below(3) {
+            batch.checkpoints.push((self.slot(rng), rng.bytes(100)));
         }
-        self.share(dice, &mut batch);
-        if dice.below(12) == 0 {
-            batch.dropped_slots.push(self.slot(dice));
+        self.share(rng, &mut batch);
+        if rng.below(12) == 0 {
+            batch.dropped_slots.push(self.slot(rng));
         }
-        if dice.below(3) == 0 {
-            batch.retire_upto = Some(Gcn(dice.below(self.model().gcn.0 + 1)));
+        if rng.below(3) == 0 {
+            batch.retire_upto = Some(Gcn(rng.below(self.model().gcn.0 + 1)));
         }
         batch
     }
 
     /// Positions repeat now and then, as they do when leftovers are written again; never in one batch.
-    fn chunk(&self, dice: &mut Dice, n: u64) -> ChunkPut {
+    fn chunk(&self, rng: &mut Rng, n: u64) -> ChunkPut {
         let index = ChunkIndex {
-            n: 1 + dice.below(9) as u32,
-            end_seq: dice.next(),
-            bytes: dice.next(),
-            min_expiry: dice.next(),
-            first_at: dice.next(),
-            flags: dice.below(256) as u8,
+            n: 1 + rng.below(9) as u32,
+            end_seq: rng.next(),
+            bytes: rng.next(),
+            min_expiry: rng.next(),
+            first_at: rng.next(),
+            flags: rng.below(256) as u8,
         };
-        let (slot, priority) = (self.slot(dice), dice.below(3) as u8 * 127);
-        let first_seq = dice.below(20) * 4 + n;
-        let in_record = if dice.below(3) == 0 { self.part_of_a_record(dice) } else { None };
-        let data = in_record.unwrap_or_else(|| dice.bytes(9000).into());
+        let (slot, priority) = (self.slot(rng), rng.below(3) as u8 * 127);
+        let first_seq = rng.below(20) * 4 + n;
+        let in_record = if rng.below(3) == 0 { self.part_of_a_record(rng) } else { None };
+        let data = in_record.unwrap_or_else(|| rng.bytes(9000).into());
         ChunkPut { slot, priority, first_seq, index, data }
     }
 
     /// Often the whole of it: then it pays to leave it where it is.
-    fn part_of_a_record(&self, dice: &mut Dice) -> Option<ChunkData> {
+    fn part_of_a_record(&self, rng: &mut Rng) -> Option<ChunkData> {
         let records = &self.model().records;
-        let (gcn, record) = records.iter().nth(dice.below(records.len().max(1) as u64) as usize)?;
+        let (gcn, record) = records.iter().nth(rng.below(records.len().max(1) as u64) as usize)?;
         let len = record.len() as u64;
-        let at = if dice.below(2) == 0 { 0 } else { dice.below(len + 1) };
+        let at = if rng.below(2) == 0 { 0 } else { rng.below(len + 1) };
         let whole = RecordPart { gcn: *gcn, at: 0, len: len as u32 };
         let part = RecordPart { at: at as u32, len: (len - at) as u32, ..whole };
-        let is_joined = dice.below(3) == 0;
+        let is_joined = rng.below(3) == 0;
         let data =
             if is_joined { ChunkData::Joined(part, whole) } else { ChunkData::InRecord(part) };
         (len > 0).then_some(data)
     }
 
-    fn drop_some(&self, dice: &mut Dice, batch: &mut Batch) {
+    fn drop_some(&self, rng: &mut Rng, batch: &mut Batch) {
         let keys: Vec<ChunkKey> = self.model().chunks.keys().copied().collect();
-        let from_the_head = dice.below(2) == 0;
+        let from_the_head = rng.below(2) == 0;
         for (n, key) in keys.iter().enumerate() {
-            let drop = if from_the_head { n < 2 } else { dice.below(4) == 0 };
+            let drop = if from_the_head { n < 2 } else { rng.below(4) == 0 };
             if drop {
                 batch.dropped_chunks.push(*key);
             }
         }
     }
 
-    fn share(&self, dice: &mut Dice, batch: &mut Batch) {
+    fn share(&self, rng: &mut Rng, batch: &mut Batch) {
         let held = &self.model().refs;
-        if dice.below(3) == 0 {
-            let id = BodyId(dice.id());
-            batch.bodies.push(BodyPut { id, data: dice.bytes(9000) });
-            let first = dice.below(self.slots.len() as u64) as usize;
-            let n = 1 + dice.below(self.slots.len() as u64) as usize;
+        if rng.below(3) == 0 {
+            let id = BodyId(rng.id());
+            batch.bodies.push(BodyPut { id, data: rng.bytes(9000) });
+            let first = rng.below(self.slots.len() as u64) as usize;
+            let n = 1 + rng.below(self.slots.len() as u64) as usize;
             let holders = self.slots.iter().cycle().skip(first).take(n);
             batch.body_refs.extend(holders.map(|slot| BodyRef { id, slot: *slot }));
         }
-        if let Some(id) = self.model().bodies.keys().nth(dice.below(4) as usize) {
-            let new = BodyRef { id: *id, slot: self.slot(dice) };
+        if let Some(id) = self.model().bodies.keys().nth(rng.below(4) as usize) {
+            let new = BodyRef { id: *id, slot: self.slot(rng) };
             if !held.contains(&new) {
                 batch.body_refs.push(new);
             }
         }
         let candidates = held.iter().chain(&batch.body_refs);
-        let released = candidates.filter(|_| dice.below(3) == 0).copied().collect();
+        let released = candidates.filter(|_| rng.below(3) == 0).copied().collect();
         batch.released_refs = released;
     }
 
-    fn slot(&self, dice: &mut Dice) -> Slot {
-        self.slots[dice.below(self.slots.len() as u64) as usize]
+    fn slot(&self, rng: &mut Rng) -> Slot {
+        self.slots[rng.below(self.slots.len() as u64) as usize]
     }
 }
 
 /// Numbers that look random and follow from the first (splitmix64).
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -3,7 +3,7 @@
 use super::{Model, Step, Subject, run};
 use crate::{
     Batch, BodyId, BodyPut, BodyRef, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore,
-    Place, ReadError, RecordPart, SLOT_STEP, Slot, StoreError,
+    ReadError, RecordPart, SLOT_STEP, Slot, StoreError, StoredItem,
 };
 
 /// Runs every scenario, each with a new store from `new`.
@@ -12,19 +12,19 @@ use crate::{
 /// Where the store does not do what its contract says.
 pub fn conformance(new: &mut dyn FnMut() -> Box<dyn Subject>) {
     let scenarios: [fn(&mut dyn Subject); 13] = [
-        numbers_count_up_over_restarts,
-        slots_are_never_handed_out_twice,
-        what_is_written_is_visible_before_it_is_synced,
-        a_crash_keeps_what_was_synced_and_a_prefix_of_the_rest,
-        retired_records_are_gone_and_the_last_number_stays,
-        chunks_come_by_priority_then_position,
-        a_chunk_written_again_at_its_position_is_another_one,
-        a_chunk_in_a_record_outlives_the_record,
-        a_dropped_slot_takes_everything_with_it,
-        a_body_goes_with_its_last_reference,
-        what_a_batch_adds_and_drops_at_once_is_gone,
-        a_batch_that_breaks_the_contract_changes_nothing,
-        a_long_random_life,
+        gcns_increase_across_restarts,
+        slots_are_never_reused,
+        writes_are_visible_before_sync,
+        crash_keeps_synced_batches_and_a_prefix_of_the_rest,
+        retiring_removes_records_and_keeps_last_gcn,
+        chunks_are_ordered_by_priority_then_position,
+        rewritten_chunk_gets_a_new_key,
+        chunk_in_record_outlives_the_record,
+        dropping_a_slot_removes_all_its_data,
+        body_is_deleted_with_its_last_reference,
+        data_added_and_dropped_in_one_batch_is_absent,
+        invalid_batch_changes_nothing,
+        long_random_history_matches_model,
     ];
     for scenario in scenarios {
         scenario(&mut *new());
@@ -53,11 +53,11 @@ fn indexes(store: &dyn MessageStore, slot: Slot) -> Vec<ChunkKey> {
 fn write(store: &dyn MessageStore, model: &mut Model, batch: Batch) -> Gcn {
     model.apply(&batch);
     let gcn = store.write(batch).expect("a good batch");
-    model.assert_held_by(store);
+    model.assert_matches(store);
     gcn
 }
 
-fn numbers_count_up_over_restarts(subject: &mut dyn Subject) {
+fn gcns_increase_across_restarts(subject: &mut dyn Subject) {
     assert_eq!(subject.sync(), Gcn(0), "a new store has written nothing");
     assert_eq!(subject.store().write(Batch::default()), Ok(Gcn(0)), "nothing is not written");
     assert_eq!(subject.store().write(record(b"a")), Ok(Gcn(1)));
@@ -74,7 +74,7 @@ fn numbers_count_up_over_restarts(subject: &mut dyn Subject) {
     assert_eq!(subject.store().write(record(b"d")), Ok(Gcn(5)), "also when all is retired");
 }
 
-fn slots_are_never_handed_out_twice(subject: &mut dyn Subject) {
+fn slots_are_never_reused(subject: &mut dyn Subject) {
     let mut last = None;
     for round in 0..6 {
         for _ in 0..SLOT_STEP / 2 + round {
@@ -86,7 +86,7 @@ fn slots_are_never_handed_out_twice(subject: &mut dyn Subject) {
     }
 }
 
-fn what_is_written_is_visible_before_it_is_synced(subject: &mut dyn Subject) {
+fn writes_are_visible_before_sync(subject: &mut dyn Subject) {
     let slot = subject.allocate_slot();
     let store = subject.store();
     let mut model = Model::default();
@@ -94,14 +94,14 @@ fn what_is_written_is_visible_before_it_is_synced(subject: &mut dyn Subject) {
     batch.record = b"ops".to_vec();
     batch.checkpoints = vec![(slot, b"old".to_vec()), (slot, b"new".to_vec())];
     let gcn = write(store, &mut model, batch);
-    let figures = store.figures();
-    assert_eq!((figures.written, figures.durable), (gcn, Gcn(0)));
-    assert_eq!((figures.writes, figures.sync_micros.count()), (1, 0));
+    let stats = store.figures();
+    assert_eq!((stats.written, stats.durable), (gcn, Gcn(0)));
+    assert_eq!((stats.writes, stats.sync_micros.count()), (1, 0));
     assert_eq!(subject.sync(), gcn);
     assert_eq!(subject.store().figures().sync_micros.count(), 1);
 }
 
-fn a_crash_keeps_what_was_synced_and_a_prefix_of_the_rest(subject: &mut dyn Subject) {
+fn crash_keeps_synced_batches_and_a_prefix_of_the_rest(subject: &mut dyn Subject) {
     for kept_percent in [0, 30, 70, 100] {
         let synced = subject.store().write(record(b"synced")).expect("written");
         assert_eq!(subject.sync(), synced);
@@ -123,7 +123,7 @@ fn a_crash_keeps_what_was_synced_and_a_prefix_of_the_rest(subject: &mut dyn Subj
     }
 }
 
-fn retired_records_are_gone_and_the_last_number_stays(subject: &mut dyn Subject) {
+fn retiring_removes_records_and_keeps_last_gcn(subject: &mut dyn Subject) {
     let mut model = Model::default();
     for n in 0..20 {
         write(subject.store(), &mut model, record(&[n; 10]));
@@ -133,14 +133,14 @@ fn retired_records_are_gone_and_the_last_number_stays(subject: &mut dyn Subject)
     write(subject.store(), &mut model, retire(7));
     write(subject.store(), &mut model, retire(5));
     subject.restart();
-    model.assert_held_by(subject.store());
+    model.assert_matches(subject.store());
     write(subject.store(), &mut model, retire(23));
     subject.restart();
-    model.assert_held_by(subject.store());
+    model.assert_matches(subject.store());
     assert_eq!(subject.store().figures().window_records, 1);
 }
 
-fn chunks_come_by_priority_then_position(subject: &mut dyn Subject) {
+fn chunks_are_ordered_by_priority_then_position(subject: &mut dyn Subject) {
     let mut model = Model::default();
     let [a, b, c] = [(); 3].map(|()| subject.allocate_slot());
     let mut all = Vec::new();
@@ -158,7 +158,7 @@ fn chunks_come_by_priority_then_position(subject: &mut dyn Subject) {
     assert_eq!(indexes(subject.store(), b), expected);
 }
 
-fn a_chunk_written_again_at_its_position_is_another_one(subject: &mut dyn Subject) {
+fn rewritten_chunk_gets_a_new_key(subject: &mut dyn Subject) {
     let mut model = Model::default();
     let slot = subject.allocate_slot();
     let first = write(subject.store(), &mut model, chunks(vec![chunk(slot, 0, 8, b"first")]));
@@ -168,13 +168,13 @@ fn a_chunk_written_again_at_its_position_is_another_one(subject: &mut dyn Subjec
     let second = write(subject.store(), &mut model, again);
     let new = ChunkKey { gcn: second, ..old };
     assert_eq!(indexes(subject.store(), slot), [new]);
-    let missing = ReadError::Missing { place: Place::Chunk(old) };
+    let missing = ReadError::Missing { place: StoredItem::Chunk(old) };
     assert_eq!(subject.store().read_chunk(&old), Err(missing));
     subject.restart();
-    model.assert_held_by(subject.store());
+    model.assert_matches(subject.store());
 }
 
-fn a_chunk_in_a_record_outlives_the_record(subject: &mut dyn Subject) {
+fn chunk_in_record_outlives_the_record(subject: &mut dyn Subject) {
     let (mut model, slot) = (Model::default(), subject.allocate_slot());
     let in_record = |first_seq, gcn, at, len| ChunkPut {
         data: ChunkData::InRecord(RecordPart { gcn, at, len }),
@@ -193,11 +193,11 @@ fn a_chunk_in_a_record_outlives_the_record(subject: &mut dyn Subject) {
         write(subject.store(), &mut model, batch);
     }
     subject.restart();
-    model.assert_held_by(subject.store());
+    model.assert_matches(subject.store());
     let first = indexes(subject.store(), slot)[0];
     write(subject.store(), &mut model, Batch { dropped_chunks: vec![first], ..record(b"x") });
     subject.crash(100);
-    model.assert_held_by(subject.store());
+    model.assert_matches(subject.store());
     let gcn = subject.store().figures().written;
     for (gcn, at, len) in [(gcn, 0, 2), (gcn, 2, 1), (gcn.next(), 0, 1), (Gcn(1), 0, 1)] {
         let refused = subject.store().write(chunks(vec![in_record(99, gcn, at, len)]));
@@ -206,7 +206,7 @@ fn a_chunk_in_a_record_outlives_the_record(subject: &mut dyn Subject) {
     write(subject.store(), &mut model, record(b"it goes on"));
 }
 
-fn a_dropped_slot_takes_everything_with_it(subject: &mut dyn Subject) {
+fn dropping_a_slot_removes_all_its_data(subject: &mut dyn Subject) {
     // Few chunks and many, which may be removed in another way.
     for n in [3, 600] {
         let [gone, kept] = [(); 2].map(|()| subject.allocate_slot());
@@ -240,7 +240,7 @@ fn a_dropped_slot_takes_everything_with_it(subject: &mut dyn Subject) {
     }
 }
 
-fn a_body_goes_with_its_last_reference(subject: &mut dyn Subject) {
+fn body_is_deleted_with_its_last_reference(subject: &mut dyn Subject) {
     let mut model = Model::default();
     let slots = [(); 3].map(|()| subject.allocate_slot());
     let id = BodyId(*b"a shared body...");
@@ -258,12 +258,12 @@ fn a_body_goes_with_its_last_reference(subject: &mut dyn Subject) {
     pass_on.body_refs = vec![held[2]];
     write(subject.store(), &mut model, pass_on);
     subject.restart();
-    model.assert_held_by(subject.store());
+    model.assert_matches(subject.store());
     write(subject.store(), &mut model, release(&held[2..]));
     assert!(matches!(subject.store().read_body(&id), Err(ReadError::Missing { .. })));
 }
 
-fn what_a_batch_adds_and_drops_at_once_is_gone(subject: &mut dyn Subject) {
+fn data_added_and_dropped_in_one_batch_is_absent(subject: &mut dyn Subject) {
     let mut model = Model::default();
     let slot = subject.allocate_slot();
     let id = BodyId([5; 16]);
@@ -278,10 +278,10 @@ fn what_a_batch_adds_and_drops_at_once_is_gone(subject: &mut dyn Subject) {
     };
     write(subject.store(), &mut model, batch);
     subject.restart();
-    model.assert_held_by(subject.store());
+    model.assert_matches(subject.store());
 }
 
-fn a_batch_that_breaks_the_contract_changes_nothing(subject: &mut dyn Subject) {
+fn invalid_batch_changes_nothing(subject: &mut dyn Subject) {
     let mut model = Model::default();
     let slot = subject.allocate_slot();
     let gcn = write(subject.store(), &mut model, chunks(vec![chunk(slot, 0, 0, b"data")]));
@@ -300,12 +300,12 @@ fn a_batch_that_breaks_the_contract_changes_nothing(subject: &mut dyn Subject) {
     for batch in bad {
         let refused = subject.store().write(batch.clone());
         assert!(matches!(refused, Err(StoreError::Misuse(_))), "{batch:?}: {refused:?}");
-        model.assert_held_by(subject.store());
+        model.assert_matches(subject.store());
     }
     write(subject.store(), &mut model, record(b"it goes on"));
 }
 
-fn a_long_random_life(subject: &mut dyn Subject) {
+fn long_random_history_matches_model(subject: &mut dyn Subject) {
     let step = |n: u64| match n % 23 {
         7 | 13 => Step::Sync,
         17 => Step::Restart,

@@ -32,7 +32,7 @@ fn every_type() -> Table {
 }
 
 #[test]
-fn every_type_survives_its_bytes_and_keeps_its_letter() {
+fn every_type_round_trips_with_its_type_tag() {
     let table = every_type();
     let bytes = table.to_bytes();
     let view = TableView::new(&bytes);
@@ -45,7 +45,7 @@ fn every_type_survives_its_bytes_and_keeps_its_letter() {
 }
 
 #[test]
-fn every_type_survives_json() {
+fn every_type_round_trips_through_json() {
     let mut table = every_type();
     table.insert("nan", f64::INFINITY);
     table.insert("bytes", Value::LongString(vec![0xFF, 0x00]));
@@ -55,7 +55,7 @@ fn every_type_survives_json() {
 }
 
 #[test]
-fn order_and_duplicates_stay_and_the_first_is_found() {
+fn order_and_duplicates_are_kept_and_first_key_wins() {
     let fields = [("k", Value::Int(1)), ("a", true.into()), ("k", "two".into())];
     let table = Table(fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect());
     let bytes = table.to_bytes();
@@ -81,14 +81,14 @@ fn insert_replaces_and_remove_removes_all() {
 }
 
 #[test]
-fn integers_of_every_width_are_one_number() {
+fn as_i64_accepts_every_integer_type() {
     let numbers = every_type();
     let found: Vec<_> = numbers.iter().filter_map(|(_, value)| value.as_i64()).collect();
     assert_eq!(found, [-1, 255, -2, 65_535, -3, 4_294_967_295, i64::MIN, 4]);
 }
 
 #[test]
-fn damage_is_reported_once_and_ends_the_walk() {
+fn iteration_ends_after_first_error() {
     let view = TableView::new(b"\x01aV\x01bZ\x01cV");
     assert_eq!(view.check(), Err(DecodeError::BadTableType(b'Z')));
     let fields: Vec<_> = view.iter().collect();
@@ -113,7 +113,7 @@ fn arrays_count_towards_the_depth() {
 }
 
 #[test]
-fn a_key_that_is_too_long_is_found_by_check_and_cut_by_the_writer() {
+fn overlong_key_fails_check_and_is_truncated_by_writer() {
     let table = Table(vec![("k".repeat(300), Value::Void)]);
     assert_eq!(table.check(), Err(DecodeError::StringTooLong));
     let bytes = table.to_bytes();
@@ -121,10 +121,10 @@ fn a_key_that_is_too_long_is_found_by_check_and_cut_by_the_writer() {
 }
 
 #[test]
-fn the_catalogue_table_keeps_every_type_it_has() {
-    let catalogue = FieldTable::from(&every_type());
-    assert_eq!(catalogue.inner().get("L"), Some(&AMQPValue::LongLongInt(4)));
-    let back = Table::from(&catalogue);
+fn field_table_conversion_keeps_every_type() {
+    let field_table = FieldTable::from(&every_type());
+    assert_eq!(field_table.inner().get("L"), Some(&AMQPValue::LongLongInt(4)));
+    let back = Table::from(&field_table);
     assert_eq!(back.len(), every_type().len());
     assert_eq!(back.get("D"), every_type().get("D"));
     let inner = back.get("F").and_then(Value::as_table).unwrap();
@@ -132,7 +132,7 @@ fn the_catalogue_table_keeps_every_type_it_has() {
 }
 
 #[test]
-fn the_writer_nests() {
+fn writer_writes_nested_values() {
     let mut bytes = Vec::new();
     let mut out = TableWriter::new(&mut bytes);
     out.array("x-death", |deaths| {

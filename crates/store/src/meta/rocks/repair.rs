@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use rocksdb::{DB, IteratorMode};
 
-use super::{LOG, RocksMeta, STARTS_KEY, database_options, io, of_store, translate};
-use crate::rocks::folder;
+use super::{LOG, RocksMeta, STARTS_KEY, database_options, from_store_error, io, translate};
+use crate::rocks::directory;
 use crate::rocks::marker::Marker;
 use crate::{MetaError, MetaKey, MetaStore};
 
@@ -20,56 +20,57 @@ impl RocksMeta {
     /// `Damaged` when so much is damaged that the rest is of no use, and the disk's. Nothing is changed then.
     pub fn repair(path: &Path) -> Result<PathBuf, MetaError> {
         let [copy, repaired] = ["copy", "repaired"].map(|name| path.with_extension(name));
-        let remove = |made: &Path| folder::remove(made).map_err(|error| of_store(path, &error));
+        let remove =
+            |made: &Path| directory::remove(made).map_err(|error| from_store_error(path, &error));
         remove(&copy)?;
         remove(&repaired)?;
-        let saved = Self::save(path, &copy, &repaired);
+        let saved = Self::salvage(path, &copy, &repaired);
         remove(&copy)?;
         if let Err(error) = saved {
             remove(&repaired)?;
             return Err(error);
         }
-        let damaged = free_name(path);
-        std::fs::rename(path, &damaged).map_err(|error| io(path, &error))?;
+        let corrupt = unused_name(path);
+        std::fs::rename(path, &corrupt).map_err(|error| io(path, &error))?;
         std::fs::rename(&repaired, path).map_err(|error| io(path, &error))?;
-        let synced = path.parent().map_or(Ok(()), folder::sync_folder);
-        synced.map_err(|error| of_store(path, &error))?;
-        Ok(damaged)
+        let synced = path.parent().map_or(Ok(()), directory::sync_directory);
+        synced.map_err(|error| from_store_error(path, &error))?;
+        Ok(corrupt)
     }
 
     /// Makes the store `repaired` from what can be used of `path`, by way of a copy, since opening changes files.
-    fn save(path: &Path, copy: &Path, repaired: &Path) -> Result<(), MetaError> {
-        folder::copy(path, copy).map_err(|error| of_store(path, &error))?;
+    fn salvage(path: &Path, copy: &Path, repaired: &Path) -> Result<(), MetaError> {
+        directory::copy(path, copy).map_err(|error| from_store_error(path, &error))?;
         // What is still there counts, however much was synced.
-        Marker::remove(copy).map_err(|error| of_store(path, &error))?;
-        let mut source = Self::attach(copy).or_else(|_| {
+        Marker::remove(copy).map_err(|error| from_store_error(path, &error))?;
+        let mut source = Self::open_database(copy).or_else(|_| {
             DB::repair(&database_options(), copy).map_err(|error| translate(path, &error))?;
-            Self::attach(copy)
+            Self::open_database(copy)
         })?;
         // For whoever reads of damage.
         source.path = path.to_owned();
-        Self::open(repaired)?.take_over(&source)
+        Self::open(repaired)?.copy_intact(&source)
     }
 
     /// Takes what can be used of a store that is damaged.
-    fn take_over(&self, from: &Self) -> Result<(), MetaError> {
+    fn copy_intact(&self, from: &Self) -> Result<(), MetaError> {
         if let Err(other @ MetaError::Format { .. }) = from.check_format() {
             return Err(other);
         }
-        let entries = from.entries_before_damage()?;
+        let entries = from.entries_before_corruption()?;
         let has_all = entries.first().is_some_and(|(index, _)| *index == 0);
         match from.snapshot() {
             Ok(Some(snapshot)) => self.put_snapshot(&snapshot)?,
             Ok(None) | Err(MetaError::Damaged { .. }) if has_all => {}
-            Ok(None) => return Err(from.damaged("nothing in it can be read")),
+            Ok(None) => return Err(from.corrupt("nothing in it can be read")),
             Err(error) => return Err(error),
         }
-        let starts = sound(from.read_state(STARTS_KEY))?;
+        let starts = skip_corrupt(from.read_state(STARTS_KEY))?;
         self.write_state(STARTS_KEY, &starts.unwrap_or_else(|| STARTS_MAX.to_le_bytes().into()))?;
-        if let Some(vote) = sound(from.get(MetaKey::Vote))? {
+        if let Some(vote) = skip_corrupt(from.get(MetaKey::Vote))? {
             self.put(MetaKey::Vote, &vote)?;
         }
-        let purged = sound(from.get(MetaKey::Purged))?;
+        let purged = skip_corrupt(from.get(MetaKey::Purged))?;
         if let Some(mark) = &purged {
             self.put(MetaKey::Purged, mark)?;
         }
@@ -84,11 +85,11 @@ impl RocksMeta {
         }
     }
 
-    fn entries_before_damage(&self) -> Result<Vec<(u64, Vec<u8>)>, MetaError> {
+    fn entries_before_corruption(&self) -> Result<Vec<(u64, Vec<u8>)>, MetaError> {
         let mut entries: Vec<(u64, Vec<u8>)> = Vec::new();
         for entry in self.db.iterator_cf(self.family(LOG)?, IteratorMode::Start) {
-            let entry = self.failed(entry).and_then(|entry| self.log_entry(entry));
-            let Some((index, entry)) = sound(entry.map(Some))? else { break };
+            let entry = self.translated(entry).and_then(|entry| self.log_entry(entry));
+            let Some((index, entry)) = skip_corrupt(entry.map(Some))? else { break };
             if entries.last().is_some_and(|(last, _)| last + 1 != index) {
                 break;
             }
@@ -99,7 +100,7 @@ impl RocksMeta {
 }
 
 /// What was read; nothing where it is damaged.
-fn sound<T>(read: Result<Option<T>, MetaError>) -> Result<Option<T>, MetaError> {
+fn skip_corrupt<T>(read: Result<Option<T>, MetaError>) -> Result<Option<T>, MetaError> {
     match read {
         Err(MetaError::Damaged { .. }) => Ok(None),
         read => read,
@@ -107,7 +108,7 @@ fn sound<T>(read: Result<Option<T>, MetaError>) -> Result<Option<T>, MetaError> 
 }
 
 /// A name beside `path` under which nothing looks for it.
-fn free_name(path: &Path) -> PathBuf {
+fn unused_name(path: &Path) -> PathBuf {
     let mut n = 1;
     loop {
         let name = path.with_extension(format!("damaged-{n}"));

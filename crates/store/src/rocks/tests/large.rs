@@ -1,12 +1,12 @@
 //! Chunks that are large enough for files of their own.
 
-use super::super::{Collected, check_folder, collect, folder, repair, restore};
-use super::damage::bytes;
-use super::{TempFolder, files_of, open, options};
+use super::super::{GcReport, check_directory, directory, gc, repair, restore};
+use super::corruption::bytes;
+use super::{TempDir, files_of, open, options};
 use crate::testing::Model;
 use crate::{
-    Batch, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, Place, ReadError,
-    RecordPart, Slot, StoreId,
+    Batch, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore, ReadError, RecordPart,
+    Slot, StoreId, StoredItem,
 };
 
 const LARGE: usize = 20_000;
@@ -24,8 +24,8 @@ fn key(slot: Slot, n: u64) -> ChunkKey {
 }
 
 #[test]
-fn a_large_chunk_is_written_once_and_its_file_is_used_again() {
-    let temp = TempFolder::new();
+fn large_chunk_is_written_once_and_segment_is_recycled() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slot = store.allocate_slot().expect("a slot");
     for n in 0..200 {
@@ -46,8 +46,8 @@ fn a_large_chunk_is_written_once_and_its_file_is_used_again() {
 }
 
 #[test]
-fn a_full_file_of_the_log_is_synced_before_the_next_one_begins() {
-    let temp = TempFolder::new();
+fn full_log_segment_is_synced_before_rollover() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let write = || {
         let written = store.write(Batch { record: bytes(1, LARGE), ..Batch::default() });
@@ -58,8 +58,8 @@ fn a_full_file_of_the_log_is_synced_before_the_next_one_begins() {
 }
 
 #[test]
-fn few_chunks_do_not_hold_many_files() {
-    let temp = TempFolder::new();
+fn gc_frees_sparse_chunk_segments() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slot = store.allocate_slot().expect("a slot");
     let mut model = Model::default();
@@ -71,29 +71,29 @@ fn few_chunks_do_not_hold_many_files() {
         store.write(batch).expect("written");
     }
     let before = files_of(&temp.join("s"), "chunks").len();
-    let mut done = Collected::default();
-    collect::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("the disk works");
-    collect::remove_surplus(&store).expect("the disk works");
+    let mut done = GcReport::default();
+    gc::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("the disk works");
+    gc::remove_surplus(&store).expect("the disk works");
     let after = files_of(&temp.join("s"), "chunks").len();
     assert!(done.chunks >= 10 && done.damaged == 0, "{done:?}");
     assert!(after < before, "{before} files before, {after} after");
-    model.assert_held_by(&store);
+    model.assert_matches(&store);
     store.close().expect("closed");
     let store = open(&temp.join("s"));
-    model.assert_held_by(&store);
+    model.assert_matches(&store);
     let drop = Batch { dropped_slots: vec![slot], ..Batch::default() };
     model.apply(&drop);
     store.write(drop).expect("written");
-    collect::remove_surplus(&store).expect("the disk works");
+    gc::remove_surplus(&store).expect("the disk works");
     assert!(files_of(&temp.join("s"), "chunks").len() <= 4);
     store.remove_spare().expect("the disk works");
     assert!(files_of(&temp.join("s"), "chunks").is_empty());
-    model.assert_held_by(&store);
+    model.assert_matches(&store);
 }
 
 #[test]
-fn few_chunks_in_records_do_not_hold_the_log() {
-    let temp = TempFolder::new();
+fn gc_frees_sparse_log_segments() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slot = store.allocate_slot().expect("a slot");
     let mut model = Model::default();
@@ -112,20 +112,20 @@ fn few_chunks_in_records_do_not_hold_the_log() {
         write(batch);
     }
     let before = files_of(&temp.join("s"), "commits").len();
-    let mut done = Collected::default();
-    collect::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("the disk works");
-    collect::remove_surplus(&store).expect("the disk works");
+    let mut done = GcReport::default();
+    gc::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("the disk works");
+    gc::remove_surplus(&store).expect("the disk works");
     let after = files_of(&temp.join("s"), "commits").len();
     assert!(done.chunks >= 5 && done.damaged == 0, "{done:?}");
     assert!(after < before, "{before} files before, {after} after");
-    model.assert_held_by(&store);
+    model.assert_matches(&store);
     store.close().expect("closed");
-    model.assert_held_by(&open(&temp.join("s")));
+    model.assert_matches(&open(&temp.join("s")));
 }
 
 #[test]
-fn what_chunks_share_stays_in_the_log_until_the_last_of_them_is_gone() {
-    let temp = TempFolder::new();
+fn shared_part_stays_in_log_until_last_chunk_is_dropped() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slots = [(); 2].map(|()| store.allocate_slot().expect("a slot"));
     let mut model = Model::default();
@@ -147,14 +147,14 @@ fn what_chunks_share_stays_in_the_log_until_the_last_of_them_is_gone() {
         let gcn = write(Batch { record: bytes(n, LARGE), ..Batch::default() });
         write(Batch { retire_upto: Some(gcn), ..Batch::default() });
     }
-    model.assert_held_by(&store);
+    model.assert_matches(&store);
     store.close().expect("closed");
-    model.assert_held_by(&open(&temp.join("s")));
+    model.assert_matches(&open(&temp.join("s")));
 }
 
 #[test]
-fn a_damaged_one_is_named_and_a_repair_keeps_the_others() {
-    let temp = TempFolder::new();
+fn corrupt_large_chunk_is_reported_and_repair_keeps_others() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let store = open(&path);
     let slot = store.allocate_slot().expect("a slot");
@@ -171,9 +171,9 @@ fn a_damaged_one_is_named_and_a_repair_keeps_the_others() {
     assert_eq!(damaged.len(), 1);
     let report = store.check().expect("it can be walked");
     assert_eq!((report.chunks, report.n_damaged), (19, 1));
-    assert_eq!(report.damaged[0].what, Place::Chunk(key(slot, damaged[0])).to_string());
+    assert_eq!(report.damaged[0].what, StoredItem::Chunk(key(slot, damaged[0])).to_string());
     drop(store);
-    assert_eq!(check_folder(&path).expect("it can be walked").n_damaged, 1);
+    assert_eq!(check_directory(&path).expect("it can be walked").n_damaged, 1);
     let report = repair(&path, StoreId(9)).expect("it can be repaired");
     assert_eq!((report.kept.chunks, report.kept.n_damaged), (19, 1));
     let store = open(&path);
@@ -182,8 +182,8 @@ fn a_damaged_one_is_named_and_a_repair_keeps_the_others() {
 }
 
 #[test]
-fn a_repair_without_an_index_finds_what_is_in_records() {
-    let temp = TempFolder::new();
+fn repair_without_index_finds_chunks_in_records() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let store = open(&path);
     let slot = store.allocate_slot().expect("a slot");
@@ -209,8 +209,8 @@ fn a_repair_without_an_index_finds_what_is_in_records() {
 }
 
 #[test]
-fn a_repair_without_an_index_finds_them_and_none_that_was_replaced() {
-    let temp = TempFolder::new();
+fn repair_without_index_finds_large_chunks_but_not_replaced_ones() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let store = open(&path);
     let slot = store.allocate_slot().expect("a slot");
@@ -234,8 +234,8 @@ fn a_repair_without_an_index_finds_them_and_none_that_was_replaced() {
 }
 
 #[test]
-fn a_backup_keeps_them_whatever_becomes_of_the_store() {
-    let temp = TempFolder::new();
+fn backup_keeps_large_chunks_after_segments_are_recycled() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slot = store.allocate_slot().expect("a slot");
     let mut model = Model::default();
@@ -250,8 +250,8 @@ fn a_backup_keeps_them_whatever_becomes_of_the_store() {
         store.write(batch(other, n)).expect("written");
     }
     drop(store);
-    std::fs::remove_dir_all(folder::database(&temp.join("s"))).expect("it is there");
+    std::fs::remove_dir_all(directory::database(&temp.join("s"))).expect("it is there");
     let report = restore(&temp.join("b"), &temp.join("r"), options().new_id).expect("restored");
-    assert!(report.is_whole(), "{report}");
-    model.assert_held_by(&open(&temp.join("r")));
+    assert!(report.is_intact(), "{report}");
+    model.assert_matches(&open(&temp.join("r")));
 }

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::super::{Collected, check_folder, collect, restore};
-use super::damage::bytes;
-use super::{TempFolder, open};
+use super::super::{GcReport, check_directory, gc, restore};
+use super::corruption::bytes;
+use super::{TempDir, open};
 use crate::testing::Model;
 use crate::{
     Batch, ChunkIndex, ChunkKey, ChunkPut, Gcn, LATENCY_BOUNDS_MICROS, MessageStore, Slot,
@@ -29,13 +29,13 @@ fn batch(slot: Slot, n: u64) -> Batch {
 }
 
 /// Every third group commit is a record and nothing else.
-fn is_whole(n: u64) -> bool {
+fn has_chunk(n: u64) -> bool {
     n % 3 != 1
 }
 
 #[test]
-fn a_backup_made_under_load_is_a_prefix_and_restores_as_another_store() {
-    let temp = TempFolder::new();
+fn backup_under_load_is_a_prefix_and_restores_with_new_id() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slot = store.allocate_slot().expect("a slot");
     let done = AtomicBool::new(false);
@@ -45,7 +45,7 @@ fn a_backup_made_under_load_is_a_prefix_and_restores_as_another_store() {
             while !done.load(Ordering::Relaxed) && n < 20_000 {
                 let whole = batch(slot, n);
                 let record = Batch { record: whole.record.clone(), ..Batch::default() };
-                let written = store.write(if is_whole(n) { whole } else { record });
+                let written = store.write(if has_chunk(n) { whole } else { record });
                 n = written.expect("written").0;
                 if n.is_multiple_of(10) {
                     store.sync().expect("synced");
@@ -65,29 +65,29 @@ fn a_backup_made_under_load_is_a_prefix_and_restores_as_another_store() {
     drop(store);
 
     let check = restore(&temp.join("b"), &temp.join("r"), StoreId(0xb)).expect("restored");
-    assert!(check.is_whole(), "{check}");
+    assert!(check.is_intact(), "{check}");
     assert!(!temp.join("b").join("lock").exists(), "a backup may be where nobody can write");
     assert!(check.last >= report.at_least);
     let store = open(&temp.join("r"));
     assert_eq!(store.id(), StoreId(0xb));
-    let last = store.opened().last;
+    let last = store.open_report().last;
     let mut records = Vec::new();
     store.records(&mut |gcn, _| records.push(gcn.0)).expect("whole");
     assert_eq!(records, (1..=last.0).collect::<Vec<_>>(), "a prefix without gaps");
     let mut chunks = Vec::new();
     store.chunk_indexes(slot, &mut |key, _| chunks.push(key.first_seq)).expect("whole");
-    let whole: Vec<u64> = (0..last.0).filter(|n| is_whole(*n)).collect();
+    let whole: Vec<u64> = (0..last.0).filter(|n| has_chunk(*n)).collect();
     assert_eq!(chunks, whole, "chunks of exactly these batches");
     let mut states = Vec::new();
     store.checkpoints(&mut |_, state| states.push(state.to_vec())).expect("whole");
     let newest = whole.last().expect("there are some").to_be_bytes();
     assert_eq!(states, [newest], "the checkpoint of the last of them");
-    assert_eq!(check_folder(&temp.join("b")).expect("the backup is left alone").last, last);
+    assert_eq!(check_directory(&temp.join("b")).expect("the backup is left alone").last, last);
 }
 
 #[test]
-fn a_restore_needs_a_backup_and_a_free_place() {
-    let temp = TempFolder::new();
+fn restore_requires_backup_and_unused_target() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     store.backup(&temp.join("b")).expect("a backup");
     let target_exists = restore(&temp.join("b"), &temp.join("s"), StoreId(1));
@@ -100,8 +100,8 @@ fn a_restore_needs_a_backup_and_a_free_place() {
 }
 
 #[test]
-fn what_is_retired_soon_leaves_next_to_nothing_on_disk() {
-    let temp = TempFolder::new();
+fn quickly_retired_records_use_little_disk() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let written = 8 << 20;
     for n in 0..written / 4096u64 {
@@ -110,14 +110,14 @@ fn what_is_retired_soon_leaves_next_to_nothing_on_disk() {
         store.write(batch).expect("written");
     }
     super::flush(&store);
-    let figures = store.figures();
-    assert_eq!(figures.window_records, 5);
-    assert!(figures.disk_bytes < written / 10, "{} of {written} bytes", figures.disk_bytes);
+    let stats = store.figures();
+    assert_eq!(stats.window_records, 5);
+    assert!(stats.disk_bytes < written / 10, "{} of {written} bytes", stats.disk_bytes);
 }
 
 #[test]
-fn reading_the_head_does_not_walk_what_was_dropped() {
-    let temp = TempFolder::new();
+fn index_scan_skips_dropped_chunks() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slot = store.allocate_slot().expect("a slot");
     let mut keys = std::collections::VecDeque::new();
@@ -140,14 +140,14 @@ fn reading_the_head_does_not_walk_what_was_dropped() {
     }
     let ends = store.writer.lock().chunks.ranges_of(slot);
     assert_eq!(ends, [(crate::keys::chunk(&keys[0]), crate::keys::chunk(&keys[9]))]);
-    let mut shown = Vec::new();
-    store.chunk_indexes(slot, &mut |key, _| shown.push(key)).expect("whole");
-    assert!(shown.iter().eq(keys.iter()));
+    let mut visited = Vec::new();
+    store.chunk_indexes(slot, &mut |key, _| visited.push(key)).expect("whole");
+    assert!(visited.iter().eq(keys.iter()));
 }
 
 #[test]
-fn collecting_frees_files_that_old_chunks_hold_and_changes_nothing() {
-    let temp = TempFolder::new();
+fn gc_frees_blob_files_and_preserves_content() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slot = store.allocate_slot().expect("a slot");
     let mut model = Model::default();
@@ -165,31 +165,31 @@ fn collecting_frees_files_that_old_chunks_hold_and_changes_nothing() {
         model.apply(&batch);
         store.write(batch).expect("written");
     }
-    assert_eq!(store.collect(u64::MAX), Ok(Collected::default()), "too little to bother");
+    assert_eq!(store.collect_garbage(u64::MAX), Ok(GcReport::default()), "too little to bother");
     super::flush(&store);
     store.db.compact();
     let before = store.figures().disk_bytes;
-    let mut done = Collected::default();
-    collect::rewrite_oldest(&store, u64::MAX, &mut done).expect("the disk works");
+    let mut done = GcReport::default();
+    gc::rewrite_oldest(&store, u64::MAX, &mut done).expect("the disk works");
     assert_eq!((done.chunks, done.damaged), (38, 0));
     super::flush(&store);
     store.db.compact();
     let after = store.figures().disk_bytes;
     assert!(after < before / 2, "{before} bytes before, {after} after");
-    model.assert_held_by(&store);
+    model.assert_matches(&store);
     // A chunk that was written twice is dropped like any other.
     let drop = Batch { dropped_slots: vec![slot], ..Batch::default() };
     model.apply(&drop);
     store.write(drop).expect("written");
     super::flush(&store);
     store.db.compact();
-    model.assert_held_by(&store);
+    model.assert_matches(&store);
 }
 
 #[test]
-fn what_was_dropped_leaves_the_disk_though_nothing_more_is_written() {
+fn dropped_chunks_are_compacted_without_further_writes() {
     for n in [100, 3000] {
-        let temp = TempFolder::new();
+        let temp = TempDir::new();
         let store = open(&temp.join("s"));
         let (slot, other) =
             (store.allocate_slot().expect("a slot"), store.allocate_slot().expect("a slot"));
@@ -208,20 +208,20 @@ fn what_was_dropped_leaves_the_disk_though_nothing_more_is_written() {
         keys.truncate(keys.len() / 2);
         let drop = Batch { dropped_chunks: keys, ..Batch::default() };
         store.write(drop).expect("written");
-        assert!(collect::compact_dropped(&store, full / 8) >= full / 8, "half is not little");
-        assert_eq!(collect::compact_dropped(&store, full / 8), 0, "once is enough");
+        assert!(gc::compact_dropped(&store, full / 8) >= full / 8, "half is not little");
+        assert_eq!(gc::compact_dropped(&store, full / 8), 0, "once is enough");
         // Many chunks of a slot are dropped by range.
         let drop = Batch { dropped_slots: vec![slot], ..Batch::default() };
         store.write(drop).expect("written");
-        assert!(collect::compact_dropped(&store, full / 8) >= full / 8);
+        assert!(gc::compact_dropped(&store, full / 8) >= full / 8);
         let left = store.figures().disk_bytes;
         assert!(left < full / 10, "{full} bytes before, {left} after");
     }
 }
 
 #[test]
-fn figures_say_what_happened() {
-    let temp = TempFolder::new();
+fn stats_count_writes_and_syncs() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let slot = store.allocate_slot().expect("a slot");
     for n in 0..3 {
@@ -229,16 +229,12 @@ fn figures_say_what_happened() {
         store.sync().expect("synced");
         store.sync().expect("nothing new");
     }
-    let figures = store.figures();
-    assert_eq!((figures.writes, figures.chunks, figures.window_records), (3, 3, 3));
-    assert_eq!(figures.written_bytes, 3 * (400 + 5600 + 8));
-    assert_eq!(figures.group_bytes.count(), 3);
-    assert_eq!(figures.window_bytes, 3 * 404);
-    assert_eq!(
-        figures.sync_micros.count(),
-        3,
-        "a sync without anything new does not reach the disk"
-    );
-    assert!(figures.sync_micros.quantile(&LATENCY_BOUNDS_MICROS, 0.0).is_some());
-    assert!(figures.memory_bytes > 0 && !figures.writes_stopped && !figures.writes_delayed);
+    let stats = store.figures();
+    assert_eq!((stats.writes, stats.chunks, stats.window_records), (3, 3, 3));
+    assert_eq!(stats.written_bytes, 3 * (400 + 5600 + 8));
+    assert_eq!(stats.group_bytes.count(), 3);
+    assert_eq!(stats.window_bytes, 3 * 404);
+    assert_eq!(stats.sync_micros.count(), 3, "a sync without anything new does not reach the disk");
+    assert!(stats.sync_micros.quantile(&LATENCY_BOUNDS_MICROS, 0.0).is_some());
+    assert!(stats.memory_bytes > 0 && !stats.writes_stopped && !stats.writes_delayed);
 }

@@ -5,12 +5,12 @@ use crate::Gcn;
 use crate::frame::word;
 
 /// Bytes before the content of an entry: length, checksum, group commit.
-pub(super) const HEAD: usize = 16;
+pub(super) const ENTRY_HEADER: usize = 16;
 
 const MAGIC: [u8; 8] = *b"leveret\x02";
 
 /// The first block of a segment.
-pub(super) fn segment_head(number: u64, first: Gcn) -> [u8; BLOCK] {
+pub(super) fn segment_header(number: u64, first: Gcn) -> [u8; BLOCK] {
     let mut head = [0; BLOCK];
     head[..8].copy_from_slice(&MAGIC);
     head[8..16].copy_from_slice(&number.to_le_bytes());
@@ -23,12 +23,12 @@ pub(super) fn segment_head(number: u64, first: Gcn) -> [u8; BLOCK] {
 /// What the segment `number` begins with, if its first block is right.
 pub(super) fn first_of(number: u64, head: &[u8; BLOCK]) -> Option<Gcn> {
     let first = Gcn(word(head, 16));
-    (*head == segment_head(number, first)).then_some(first)
+    (*head == segment_header(number, first)).then_some(first)
 }
 
 /// What stands before the content of an entry in segment `number`.
-pub(super) fn entry_head(number: u64, gcn: Gcn, content: &[u8]) -> [u8; HEAD] {
-    let mut head = [0; HEAD];
+pub(super) fn entry_header(number: u64, gcn: Gcn, content: &[u8]) -> [u8; ENTRY_HEADER] {
+    let mut head = [0; ENTRY_HEADER];
     head[..4].copy_from_slice(&(content.len() as u32).to_le_bytes());
     head[8..].copy_from_slice(&gcn.0.to_le_bytes());
     let crc = checksum(number, &head, content);
@@ -38,7 +38,7 @@ pub(super) fn entry_head(number: u64, gcn: Gcn, content: &[u8]) -> [u8; HEAD] {
 
 /// Group commit and length of the entry that `bytes` begin with, if its checksum is right.
 pub(super) fn parse(number: u64, bytes: &[u8]) -> Option<(Gcn, usize)> {
-    let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
+    let (head, rest) = bytes.split_first_chunk::<ENTRY_HEADER>()?;
     let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
     let crc = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
     let content = rest.get(..len)?;
@@ -51,7 +51,7 @@ pub(super) fn part_checksum(number: u64, part: &[u8]) -> u32 {
 }
 
 /// Over everything but itself.
-fn checksum(number: u64, head: &[u8; HEAD], content: &[u8]) -> u32 {
+fn checksum(number: u64, head: &[u8; ENTRY_HEADER], content: &[u8]) -> u32 {
     let crc = crc32c::crc32c(&number.to_le_bytes());
     let crc = crc32c::crc32c_append(crc, &head[..4]);
     crc32c::crc32c_append(crc32c::crc32c_append(crc, &head[8..]), content)

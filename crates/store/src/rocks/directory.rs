@@ -16,8 +16,8 @@ const LOCKING: &str = "locking the store";
 const CLOSED: &[u8] = b"closed cleanly\n";
 
 /// RocksDB's folder.
-pub(super) fn database(folder: &Path) -> PathBuf {
-    folder.join("db")
+pub(super) fn database(directory: &Path) -> PathBuf {
+    directory.join("db")
 }
 
 /// Held as long as the folder is open; the system lets go when the process ends.
@@ -48,12 +48,13 @@ impl Lock {
 }
 
 /// Takes the folder for this process, and makes it if there is none.
-pub(super) fn lock(folder: &Path) -> Result<Lock, StoreError> {
-    std::fs::create_dir_all(folder).map_err(|e| StoreError::of_io(LOCKING, &e))?;
+pub(super) fn lock(directory: &Path) -> Result<Lock, StoreError> {
+    std::fs::create_dir_all(directory).map_err(|e| StoreError::from_io(LOCKING, &e))?;
     let mut options = OpenOptions::new();
     let options = options.read(true).write(true).create(true).truncate(false);
-    let file = options.open(folder.join(LOCK_FILE)).map_err(|e| StoreError::of_io(LOCKING, &e))?;
-    let mut lock = hold(folder, file)?;
+    let file =
+        options.open(directory.join(LOCK_FILE)).map_err(|e| StoreError::from_io(LOCKING, &e))?;
+    let mut lock = hold(directory, file)?;
     let mut note = [0; CLOSED.len()];
     if lock.file.read_exact_at(&mut note, 0).is_ok() && note == CLOSED {
         lock.last_shutdown = Shutdown::Clean;
@@ -61,28 +62,28 @@ pub(super) fn lock(folder: &Path) -> Result<Lock, StoreError> {
     // The number is for the error message of the next one only.
     let file = &mut lock.file;
     let noted = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-    noted.map_err(|e| StoreError::of_io(LOCKING, &e))?;
+    noted.map_err(|e| StoreError::from_io(LOCKING, &e))?;
     Ok(lock)
 }
 
 /// Takes the folder to read from it, and writes nothing there. None where there is no lock: no process ever had it open.
-pub(super) fn lock_to_read(folder: &Path) -> Result<Option<Lock>, StoreError> {
-    match File::open(folder.join(LOCK_FILE)) {
+pub(super) fn lock_to_read(directory: &Path) -> Result<Option<Lock>, StoreError> {
+    match File::open(directory.join(LOCK_FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StoreError::of_io(LOCKING, &error)),
-        Ok(file) => hold(folder, file).map(Some),
+        Err(error) => Err(StoreError::from_io(LOCKING, &error)),
+        Ok(file) => hold(directory, file).map(Some),
     }
 }
 
-fn hold(folder: &Path, mut file: File) -> Result<Lock, StoreError> {
+fn hold(directory: &Path, mut file: File) -> Result<Lock, StoreError> {
     match file.try_lock() {
         Ok(()) => Ok(Lock { file, last_shutdown: Shutdown::Unclean }),
         Err(TryLockError::WouldBlock) => {
             let mut text = String::new();
             let pid = file.read_to_string(&mut text).ok().and_then(|_| text.trim().parse().ok());
-            Err(StoreError::Locked { path: folder.into(), pid })
+            Err(StoreError::Locked { path: directory.into(), pid })
         }
-        Err(TryLockError::Error(error)) => Err(StoreError::of_io(LOCKING, &error)),
+        Err(TryLockError::Error(error)) => Err(StoreError::from_io(LOCKING, &error)),
     }
 }
 
@@ -94,53 +95,53 @@ pub(super) struct Identity {
 }
 
 /// What the format file says; none for a folder without a store. A store of a later format is refused.
-pub(super) fn identity(folder: &Path) -> Result<Option<Identity>, StoreError> {
-    let text = match std::fs::read(folder.join(FORMAT_FILE)) {
+pub(super) fn identity(directory: &Path) -> Result<Option<Identity>, StoreError> {
+    let text = match std::fs::read(directory.join(FORMAT_FILE)) {
         Ok(text) => String::from_utf8_lossy(&text).into_owned(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            if database(folder).exists() {
+            if database(directory).exists() {
                 let found = "without a format file".to_owned();
-                return Err(StoreError::OtherFormat { path: folder.into(), found });
+                return Err(StoreError::OtherFormat { path: directory.into(), found });
             }
             return Ok(None);
         }
-        Err(error) => return Err(StoreError::of_io("reading the format file", &error)),
+        Err(error) => return Err(StoreError::from_io("reading the format file", &error)),
     };
     let mut lines = text.lines();
     if lines.next() != Some(TITLE) {
-        return Err(StoreError::damaged("the format file", "it does not begin as it should"));
+        return Err(StoreError::corrupt("the format file", "it does not begin as it should"));
     }
     let field = |line: Option<&str>, name: &str| Some(line?.strip_prefix(name)?.trim().to_owned());
     let found = field(lines.next(), "format").unwrap_or_default();
     let Ok(format @ 1..=FORMAT) = found.parse() else {
-        return Err(StoreError::OtherFormat { path: folder.into(), found });
+        return Err(StoreError::OtherFormat { path: directory.into(), found });
     };
     let id = field(lines.next(), "id").and_then(|id| u128::from_str_radix(&id, 16).ok());
     match id {
         Some(id) => Ok(Some(Identity { id: StoreId(id), format })),
-        None => Err(StoreError::damaged("the format file", "it has no identity")),
+        None => Err(StoreError::corrupt("the format file", "it has no identity")),
     }
 }
 
 /// Writes the format file, whole or not at all.
-pub(super) fn set_identity(folder: &Path, id: StoreId) -> Result<(), StoreError> {
+pub(super) fn set_identity(directory: &Path, id: StoreId) -> Result<(), StoreError> {
     let text = format!("{TITLE}\nformat {FORMAT}\nid {id}\n");
     let doing = "writing the format file";
-    let draft = folder.join("FORMAT.new");
+    let draft = directory.join("FORMAT.new");
     let written = File::create(&draft).and_then(|mut file| {
         file.write_all(text.as_bytes())?;
         file.sync_all()
     });
     written
-        .and_then(|()| std::fs::rename(&draft, folder.join(FORMAT_FILE)))
-        .map_err(|e| StoreError::of_io(doing, &e))?;
-    sync_folder(folder)
+        .and_then(|()| std::fs::rename(&draft, directory.join(FORMAT_FILE)))
+        .map_err(|e| StoreError::from_io(doing, &e))?;
+    sync_directory(directory)
 }
 
 /// Makes names in a folder durable.
-pub(crate) fn sync_folder(folder: &Path) -> Result<(), StoreError> {
-    let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(|e| StoreError::of_io("syncing a folder", &e))
+pub(crate) fn sync_directory(directory: &Path) -> Result<(), StoreError> {
+    let synced = File::open(directory).and_then(|directory| directory.sync_all());
+    synced.map_err(|e| StoreError::from_io("syncing a folder", &e))
 }
 
 /// Copies a folder with the files in it (it has no folders) and makes the copy durable.
@@ -155,15 +156,15 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StoreError> {
         }
         Ok(())
     };
-    copied().map_err(|e| StoreError::of_io("copying the store", &e))?;
-    sync_folder(to)
+    copied().map_err(|e| StoreError::from_io("copying the store", &e))?;
+    sync_directory(to)
 }
 
 /// Removes a folder with what is in it, if it is there.
-pub(crate) fn remove(folder: &Path) -> Result<(), StoreError> {
-    match std::fs::remove_dir_all(folder) {
+pub(crate) fn remove(directory: &Path) -> Result<(), StoreError> {
+    match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(StoreError::of_io("removing a copy", &error))
+            Err(StoreError::from_io("removing a copy", &error))
         }
         _ => Ok(()),
     }

@@ -5,22 +5,22 @@
 
 use std::path::PathBuf;
 
-use super::chunk_data::{self, Home};
+use super::chunk_data::{self, ChunkLocation};
 use super::columns::Column;
 use super::db::store_error;
-use super::{RocksStore, one};
+use super::{RocksStore, required_value};
 use crate::segments::{Kind, SPARE};
-use crate::{ChunkKey, Place, ReadError, StoreError, frame, keys};
+use crate::{ChunkKey, ReadError, StoreError, StoredItem, frame, keys};
 
 /// Chunks looked at in one call, so that sorting them costs little memory.
-const CHUNKS_AT_ONCE: usize = 10_000;
+const CHUNKS_PER_PASS: usize = 10_000;
 
 /// Less garbage than this is not worth reading anything for.
-const GARBAGE_FROM: u64 = 128 << 20;
+const GARBAGE_BYTES_MIN: u64 = 128 << 20;
 
 /// What collecting did.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Collected {
+pub struct GcReport {
     /// Chunks that were written again.
     pub chunks: u64,
     /// Bytes of them.
@@ -31,14 +31,14 @@ pub struct Collected {
     pub damaged: u64,
 }
 
-pub(super) fn collect(store: &RocksStore, bytes: u64) -> Result<Collected, StoreError> {
+pub(super) fn collect(store: &RocksStore, bytes: u64) -> Result<GcReport, StoreError> {
     remove_surplus(store)?;
-    let compacted = compact_dropped(store, GARBAGE_FROM);
-    let mut done = Collected { compacted, ..Collected::default() };
-    rewrite_sparse(store, GARBAGE_FROM, bytes, &mut done)?;
+    let compacted = compact_dropped(store, GARBAGE_BYTES_MIN);
+    let mut done = GcReport { compacted, ..GcReport::default() };
+    rewrite_sparse(store, GARBAGE_BYTES_MIN, bytes, &mut done)?;
     let garbage = store.db.property(Column::Chunk, "rocksdb.live-blob-file-garbage-size");
     let all = blob_bytes(store, Column::Chunk);
-    if garbage < GARBAGE_FROM || garbage < all / 2 {
+    if garbage < GARBAGE_BYTES_MIN || garbage < all / 2 {
         return Ok(done);
     }
     rewrite_oldest(store, bytes, &mut done)?;
@@ -49,10 +49,10 @@ pub(super) fn collect(store: &RocksStore, bytes: u64) -> Result<Collected, Store
 pub(super) fn remove_surplus(store: &RocksStore) -> Result<(), StoreError> {
     let mut surplus = {
         let mut writer = store.writer.lock();
-        store.go_on()?;
+        store.ensure_running()?;
         // What made them superfluous is durable then.
         store.sync_newest().map_err(|error| store.stop(error))?;
-        writer.chunks.let_go();
+        writer.chunks.release_dropped();
         writer.log.segments.take_surplus(SPARE)
     };
     surplus.append(&mut store.data.lock().take_surplus(SPARE));
@@ -69,7 +69,7 @@ pub(super) fn remove_spare(store: &RocksStore) -> Result<(), StoreError> {
 fn remove_files(paths: Vec<PathBuf>) -> Result<(), StoreError> {
     for path in paths {
         let removed = std::fs::remove_file(path);
-        removed.map_err(|e| StoreError::of_io("removing a file that nobody needs", &e))?;
+        removed.map_err(|e| StoreError::from_io("removing a file that nobody needs", &e))?;
     }
     Ok(())
 }
@@ -79,7 +79,7 @@ fn remove_files(paths: Vec<PathBuf>) -> Result<(), StoreError> {
 pub(super) fn compact_dropped(store: &RocksStore, from: u64) -> u64 {
     let mut compacted = 0;
     for column in [Column::Chunk, Column::Body] {
-        let unseen = unseen_garbage(store, column);
+        let unseen = uncompacted_garbage(store, column);
         if unseen >= from && unseen >= blob_bytes(store, column) / 4 {
             store.db.compact_column(column);
             compacted += unseen;
@@ -93,7 +93,7 @@ fn blob_bytes(store: &RocksStore, column: Column) -> u64 {
 }
 
 /// Bytes in blob files of values that are dropped, about, which no compaction has met: the part of the keys that are.
-fn unseen_garbage(store: &RocksStore, column: Column) -> u64 {
+fn uncompacted_garbage(store: &RocksStore, column: Column) -> u64 {
     let of = |name: &str| store.db.property(column, name);
     let deleted =
         of("rocksdb.num-deletes-active-mem-table") + of("rocksdb.num-deletes-imm-mem-tables");
@@ -112,9 +112,9 @@ fn unseen_garbage(store: &RocksStore, column: Column) -> u64 {
 pub(super) fn rewrite_oldest(
     store: &RocksStore,
     bytes: u64,
-    done: &mut Collected,
+    done: &mut GcReport,
 ) -> Result<(), StoreError> {
-    let oldest = store.writer.lock().chunks.oldest(CHUNKS_AT_ONCE);
+    let oldest = store.writer.lock().chunks.oldest(CHUNKS_PER_PASS);
     rewrite_all(store, &oldest, bytes, done)
 }
 
@@ -123,9 +123,9 @@ pub(super) fn rewrite_sparse(
     store: &RocksStore,
     from: u64,
     bytes: u64,
-    done: &mut Collected,
+    done: &mut GcReport,
 ) -> Result<(), StoreError> {
-    let (last, segment_bytes) = store.data.lock().last_and_size();
+    let (last, segment_bytes) = store.data.lock().last_number_and_size();
     let (sparse, sparse_in_log) = {
         let writer = store.writer.lock();
         let sparse = |kind, last, bytes| writer.chunks.in_sparse_segments(kind, last, bytes, from);
@@ -143,7 +143,7 @@ fn rewrite_all(
     store: &RocksStore,
     keys: &[ChunkKey],
     bytes: u64,
-    done: &mut Collected,
+    done: &mut GcReport,
 ) -> Result<(), StoreError> {
     for key in keys {
         if done.bytes >= bytes {
@@ -163,22 +163,22 @@ fn rewrite_all(
 }
 
 fn rewrite(store: &RocksStore, key: &ChunkKey) -> Result<Option<u64>, ReadError> {
-    store.go_on()?;
-    let home = store.writer.lock().chunks.home(key).cloned();
-    if let Some(held @ (Home::Segment(_) | Home::Record(_))) = home {
+    store.ensure_running()?;
+    let location = store.writer.lock().chunks.location(key).cloned();
+    if let Some(held @ (ChunkLocation::Segment(_) | ChunkLocation::Record(_))) = location {
         let rewritten = chunk_data::rewrite(store, key);
         drop(held);
         return rewritten;
     }
     // Held to the end, so that the chunk is not dropped in between.
     let writer = store.writer.lock();
-    store.go_on()?;
+    store.ensure_running()?;
     if !writer.chunks.contains(key) {
         return Ok(None);
     }
-    let (place, name) = (Place::Chunk(*key), keys::chunk(key));
-    let value = one(place, Column::Chunk, store.db.get(Column::Chunk, &name))?;
-    frame::open_chunk(place, &name, &value)?;
+    let (place, name) = (StoredItem::Chunk(*key), keys::chunk(key));
+    let value = required_value(place, Column::Chunk, store.db.get(Column::Chunk, &name))?;
+    frame::verify_chunk(place, &name, &value)?;
     let put = store.db.db.put_cf(store.db.handle(Column::Chunk), name, &value);
     put.map_err(|error| store.stop(store_error("collecting chunks", &error)))?;
     Ok(Some(value.len() as u64))

@@ -4,7 +4,7 @@ use crate::{Gcn, Histogram};
 
 /// Counts since the store was opened and sizes now.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Figures {
+pub struct StoreStats {
     /// The last group commit that was written.
     pub written: Gcn,
     /// The last group commit that is on disk for certain.

@@ -3,33 +3,33 @@
 
 use std::path::{Path, PathBuf};
 
-use super::folder::{database, remove, sync_folder};
+use super::directory::{database, remove, sync_directory};
 use crate::segments::is_segment;
 use crate::{StoreError, failpoint};
 
 /// A whole copy. When it is there at a start, the last start got no further than opening.
-fn kept(folder: &Path) -> PathBuf {
-    folder.join("db.before")
+fn snapshot_path(directory: &Path) -> PathBuf {
+    directory.join("db.before")
 }
 
 /// A copy that is being made or removed.
-fn unfinished(folder: &Path) -> PathBuf {
-    folder.join("db.before.part")
+fn partial_path(directory: &Path) -> PathBuf {
+    directory.join("db.before.part")
 }
 
 /// Undoes an open that was cut short.
-pub(super) fn settle(folder: &Path) -> Result<(), StoreError> {
-    if kept(folder).exists() {
-        put_back(folder)?;
+pub(super) fn undo_interrupted(directory: &Path) -> Result<(), StoreError> {
+    if snapshot_path(directory).exists() {
+        restore(directory)?;
     }
-    remove(&unfinished(folder))
+    remove(&partial_path(directory))
 }
 
-pub(super) fn keep(folder: &Path) -> Result<(), StoreError> {
-    let part = unfinished(folder);
+pub(super) fn save(directory: &Path) -> Result<(), StoreError> {
+    let part = partial_path(directory);
     let made = || -> std::io::Result<()> {
         std::fs::create_dir(&part)?;
-        for entry in std::fs::read_dir(database(folder))? {
+        for entry in std::fs::read_dir(database(directory))? {
             let from = entry?.path();
             let Some(name) = from.file_name() else { continue };
             let to = part.join(name);
@@ -44,28 +44,28 @@ pub(super) fn keep(folder: &Path) -> Result<(), StoreError> {
         }
         Ok(())
     };
-    made().map_err(|e| StoreError::of_io("keeping the database as it is", &e))?;
-    sync_folder(&part)?;
-    rename(&part, &kept(folder))?;
-    sync_folder(folder)
+    made().map_err(|e| StoreError::from_io("keeping the database as it is", &e))?;
+    sync_directory(&part)?;
+    rename(&part, &snapshot_path(directory))?;
+    sync_directory(directory)
 }
 
 /// From here on the opened database counts.
-pub(super) fn forget(folder: &Path) -> Result<(), StoreError> {
-    rename(&kept(folder), &unfinished(folder))?;
+pub(super) fn discard(directory: &Path) -> Result<(), StoreError> {
+    rename(&snapshot_path(directory), &partial_path(directory))?;
     // Durable before anything is written: a copy that came back would undo what follows.
-    sync_folder(folder)?;
+    sync_directory(directory)?;
     failpoint::pass("open-renamed");
-    remove(&unfinished(folder))
+    remove(&partial_path(directory))
 }
 
 /// The database is what it was before it was opened.
-pub(super) fn put_back(folder: &Path) -> Result<(), StoreError> {
-    remove(&database(folder))?;
-    rename(&kept(folder), &database(folder))?;
-    sync_folder(folder)
+pub(super) fn restore(directory: &Path) -> Result<(), StoreError> {
+    remove(&database(directory))?;
+    rename(&snapshot_path(directory), &database(directory))?;
+    sync_directory(directory)
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
-    std::fs::rename(from, to).map_err(|e| StoreError::of_io("naming the database", &e))
+    std::fs::rename(from, to).map_err(|e| StoreError::from_io("naming the database", &e))
 }

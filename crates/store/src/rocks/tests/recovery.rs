@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::{before, folder};
-use super::{TempFolder, copy_store, logs, open, options};
+use super::super::{directory, rollback};
+use super::{TempDir, copy_store, logs, open, options};
 use crate::rocks::RocksStore;
 use crate::{Batch, Gcn, MessageStore, Slot, StoreError, StoreId};
 
@@ -66,8 +66,8 @@ fn flip(path: &Path, at: usize) {
 }
 
 #[test]
-fn a_second_open_is_refused_and_names_the_process() {
-    let temp = TempFolder::new();
+fn second_open_fails_with_pid_of_holder() {
+    let temp = TempDir::new();
     let store = open(&temp.join("s"));
     let Err(StoreError::Locked { pid, .. }) = try_open(&temp.join("s")) else {
         panic!("not locked")
@@ -78,8 +78,8 @@ fn a_second_open_is_refused_and_names_the_process() {
 }
 
 #[test]
-fn another_format_is_refused_by_name() {
-    let temp = TempFolder::new();
+fn newer_format_is_rejected() {
+    let temp = TempDir::new();
     filled(&temp.join("s"), 1);
     let file = temp.join("s").join("FORMAT");
     let text = std::fs::read_to_string(&file).expect("it is there");
@@ -90,67 +90,67 @@ fn another_format_is_refused_by_name() {
 }
 
 #[test]
-fn a_database_without_a_format_file_is_refused() {
-    let temp = TempFolder::new();
+fn database_without_format_file_is_rejected() {
+    let temp = TempDir::new();
     filled(&temp.join("s"), 1);
     std::fs::remove_file(temp.join("s").join("FORMAT")).expect("it is there");
     assert!(matches!(try_open(&temp.join("s")), Err(StoreError::OtherFormat { .. })));
 }
 
 #[test]
-fn folders_of_two_stores_are_not_mixed_up() {
-    let temp = TempFolder::new();
+fn mismatched_store_id_is_rejected() {
+    let temp = TempDir::new();
     filled(&temp.join("s"), 1);
-    folder::set_identity(&temp.join("s"), StoreId(0xbad)).expect("it can be written");
+    directory::set_identity(&temp.join("s"), StoreId(0xbad)).expect("it can be written");
     assert!(matches!(try_open(&temp.join("s")), Err(StoreError::Damaged { .. })));
 }
 
 #[test]
-fn a_store_that_lost_its_database_is_not_a_new_store() {
-    let temp = TempFolder::new();
+fn missing_database_is_not_recreated() {
+    let temp = TempDir::new();
     filled(&temp.join("s"), 1);
-    std::fs::remove_dir_all(folder::database(&temp.join("s"))).expect("it is there");
+    std::fs::remove_dir_all(directory::database(&temp.join("s"))).expect("it is there");
     let error = try_open(&temp.join("s")).expect_err("the database is missing");
     assert!(error.to_string().contains("leveret repair"), "{error}");
 }
 
 #[test]
-fn a_making_that_was_cut_short_is_done_again() {
-    let temp = TempFolder::new();
+fn interrupted_creation_is_repeated() {
+    let temp = TempDir::new();
     // As after a kill: first with the format file only, then with a database and no marker.
-    folder::set_identity(&temp.join("s"), StoreId(5)).expect_err("there is no folder yet");
+    directory::set_identity(&temp.join("s"), StoreId(5)).expect_err("there is no folder yet");
     std::fs::create_dir(temp.join("s")).expect("a folder");
-    folder::set_identity(&temp.join("s"), StoreId(5)).expect("it can be written");
+    directory::set_identity(&temp.join("s"), StoreId(5)).expect("it can be written");
     let store = open(&temp.join("s"));
-    assert!(store.opened().created);
+    assert!(store.open_report().created);
     assert_eq!(store.id(), StoreId(5), "the identity that was written first");
     drop(store);
     std::fs::remove_file(temp.join("s").join("durable")).expect("it is there");
-    assert!(open(&temp.join("s")).opened().created);
-    assert!(!open(&temp.join("s")).opened().created);
+    assert!(open(&temp.join("s")).open_report().created);
+    assert!(!open(&temp.join("s")).open_report().created);
 }
 
 #[test]
-fn a_start_that_was_cut_short_is_undone() {
-    let temp = TempFolder::new();
+fn interrupted_open_is_rolled_back() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     filled(&path, 3);
-    before::keep(&path).expect("it can be kept");
+    rollback::save(&path).expect("it can be kept");
     // What the start that was cut short did to the database.
-    std::fs::remove_dir_all(folder::database(&path)).expect("it is there");
+    std::fs::remove_dir_all(directory::database(&path)).expect("it is there");
     std::fs::create_dir(path.join("db.before.part")).expect("a folder");
-    assert_eq!(open(&path).opened().last, Gcn(3));
+    assert_eq!(open(&path).open_report().last, Gcn(3));
     assert!(!path.join("db.before").exists() && !path.join("db.before.part").exists());
 }
 
 #[test]
-fn a_log_cut_anywhere_starts_or_refuses_by_the_marker() {
+fn log_truncated_after_marker_recovers_a_prefix() {
     cut_anywhere(To::Log);
     cut_anywhere(To::Database);
 }
 
 fn cut_anywhere(to: To) {
-    let temp = TempFolder::new();
+    let temp = TempDir::new();
     let path = temp.join("s");
     filled(&path, 2);
     let store = open(&path);
@@ -168,27 +168,27 @@ fn cut_anywhere(to: To) {
         let torn = temp.join(&format!("torn-{cut}"));
         copy_store(&temp.join("copy"), &torn);
         let name = log.file_name().expect("a name");
-        std::fs::write(folder::database(&torn).join(name), &whole[..cut]).expect("written");
-        let last = open(&torn).opened().last;
+        std::fs::write(directory::database(&torn).join(name), &whole[..cut]).expect("written");
+        let last = open(&torn).open_report().last;
         assert!((2..=6).contains(&last.0), "cut at {cut}: {last}");
         seen.insert(last.0);
         // It goes on from there, and again.
         let store = open(&torn);
         assert_eq!(store.write(to.batch(b"next")), Ok(last.next()));
         store.close().expect("closed");
-        assert_eq!(open(&torn).opened().last, last.next());
+        assert_eq!(open(&torn).open_report().last, last.next());
     }
     assert!(seen.len() >= 4, "cuts of every kind were tried: {seen:?}");
 }
 
 #[test]
-fn damage_behind_the_marker_is_cut_off_and_damage_before_it_refuses() {
-    damage_around_the_marker(To::Log);
-    damage_around_the_marker(To::Database);
+fn corruption_is_truncated_after_marker_and_fatal_before_it() {
+    corrupt_around_the_marker(To::Log);
+    corrupt_around_the_marker(To::Database);
 }
 
-fn damage_around_the_marker(to: To) {
-    let temp = TempFolder::new();
+fn corrupt_around_the_marker(to: To) {
+    let temp = TempDir::new();
     let path = temp.join("s");
     filled(&path, 2);
     let store = open(&path);
@@ -204,7 +204,7 @@ fn damage_around_the_marker(to: To) {
         flip(&log, to.middle(&log));
     }
     let store = open(&temp.join("behind"));
-    let last = store.opened().last;
+    let last = store.open_report().last;
     assert!((2..6).contains(&last.0), "a prefix with all that was marked: {last}");
     drop(store);
     let error = try_open(&temp.join("before")).expect_err("synced data is damaged");
@@ -217,8 +217,8 @@ fn damage_around_the_marker(to: To) {
 }
 
 #[test]
-fn what_was_synced_is_missed_in_the_middle_too() {
-    let temp = TempFolder::new();
+fn gap_in_synced_log_is_detected() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let store = open(&path);
     for to in [To::Log, To::Log, To::Database] {
@@ -235,8 +235,8 @@ fn what_was_synced_is_missed_in_the_middle_too() {
 }
 
 #[test]
-fn what_does_not_follow_on_anything_never_comes_back() {
-    let temp = TempFolder::new();
+fn records_after_a_gap_never_reappear() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     filled(&path, 1);
     let store = open(&path);
@@ -250,11 +250,11 @@ fn what_does_not_follow_on_anything_never_comes_back() {
     std::fs::write(path.join("durable"), marked).expect("written");
     std::fs::write(To::Database.last_file(&path), b"").expect("written");
     let store = open(&path);
-    assert_eq!(store.opened().last, Gcn(2));
+    assert_eq!(store.open_report().last, Gcn(2));
     store.write(To::Database.batch(b"new")).expect("written");
     store.close().expect("closed");
     let store = open(&path);
-    assert_eq!(store.opened().last, Gcn(3));
+    assert_eq!(store.open_report().last, Gcn(3));
     // The file that ends the one with what is lost is empty, and must not be used again yet.
     for to in [To::Database, To::Log] {
         store.write(to.batch(b"new")).expect("written");
@@ -266,26 +266,26 @@ fn what_does_not_follow_on_anything_never_comes_back() {
 }
 
 #[test]
-fn a_torn_marker_leaves_the_one_before_and_a_lost_one_refuses() {
-    let temp = TempFolder::new();
+fn marker_survives_one_torn_entry_but_not_two() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     filled(&path, 5);
     let marker = path.join("durable");
     flip(&marker, 8);
-    assert_eq!(open(&path).opened().last, Gcn(5));
+    assert_eq!(open(&path).open_report().last, Gcn(5));
     flip(&marker, 8);
     flip(&marker, 2048 + 8);
     assert!(matches!(try_open(&path), Err(StoreError::Damaged { .. })));
 }
 
 #[test]
-fn what_a_killed_process_had_written_survives_and_is_marked() {
+fn unsynced_writes_survive_a_kill_and_are_marked() {
     killed_before_a_sync(To::Log);
     killed_before_a_sync(To::Database);
 }
 
 fn killed_before_a_sync(to: To) {
-    let temp = TempFolder::new();
+    let temp = TempDir::new();
     let path = temp.join("s");
     filled(&path, 1);
     let store = open(&path);
@@ -302,8 +302,8 @@ fn killed_before_a_sync(to: To) {
 }
 
 #[test]
-fn a_killed_process_leaves_a_marker_that_knows_of_all_that_was_synced() {
-    let temp = TempFolder::new();
+fn marker_covers_every_sync_after_a_kill() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let store = open(&path);
     for n in 0..5 {
@@ -314,8 +314,8 @@ fn a_killed_process_leaves_a_marker_that_knows_of_all_that_was_synced() {
 }
 
 #[test]
-fn whoever_waits_for_the_disk_does_not_wait_for_the_marker() {
-    let temp = TempFolder::new();
+fn sync_callback_runs_before_marker_update() {
+    let temp = TempDir::new();
     let path = temp.join("store");
     let store = open(&path);
     let marked = || super::super::Marker::read(&path);
@@ -328,8 +328,8 @@ fn whoever_waits_for_the_disk_does_not_wait_for_the_marker() {
 }
 
 #[test]
-fn a_marker_is_made_whole_or_not_at_all() {
-    let temp = TempFolder::new();
+fn marker_is_created_atomically() {
+    let temp = TempDir::new();
     let path = temp.join("store");
     // Stands where the marker is drafted, as a disk that fails would.
     std::fs::create_dir_all(path.join("durable.new")).unwrap();
@@ -339,7 +339,7 @@ fn a_marker_is_made_whole_or_not_at_all() {
     // What a draft that was cut short left is of no consequence.
     std::fs::write(path.join("durable.new"), b"lv").unwrap();
     let store = open(&path);
-    assert!(store.opened().created);
+    assert!(store.open_report().created);
     drop(store);
-    assert!(!open(&path).opened().created);
+    assert!(!open(&path).open_report().created);
 }

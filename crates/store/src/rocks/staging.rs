@@ -3,22 +3,22 @@
 
 use std::path::{Path, PathBuf};
 
-use super::folder;
+use super::directory;
 use crate::StoreError;
 
 /// A folder in the making. Dropped before it is finished, it leaves nothing.
 #[derive(Debug)]
-pub struct Draft {
-    draft: PathBuf,
+pub struct StagingDir {
+    staging: PathBuf,
     target: PathBuf,
 }
 
-impl Draft {
+impl StagingDir {
     /// Begins `target`, which must not exist; what an earlier try left of it goes.
     ///
     /// # Errors
     /// `Misuse` when `target` exists or has no name; the disk's.
-    pub fn of(target: &Path) -> Result<Self, StoreError> {
+    pub fn create(target: &Path) -> Result<Self, StoreError> {
         if target.exists() {
             return Err(StoreError::Misuse("the target exists"));
         }
@@ -27,29 +27,29 @@ impl Draft {
         };
         let mut name = name.to_owned();
         name.push(".partial");
-        let draft = target.with_file_name(name);
-        if draft.exists() {
-            let gone = std::fs::remove_dir_all(&draft);
-            gone.map_err(|e| StoreError::of_io("removing an unfinished copy", &e))?;
+        let staging = target.with_file_name(name);
+        if staging.exists() {
+            let gone = std::fs::remove_dir_all(&staging);
+            gone.map_err(|e| StoreError::from_io("removing an unfinished copy", &e))?;
         }
-        let draft = Self { draft, target: target.to_owned() };
-        let made = std::fs::create_dir_all(&draft.draft);
-        made.map_err(|e| StoreError::of_io("making a folder", &e))?;
-        Ok(draft)
+        let staging = Self { staging, target: target.to_owned() };
+        let made = std::fs::create_dir_all(&staging.staging);
+        made.map_err(|e| StoreError::from_io("making a folder", &e))?;
+        Ok(staging)
     }
 
     /// Where it is put together; the folder is there.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.draft
+        &self.staging
     }
 
     /// Fills it with the files of another folder (folders in that are not copied), durably.
     ///
     /// # Errors
     /// The disk's.
-    pub fn copy_from(&self, folder: &Path) -> Result<(), StoreError> {
-        folder::copy(folder, &self.draft)
+    pub fn copy_from(&self, directory: &Path) -> Result<(), StoreError> {
+        directory::copy(directory, &self.staging)
     }
 
     /// Gives it its name, durably.
@@ -57,20 +57,20 @@ impl Draft {
     /// # Errors
     /// The disk's.
     pub fn finish(self) -> Result<(), StoreError> {
-        folder::sync_folder(&self.draft)?;
-        std::fs::rename(&self.draft, &self.target)
-            .map_err(|e| StoreError::of_io("naming the copy", &e))?;
+        directory::sync_directory(&self.staging)?;
+        std::fs::rename(&self.staging, &self.target)
+            .map_err(|e| StoreError::from_io("naming the copy", &e))?;
         match self.target.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => folder::sync_folder(parent),
-            _ => folder::sync_folder(Path::new(".")),
+            Some(parent) if !parent.as_os_str().is_empty() => directory::sync_directory(parent),
+            _ => directory::sync_directory(Path::new(".")),
         }
     }
 }
 
-impl Drop for Draft {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         // A finished one is not there any more; that an unfinished one could not be removed is less than the error
         // that left it.
-        let _ = std::fs::remove_dir_all(&self.draft);
+        let _ = std::fs::remove_dir_all(&self.staging);
     }
 }

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::{check_folder, folder, repair};
-use super::{TempFolder, copy_store, options};
+use super::super::{check_directory, directory, repair};
+use super::{TempDir, copy_store, options};
 use crate::rocks::RocksStore;
 use crate::testing::Model;
 use crate::{
     Batch, BodyId, BodyPut, BodyRef, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, MessageStore,
-    Place, ReadError, RecordPart, Slot, StoreError, StoreId,
+    ReadError, RecordPart, Slot, StoreError, StoreId, StoredItem,
 };
 
 /// What was written, to compare with.
@@ -109,8 +109,8 @@ fn read_all(path: &Path, written: &Written) -> Result<(), String> {
     }
     assert!(written.records.starts_with(&records), "records that were never written");
     let mut checkpoints = Vec::new();
-    let shown = store.checkpoints(&mut |slot, state| checkpoints.push((slot, state.to_vec())));
-    if let Err(error) = shown {
+    let visited = store.checkpoints(&mut |slot, state| checkpoints.push((slot, state.to_vec())));
+    if let Err(error) = visited {
         note(&mut found, error.to_string());
     }
     assert!(written.checkpoints.starts_with(&checkpoints), "checkpoints that were never written");
@@ -133,7 +133,7 @@ fn read_all(path: &Path, written: &Written) -> Result<(), String> {
         assert!(keys.iter().all(known), "chunks that were never written");
     }
     if found.is_empty() {
-        written.model.assert_held_by(&store);
+        written.model.assert_matches(&store);
         Ok(())
     } else {
         Err(found.join("; "))
@@ -141,12 +141,12 @@ fn read_all(path: &Path, written: &Written) -> Result<(), String> {
 }
 
 fn files(path: &Path) -> Vec<PathBuf> {
-    let of = |folder: &Path| -> Vec<PathBuf> {
-        let files = std::fs::read_dir(folder).expect("a folder");
+    let of = |directory: &Path| -> Vec<PathBuf> {
+        let files = std::fs::read_dir(directory).expect("a folder");
         files.map(|file| file.expect("a file").path()).filter(|path| path.is_file()).collect()
     };
     let mut all = of(path);
-    all.extend(of(&folder::database(path)));
+    all.extend(of(&directory::database(path)));
     // RocksDB's own notes and locks hold nothing of ours.
     all.retain(|path| {
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();
@@ -162,8 +162,8 @@ fn copy_all(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_flipped_bit_is_found_or_has_no_effect() {
-    let temp = TempFolder::new();
+fn flipped_bit_is_detected_or_harmless() {
+    let temp = TempDir::new();
     let whole = temp.join("whole");
     let written = write_store(&whole);
     assert_eq!(read_all(&whole, &written), Ok(()));
@@ -194,7 +194,7 @@ fn a_flipped_bit_is_found_or_has_no_effect() {
 }
 
 /// Flips a bit in the middle of every blob file.
-fn damage_blobs(path: &Path) {
+fn corrupt_blobs(path: &Path) {
     for file in files(path).iter().filter(|path| path.extension().is_some_and(|e| e == "blob")) {
         let mut bytes = std::fs::read(file).expect("it can be read");
         let middle = bytes.len() / 2;
@@ -204,29 +204,29 @@ fn damage_blobs(path: &Path) {
 }
 
 #[test]
-fn a_damaged_chunk_is_named_and_the_rest_can_be_read() {
-    let temp = TempFolder::new();
+fn corrupt_chunk_is_reported_and_others_stay_readable() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let written = write_store(&path);
-    damage_blobs(&path);
+    corrupt_blobs(&path);
     let store = RocksStore::open(&path, &options()).expect("a damaged chunk does not stop a start");
     let mut damaged = Vec::new();
     for (key, data) in &written.chunks {
         match store.read_chunk(key) {
             Ok(read) => assert_eq!(read, data),
             Err(ReadError::Damaged { place, .. }) => {
-                assert_eq!(place, Place::Chunk(*key));
+                assert_eq!(place, StoredItem::Chunk(*key));
                 damaged.push(*key);
             }
             Err(error) => panic!("{error}"),
         }
     }
-    let body_is_damaged = store.read_body(&written.body.0).is_err();
+    let body_is_corrupt = store.read_body(&written.body.0).is_err();
     assert!(!damaged.is_empty() && damaged.len() < 4, "{damaged:?}");
     let report = store.check().expect("it can be walked");
-    assert_eq!(report.n_damaged, damaged.len() as u64 + u64::from(body_is_damaged));
+    assert_eq!(report.n_damaged, damaged.len() as u64 + u64::from(body_is_corrupt));
     assert_eq!(report.chunks, (written.chunks.len() - damaged.len()) as u64);
-    assert!(report.damaged.iter().any(|it| it.what == Place::Chunk(damaged[0]).to_string()));
+    assert!(report.damaged.iter().any(|it| it.what == StoredItem::Chunk(damaged[0]).to_string()));
     // It is dropped like any other, and then it is gone.
     let drop = Batch { dropped_chunks: damaged.clone(), ..Batch::default() };
     store.write(drop).expect("written");
@@ -234,11 +234,11 @@ fn a_damaged_chunk_is_named_and_the_rest_can_be_read() {
 }
 
 #[test]
-fn a_check_of_a_whole_store_counts_and_finds_nothing() {
-    let temp = TempFolder::new();
+fn check_of_intact_store_reports_counts_only() {
+    let temp = TempDir::new();
     let written = write_store(&temp.join("s"));
-    let report = check_folder(&temp.join("s")).expect("it can be walked");
-    assert!(report.is_whole(), "{report}");
+    let report = check_directory(&temp.join("s")).expect("it can be walked");
+    assert!(report.is_intact(), "{report}");
     assert_eq!((report.last, report.records, report.record_bytes), (Gcn(29), 29, 28 * 900));
     let chunks = (report.chunks, report.chunk_messages, report.chunk_bytes);
     assert_eq!(chunks, (25, 25, 24 * 7000 + 900));
@@ -247,18 +247,18 @@ fn a_check_of_a_whole_store_counts_and_finds_nothing() {
 }
 
 #[test]
-fn a_repair_keeps_what_can_be_read_and_names_what_is_lost() {
-    let temp = TempFolder::new();
+fn repair_keeps_readable_data_and_reports_losses() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let written = write_store(&path);
-    damage_blobs(&path);
-    let before = check_folder(&path).expect("it can be walked");
+    corrupt_blobs(&path);
+    let before = check_directory(&path).expect("it can be walked");
     let report = repair(&path, StoreId(0x99)).expect("it can be repaired");
     assert_eq!(report.kept.n_damaged, before.n_damaged);
     assert_eq!(report.kept.chunks, before.chunks);
     assert!(report.damaged.join("CURRENT").exists(), "the damaged database is kept");
-    let after = check_folder(&path).expect("it can be walked");
-    assert!(after.is_whole(), "{after}");
+    let after = check_directory(&path).expect("it can be walked");
+    assert!(after.is_intact(), "{after}");
     let store = RocksStore::open(&path, &options()).expect("it starts");
     assert_eq!(store.id(), StoreId(0x99));
     let mut records = Vec::new();
@@ -270,8 +270,8 @@ fn a_repair_keeps_what_can_be_read_and_names_what_is_lost() {
 }
 
 #[test]
-fn a_repair_of_a_damaged_log_gives_no_number_twice() {
-    let temp = TempFolder::new();
+fn repair_of_corrupt_log_reuses_no_gcn() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     write_store(&path);
     let mut logs = super::logs(&path);
@@ -292,11 +292,11 @@ fn a_repair_of_a_damaged_log_gives_no_number_twice() {
 }
 
 #[test]
-fn a_repair_without_the_list_of_files_keeps_what_the_tables_hold() {
-    let temp = TempFolder::new();
+fn repair_without_manifest_recovers_tables() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let written = write_store(&path);
-    std::fs::write(folder::database(&path).join("CURRENT"), b"nonsense\n").expect("written");
+    std::fs::write(directory::database(&path).join("CURRENT"), b"nonsense\n").expect("written");
     let refused = RocksStore::open(&path, &options());
     assert!(matches!(refused, Err(StoreError::Damaged { .. })), "{refused:?}");
     let report = repair(&path, StoreId(0x99)).expect("it can be repaired");
@@ -312,14 +312,14 @@ fn a_repair_without_the_list_of_files_keeps_what_the_tables_hold() {
 }
 
 #[test]
-fn a_repair_that_was_cut_short_is_finished_by_the_next() {
-    let temp = TempFolder::new();
+fn interrupted_repair_is_completed_by_next_run() {
+    let temp = TempDir::new();
     let path = temp.join("s");
     let written = write_store(&path);
     repair(&path, StoreId(0x99)).expect("it can be repaired");
     // As if it had been killed after setting the damaged database aside.
-    std::fs::rename(folder::database(&path), path.join("db.repaired")).expect("it is there");
-    folder::set_identity(&path, options().new_id).expect("it can be written");
+    std::fs::rename(directory::database(&path), path.join("db.repaired")).expect("it is there");
+    directory::set_identity(&path, options().new_id).expect("it can be written");
     let report = repair(&path, StoreId(0xaa)).expect("it can be finished");
     assert_eq!(report.id, StoreId(0x99));
     assert_eq!(read_all(&path, &written), Ok(()));
