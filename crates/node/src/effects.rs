@@ -6,9 +6,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::replication::SessionId;
+use leveret_cluster::replication::{NodeId, SessionId};
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::delay::Due;
+use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::{
     Block, ChannelKey, ConfirmRun, ConnectionId, ConsumerId, DeadLetter, Effects, Exchange,
@@ -57,6 +58,18 @@ pub(crate) struct Scope<'a> {
     sessions: Vec<(QueueId, SessionId, Settled)>,
     /// Answers for publishes through deduplication exchanges.
     pub(crate) tracked: Vec<Settled>,
+    /// Work for the proxies, oldest first.
+    proxy_work: VecDeque<ProxyWork>,
+}
+
+/// Work for the proxies that arises in code which the proxies call themselves.
+pub(crate) enum ProxyWork {
+    /// Retries a `basic.get` that another node has sent as `request`.
+    RetryGet { cell: Arc<QueueCell>, node: NodeId, request: u64, asked_at: OpIndex },
+    /// Admits the new consumers that waited until the existing ones had resumed after a failover.
+    AdmitConsumers(QueueId),
+    /// Tells a queue's leader that a producer has ended, with all its publishes confirmed.
+    EndProducer(QueueId, SessionId),
 }
 
 /// What a turn brings about for the connection whose turn it is.
@@ -81,6 +94,7 @@ impl<'a> Scope<'a> {
             serve: SmallVec::new(),
             sessions: Vec::new(),
             tracked: Vec::new(),
+            proxy_work: VecDeque::new(),
         }
     }
 
@@ -96,6 +110,11 @@ impl Scope<'_> {
             Some((own, out)) if *own == to.id => out.ready.push(ready),
             _ => to.mailbox.ready(ready),
         }
+    }
+
+    /// Schedules work for the proxies at the end of this turn.
+    pub(crate) fn defer(&mut self, work: ProxyWork) {
+        self.proxy_work.push_back(work);
     }
 
     /// The messages dropped in this turn; they are counted and logged when it ends.
@@ -226,6 +245,9 @@ impl Node {
     /// Ends a turn: dead letters reach their queues, queues that are to go are deleted.
     pub(crate) fn finish(&self, scope: &mut Scope<'_>) {
         loop {
+            while let Some(work) = scope.proxy_work.pop_front() {
+                self.run_proxy_work(work, scope);
+            }
             // First, so that the dead letter of a refused publish does not meet its own claim.
             if !scope.tracked.is_empty() {
                 self.settle_tracked(scope);
@@ -246,7 +268,7 @@ impl Node {
                 self.letter_answered(answered, scope);
                 continue;
             }
-            if !scope.tracked.is_empty() {
+            if !scope.tracked.is_empty() || !scope.proxy_work.is_empty() {
                 continue;
             }
             let Some(deletion) = scope.deletes.pop() else { break };
@@ -254,6 +276,23 @@ impl Node {
         }
         for dropped in scope.fx.dropped.drain(..) {
             self.record_drop(dropped, scope.now);
+        }
+    }
+
+    fn run_proxy_work(&self, work: ProxyWork, scope: &mut Scope<'_>) {
+        match work {
+            ProxyWork::RetryGet { cell, node, request, asked_at } => {
+                // Otherwise that node asks the next leader.
+                if self.leads(cell.id) {
+                    self.asked_get(node, request, (&cell, Some(asked_at)), scope);
+                }
+            }
+            ProxyWork::AdmitConsumers(queue) => {
+                self.admit_consumers(queue, scope);
+            }
+            ProxyWork::EndProducer(queue, session) => {
+                self.end_session_at_leader(queue, session, scope);
+            }
         }
     }
 

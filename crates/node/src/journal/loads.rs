@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::retire::chunk_key;
 use crate::connections::Handle;
-use crate::effects::Scope;
+use crate::effects::{ProxyWork, Scope};
 use crate::id_map::IdMap;
 use crate::mailbox::Retry;
 use crate::node::Node;
@@ -184,10 +184,7 @@ impl Node {
     /// Tries calls of `basic.get` again that have waited for a queue.
     pub(crate) fn retry_gets(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
         for ((node, request), asked_at) in self.journal.loads.retry_gets(cell) {
-            // Otherwise that node asks the next leader.
-            if self.leads(cell.id) {
-                self.asked_get(node, request, (cell, Some(asked_at)), scope);
-            }
+            scope.defer(ProxyWork::RetryGet { cell: Arc::clone(cell), node, request, asked_at });
         }
     }
 }

@@ -27,7 +27,7 @@ use super::consumer::{ranges_of, row};
 use super::roll_call::{PeerState, SingleActive, Step};
 use super::settling::note_held;
 use super::{Consumer, Far, State};
-use crate::effects::Scope;
+use crate::effects::{ProxyWork, Scope};
 use crate::node::Node;
 use crate::peers::Leads;
 use crate::queues::QueueCell;
@@ -270,10 +270,15 @@ impl Node {
             has_gathered
         });
         if has_gathered {
-            let _held = self.hold_consumers();
-            self.ask_leader(cell.id, self.remote.requests.new_consumers(cell.id), scope);
-            self.call_back(cell.id);
+            scope.defer(ProxyWork::AdmitConsumers(cell.id));
         }
+    }
+
+    /// Admits the new consumers of a queue that waited for its roll call: local ones first.
+    pub(crate) fn admit_consumers(&self, queue: QueueId, scope: &mut Scope<'_>) {
+        let _held = self.hold_consumers();
+        self.ask_leader(queue, self.remote.requests.new_consumers(queue), scope);
+        self.call_back(queue);
     }
 
     /// Adds a consumer of a local client to a queue that this node now leads. The caller holds the

@@ -18,7 +18,7 @@ use super::publisher::{Outgoing, Publisher, key_of};
 use super::serving::{Admitted, Missing};
 use super::{Far, State, home_of, session_connection};
 use crate::connections::Handle;
-use crate::effects::Scope;
+use crate::effects::{ProxyWork, Scope};
 use crate::links::Sender;
 use crate::node::Node;
 use crate::peers::Leads;
@@ -317,7 +317,7 @@ impl Node {
         }
         self.tell_publishers(told, scope);
         if ended {
-            self.end_session_at_leader(queue, session, scope);
+            scope.defer(ProxyWork::EndProducer(queue, session));
         }
     }
 
@@ -329,7 +329,12 @@ impl Node {
     }
 
     /// Everything that a session has published to a queue is settled, and there will be no more.
-    fn end_session_at_leader(&self, queue: QueueId, session: SessionId, scope: &mut Scope<'_>) {
+    pub(crate) fn end_session_at_leader(
+        &self,
+        queue: QueueId,
+        session: SessionId,
+        scope: &mut Scope<'_>,
+    ) {
         match self.leader_of(queue) {
             Leads::Here => self.end_session(queue, session, scope),
             Leads::There(leader) if self.remote.is_linked(leader) => {
