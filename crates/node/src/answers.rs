@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use leveret_cluster::Proposed;
 use leveret_engine::command::Outcome;
+use leveret_engine::view::DeleteOnly;
 use leveret_engine::{
-    BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, ResourceName, Timestamp,
+    BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, Timestamp,
 };
 use leveret_protocol::{Answer, Counts, Declared, Event};
 
@@ -17,6 +18,7 @@ use crate::node::Node;
 use crate::ports::told_counts;
 use crate::queues::QueueCell;
 use crate::remote::{Question, Wanted};
+use crate::topology::check_delete;
 
 impl Node {
     /// Proposes `command` for a client; `shape` makes the answer of what it came to, now or later, unless somebody else
@@ -70,12 +72,8 @@ impl Node {
         counts: Counts,
         now: Timestamp,
     ) -> Option<Answer> {
-        let name = || ResourceName::queue(&meta.vhost, Arc::clone(&meta.name));
-        if if_empty && counts.ready > 0 {
-            return Some(Answer::Deleted(Err(BrokerError::NotEmpty(name()))));
-        }
-        if if_unused && counts.consumers > 0 {
-            return Some(Answer::Deleted(Err(BrokerError::InUse(name()))));
+        if let Err(error) = check_delete(counts, DeleteOnly { if_unused, if_empty }) {
+            return Some(Answer::Deleted(Err(error(meta.resource()))));
         }
         // rabbitmq: who deletes a stream is not told how much was in it
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };

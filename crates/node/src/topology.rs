@@ -26,7 +26,7 @@ use crate::queues::{Delivered, QueueCell, add_delivered};
 use crate::remote::Turn;
 use crate::timers::Timer;
 
-pub(crate) use self::deletions::{Deletion, FailedDeletions, may_delete};
+pub(crate) use self::deletions::{Deletion, FailedDeletions, check_delete, may_delete};
 pub(crate) use self::registry::{Member, Registry, is_of};
 
 /// What is left to do of a command's changes once the topology is unlocked.

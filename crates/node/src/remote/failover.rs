@@ -25,7 +25,8 @@ use leveret_engine::{
 
 use super::consumer::{ranges_of, row};
 use super::roll_call::{PeerState, SingleActive, Step};
-use super::settling::note_held;
+use super::settling::note_accounted;
+use super::subscribers::Released;
 use super::{Consumer, Far, State};
 use crate::effects::{ProxyWork, Scope};
 use crate::node::Node;
@@ -141,9 +142,12 @@ impl Node {
     ) -> Vec<ConsumerId> {
         let subscribers = &self.remote.subscribers;
         let is_listed = |id| roster.running.contains(&id) || roster.starting.contains(&id);
-        for (consumer, lost) in subscribers.release((queue.id(), node), &roster.held, is_listed) {
-            queue.release_taken(consumer, &lost, now, fx);
-        }
+        requeue_released(
+            queue,
+            subscribers.release((queue.id(), node), &roster.held, is_listed),
+            now,
+            fx,
+        );
         let mut left = subscribers.suspended(queue.id(), node);
         left.retain(|id| !is_listed(*id));
         for &consumer in &left {
@@ -240,9 +244,7 @@ impl Node {
                     Step::Ask => self.tell_node(node, Tell::RollCall { queue: id, epoch }),
                     Step::Release => {
                         let released = self.remote.subscribers.release((id, node), &[], |_| false);
-                        for (consumer, lost) in released {
-                            queue.release_taken(consumer, &lost, now, fx);
-                        }
+                        requeue_released(queue, released, now, fx);
                         self.call_back(id);
                     }
                     Step::GiveUp => {
@@ -313,10 +315,17 @@ impl Node {
 
     /// A consumer has resumed, so a new leader need not wait for its messages to be settled.
     pub(super) fn note_resumed(&self, cell: &QueueCell, adopted: &[SeqRange], was_active: bool) {
-        note_held(cell, adopted);
+        note_accounted(cell, adopted.iter().copied());
         if was_active {
             self.remote.roll_calls.lock().active_resumed(cell.id);
         }
+    }
+}
+
+/// Requeues the messages that were sent to a node which does not hold them.
+fn requeue_released(queue: &mut Queue, released: Released, now: Timestamp, fx: &mut Effects) {
+    for (consumer, lost) in released {
+        queue.release_taken(consumer, &lost, now, fx);
     }
 }
 

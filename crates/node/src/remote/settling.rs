@@ -173,7 +173,9 @@ impl Node {
         let present = self.with_queue(&cell, scope, |queue, fx| {
             // The same message may have been delivered again to another client of this node.
             earlier.iter().for_each(|settle| queue.settle_either(settle, now, fx));
-            note_done(queue, &cell, &earlier);
+            if queue.leads() {
+                note_accounted(&cell, earlier.iter().map(|settle| settle.range));
+            }
             settle_led(queue, &cell, &present, now, fx)
         });
         self.look_after(&cell, scope);
@@ -235,20 +237,16 @@ pub(super) fn settle_earlier(
     fx: &mut Effects,
 ) {
     settles.iter().for_each(|settle| queue.settle_earlier(settle, fx));
-    note_done(queue, cell, settles);
-}
-
-/// A new leader may wait until what clients had of the last one is settled.
-fn note_done(queue: &Queue, cell: &QueueCell, settles: &[Settle]) {
-    if let Some(copy) = cell.copy.lock().as_mut().filter(|_| queue.leads()) {
-        settles.iter().for_each(|settle| copy.note_done(row(settle.range)));
+    if queue.leads() {
+        note_accounted(cell, settles.iter().map(|settle| settle.range));
     }
 }
 
-/// A new leader need not wait for messages that a resumed consumer holds: they are not ready.
-pub(super) fn note_held(cell: &QueueCell, held: &[SeqRange]) {
+/// Tells a new leader that it need not wait for these deliveries of the previous leader: they are
+/// settled, or a resumed consumer holds them.
+pub(super) fn note_accounted(cell: &QueueCell, ranges: impl Iterator<Item = SeqRange>) {
     if let Some(copy) = cell.copy.lock().as_mut() {
-        held.iter().for_each(|range| copy.note_done(row(*range)));
+        ranges.for_each(|range| copy.note_done(row(range)));
     }
 }
 

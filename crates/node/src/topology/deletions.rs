@@ -31,10 +31,27 @@ pub(crate) struct Deletion {
 #[derive(Default)]
 pub(crate) struct FailedDeletions(Mutex<Vec<Deletion>>);
 
+/// Checks the `if-empty` and `if-unused` conditions of a delete.
+///
+/// # Errors
+/// The constructor of the error for the first condition that `counts` violates.
+pub(crate) fn check_delete(
+    counts: Counts,
+    only: DeleteOnly,
+) -> Result<(), fn(ResourceName) -> BrokerError> {
+    if only.if_empty && counts.ready > 0 {
+        Err(BrokerError::NotEmpty)
+    } else if only.if_unused && counts.consumers > 0 {
+        Err(BrokerError::InUse)
+    } else {
+        Ok(())
+    }
+}
+
 /// Whether a queue meets the conditions of a delete.
 pub(crate) fn may_delete(queue: &Queue, only: DeleteOnly) -> bool {
     let counts = queue.counts();
-    !(only.if_unused && counts.consumers > 0 || only.if_empty && counts.ready > 0)
+    check_delete(Counts { ready: counts.ready, consumers: counts.consumers }, only).is_ok()
 }
 
 impl QueueCell {
