@@ -18,7 +18,7 @@ use leveret_engine::view::{Alarm, PeerAlarm};
 use leveret_protocol::Event;
 use parking_lot::Mutex;
 
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 use crate::node::Node;
 use crate::timers::{Armed, Timer};
 
@@ -38,7 +38,7 @@ pub(crate) struct Alarms {
 #[derive(Default)]
 struct Raised {
     own: Option<Arc<str>>,
-    others: BTreeMap<NodeId, Reported>,
+    peers: BTreeMap<NodeId, Reported>,
     /// The process of each peer that this node last connected to.
     incarnations: BTreeMap<NodeId, Incarnation>,
 }
@@ -63,13 +63,13 @@ impl Raised {
     }
 
     fn applying(&self) -> impl Iterator<Item = (NodeId, &Arc<str>)> {
-        self.others.iter().filter(|(_, it)| it.applies).map(|(node, it)| (*node, &it.reason))
+        self.peers.iter().filter(|(_, it)| it.applies).map(|(node, it)| (*node, &it.reason))
     }
 }
 
 impl Alarms {
     /// Tells a client that has just come, if there is an alarm. Locked meanwhile: otherwise it could hear of the end first.
-    pub(crate) fn tell(&self, client: &Handle) {
+    pub(crate) fn notify_client(&self, client: &ConnectionHandle) {
         let raised = self.raised.lock();
         if let Some(reason) = raised.reason() {
             client.mailbox.post(Event::Alarm(Some(reason)));
@@ -119,18 +119,18 @@ impl Node {
     }
 
     /// A peer has raised, repeated or cleared its alarm, or its connection to this node has ended.
-    pub(crate) fn other_has_alarm(&self, node: NodeId, reason: Option<Arc<str>>, now: Timestamp) {
+    pub(crate) fn receive_alarm(&self, node: NodeId, reason: Option<Arc<str>>, now: Timestamp) {
         self.change_alarms(|raised| {
-            let applies = raised.others.remove(&node).is_some_and(|before| before.applies);
+            let applies = raised.peers.remove(&node).is_some_and(|before| before.applies);
             if let Some(reason) = reason {
-                raised.others.insert(node, Reported { reason, heard_at: now, applies });
+                raised.peers.insert(node, Reported { reason, heard_at: now, applies });
             }
             self.review_alarms(raised, now);
         });
     }
 
     /// Tells a node that is newly connected, and forgets the alarm of its previous process.
-    pub(crate) fn share_alarm(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
+    pub(crate) fn send_alarm_to(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
         self.change_alarms(|raised| {
             if raised.own.is_some() {
                 self.send_frame(node, Frame::Alarm(raised.own.clone()));
@@ -138,7 +138,7 @@ impl Node {
             let before = raised.incarnations.insert(node, incarnation);
             if before.is_some_and(|before| before != incarnation) {
                 // A fresh report may already be from the new process.
-                raised.others.retain(|other, it| *other != node || it.is_fresh(now));
+                raised.peers.retain(|other, it| *other != node || it.is_fresh(now));
             }
             self.review_alarms(raised, now);
         });
@@ -161,11 +161,11 @@ impl Node {
         let is_v0 = self.feature_level() < FeatureLevel::V1;
         let connected = if is_v0 { self.connected_nodes() } else { Vec::new() };
         let metadata = self.peers.metadata();
-        for (node, reported) in &mut raised.others {
+        for (node, reported) in &mut raised.peers {
             let is_heard = reported.is_fresh(now) || connected.contains(node);
             reported.applies = is_heard && metadata.is_live(*node);
         }
-        if raised.own.is_some() || !raised.others.is_empty() {
+        if raised.own.is_some() || !raised.peers.is_empty() {
             self.timers.arm(Timer::Alarms, &self.alarms.armed, Some(now.plus(REPEAT_MS)));
         }
     }

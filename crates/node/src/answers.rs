@@ -11,46 +11,46 @@ use leveret_engine::{
 };
 use leveret_protocol::{Answer, Counts, Declared, Event};
 
-use crate::connections::Handle;
-use crate::effects::Scope;
+use crate::connections::ConnectionHandle;
+use crate::effects::Turn;
 use crate::mailbox::Retry;
 use crate::node::Node;
-use crate::ports::told_counts;
+use crate::ports::declare_counts;
 use crate::queues::QueueCell;
-use crate::remote::{Question, Wanted};
+use crate::remote::{PendingRequest, RequestKind};
 use crate::topology::check_delete;
 
 impl Node {
-    /// Proposes `command` for a client; `shape` makes the answer of what it came to, now or later, unless somebody else
+    /// Proposes `command` for a client; `reply` makes the answer of what it came to, now or later, unless somebody else
     /// answers.
-    pub(crate) fn propose_for(
+    pub(crate) fn propose_for_client(
         &self,
-        handle: &Arc<Handle>,
+        handle: &Arc<ConnectionHandle>,
         channel: ChannelKey,
         command: Command,
         now: Timestamp,
-        shape: impl Fn(&Self, Proposed, Timestamp) -> Option<Answer> + Clone + Send + Sync + 'static,
+        reply: impl Fn(&Self, Proposed, Timestamp) -> Option<Answer> + Clone + Send + Sync + 'static,
     ) -> Option<Answer> {
-        let command = match handle.shape() {
+        let command = match handle.details() {
             Some(client) => command.by(&client.connection.user),
             None => command,
         };
-        if let Some(queue) = self.far_transient(&command) {
-            let (command, shape) = (Box::new(command), Arc::new(shape));
-            let wanted = Wanted::Applied { channel, command, shape };
-            self.question(Question { queue, handle: Arc::clone(handle), wanted }, now);
+        if let Some(queue) = self.remote_transient_queue(&command) {
+            let (command, reply) = (Box::new(command), Arc::new(reply));
+            let kind = RequestKind::Apply { channel, command, reply };
+            self.request(PendingRequest { queue, handle: Arc::clone(handle), kind }, now);
             return None;
         }
-        let shape_later = shape.clone();
+        let reply_later = reply.clone();
         // It is applied later if it has to wait for a deletion.
         let is_transient = matches!(command.deed(), Command::DeclareExchange(it) if !it.durable);
-        let (told, client) = (self.remote.told_upto(), handle);
+        let (told, client) = (self.remote.last_sent(), handle);
         let (node, handle) = (self.weak(), Arc::clone(handle));
         let later = Box::new(move |proposed: Proposed| {
             if let Some(node) = node.upgrade()
-                && let Some(answer) = shape_later(&node, proposed, now)
+                && let Some(answer) = reply_later(&node, proposed, now)
                 && let Some(answer) = match is_transient {
-                    true => node.once_known(told, (&handle, channel), answer),
+                    true => node.answer_once_acked(told, (&handle, channel), answer),
                     false => Some(answer),
                 }
             {
@@ -58,14 +58,14 @@ impl Node {
             }
         });
         let proposed = self.propose(command, now, later)?;
-        let answer = shape(self, proposed, now)?;
-        self.once_known(told, (client, channel), answer)
+        let answer = reply(self, proposed, now)?;
+        self.answer_once_acked(told, (client, channel), answer)
     }
 
     /// Deletes a queue for a client, unless there is more in it than the client allows.
-    pub(crate) fn delete_counted(
+    pub(crate) fn delete_with_counts(
         &self,
-        handle: &Arc<Handle>,
+        handle: &Arc<ConnectionHandle>,
         channel: ChannelKey,
         meta: &QueueMeta,
         (if_unused, if_empty): (bool, bool),
@@ -79,18 +79,18 @@ impl Node {
         let n = if meta.kind == QueueKind::Stream { 0 } else { counts.ready };
         let (command, id) = (Self::delete_command(meta), meta.id);
         let is_doomed = (if_unused || if_empty) && self.leads(id);
-        self.propose_for(handle, channel, command, now, move |node, proposed, now| {
+        self.propose_for_client(handle, channel, command, now, move |node, proposed, now| {
             if is_doomed && proposed.is_err() {
-                node.spare(id, now);
+                node.abort_deletion(id, now);
             }
             Some(Answer::Deleted(proposed.map(|_| n)))
         })
     }
 
     /// What a `queue.declare` is answered with; `None` if other nodes have to be heard first.
-    pub(crate) fn declared_for(
+    pub(crate) fn answer_declare(
         &self,
-        (handle, channel): (&Arc<Handle>, ChannelKey),
+        (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
         declare: &Arc<QueueDeclare>,
         outcome: Outcome,
         now: Timestamp,
@@ -104,33 +104,38 @@ impl Node {
         if self.leads(queue.id) {
             let cell = self.queues.get(queue.id);
             let declared = match &cell {
-                Some(cell) => self.declared(queue, cell, now),
+                Some(cell) => self.touch_declared(queue, cell, now),
                 None => empty(queue),
             };
             // Checked after the declare has restarted `x-expires`. A new queue may expire each time before it gets here.
-            if !created && cell.is_none_or(|cell| cell.is_leaving()) {
+            if !created && cell.is_none_or(|cell| cell.is_deleting()) {
                 handle.mailbox.retry(Retry::Declare { channel, declare: Arc::clone(declare) });
                 return None;
             }
-            return self.once_named((handle, channel), declare, declared);
+            return self.answer_once_named((handle, channel), declare, declared);
         }
         if created {
             return Some(Answer::Declared(Ok(empty(queue))));
         }
-        if let Some(error) = self.nobody_leads(queue.id) {
+        if let Some(error) = self.no_leader_error(queue.id) {
             return Some(Answer::Declared(Err(error)));
         }
         let (id, handle) = (queue.id, Arc::clone(handle));
-        let wanted = Wanted::Declared { channel, queue, declare: Arc::clone(declare) };
-        self.question(Question { queue: id, handle, wanted }, now);
+        let kind = RequestKind::Declare { channel, queue, declare: Arc::clone(declare) };
+        self.request(PendingRequest { queue: id, handle, kind }, now);
         None
     }
 
-    fn declared(&self, queue: Arc<QueueMeta>, cell: &Arc<QueueCell>, now: Timestamp) -> Declared {
-        let mut scope = Scope::new(now);
-        let counts = self.with_queue(cell, &mut scope, |live, _| {
+    fn touch_declared(
+        &self,
+        queue: Arc<QueueMeta>,
+        cell: &Arc<QueueCell>,
+        now: Timestamp,
+    ) -> Declared {
+        let mut turn = Turn::new(now);
+        let counts = self.with_queue(cell, &mut turn, |live, _| {
             live.touch(now);
-            told_counts(live)
+            declare_counts(live)
         });
         Declared { queue, ready: counts.ready, consumers: counts.consumers }
     }

@@ -6,25 +6,25 @@ use std::sync::Arc;
 use leveret_protocol::{ConnectionCounters, MessageCounters};
 use parking_lot::Mutex;
 
-use crate::connections::{Handle, Sent};
+use crate::connections::{ConnectionHandle, SentTotals};
 use crate::node::Node;
 
 /// What ended connections leave behind.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     pub(crate) connections_closed: u64,
     pub(crate) channels_opened: u64,
     pub(crate) channels_closed: u64,
     pub(crate) bytes_received: u64,
     pub(crate) frames_received: u64,
-    pub(crate) sent: Sent,
+    pub(crate) sent: SentTotals,
     pub(crate) messages: MessageCounters,
     pub(crate) routed: u64,
     pub(crate) replies: u64,
 }
 
-impl Tally {
-    fn add(&mut self, (counters, sent): (ConnectionCounters, Sent)) {
+impl Counters {
+    fn add(&mut self, (counters, sent): (ConnectionCounters, SentTotals)) {
         self.channels_opened += counters.channels_opened;
         self.channels_closed += counters.channels_closed;
         self.bytes_received += counters.bytes_received;
@@ -39,13 +39,13 @@ impl Tally {
 
 /// What ended connections leave behind: of the node, and of each vhost that is still there.
 #[derive(Default)]
-pub(crate) struct Retired {
-    node: Mutex<Tally>,
-    vhosts: Mutex<HashMap<Arc<str>, Tally>>,
+pub(crate) struct ConnectionTotals {
+    node: Mutex<Counters>,
+    vhosts: Mutex<HashMap<Arc<str>, Counters>>,
 }
 
-impl Retired {
-    pub(crate) fn add(&self, handle: &Handle) {
+impl ConnectionTotals {
+    pub(crate) fn add(&self, handle: &ConnectionHandle) {
         let counted = handle.counters();
         if let Some(vhost) = handle.vhost() {
             self.vhosts.lock().entry(vhost).or_default().add(counted);
@@ -58,7 +58,7 @@ impl Retired {
 
 impl Node {
     /// Everything counted since the start, by connections gone and present.
-    pub(crate) fn tally(&self) -> Tally {
+    pub(crate) fn connection_counters(&self) -> Counters {
         let mut tally = *self.retired.node.lock();
         for handle in self.connections.all() {
             tally.add(handle.counters());
@@ -67,7 +67,7 @@ impl Node {
     }
 
     /// The same of each vhost that there is and that clients were in.
-    pub(crate) fn vhost_tallies(&self) -> HashMap<Arc<str>, Tally> {
+    pub(crate) fn vhost_counters(&self) -> HashMap<Arc<str>, Counters> {
         let mut retired = self.retired.vhosts.lock();
         let topology = self.topology.read();
         retired.retain(|vhost, _| topology.vhost(vhost).is_some());

@@ -26,13 +26,14 @@ use parking_lot::Mutex;
 
 use self::sharing::Sharing;
 use self::tracker::{Finished, Tracker};
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::exchanges::ExchangeCell;
 use crate::node::Node;
 use crate::timers::Armed;
 
 /// The channel that tracked publishes are confirmed to. No client has connection 0.
-const TRACKER: ChannelKey = ChannelKey { connection: ConnectionId(0), number: 1, incarnation: 0 };
+const DEDUP_CHANNEL: ChannelKey =
+    ChannelKey { connection: ConnectionId(0), number: 1, incarnation: 0 };
 
 /// The publishes through deduplication exchanges that are not confirmed yet.
 #[derive(Default)]
@@ -46,7 +47,7 @@ impl Dedup {
     /// Whether an answer of a queue is for a tracked publish.
     #[inline]
     pub(crate) fn owns(settled: &Settled) -> bool {
-        settled.channel == TRACKER
+        settled.channel == DEDUP_CHANNEL
     }
 
     /// Notes that a queue refuses tracked publishes only because its leader changed.
@@ -76,29 +77,29 @@ impl Node {
         ticket: u64,
         n_queues: usize,
         confirm: Option<(ChannelKey, u64)>,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) -> (ChannelKey, u64) {
         self.dedup.tracker.lock().routed(ticket, n_queues, confirm);
         // Routing counts as one answer, so that a publish without queues finishes too.
         let outcome = SettleOutcome::Accepted;
-        scope.tracked.push(Settled { channel: TRACKER, first_tag: ticket, n: 1, outcome });
-        (TRACKER, ticket)
+        turn.tracked.push(Settled { channel: DEDUP_CHANNEL, first_tag: ticket, n: 1, outcome });
+        (DEDUP_CHANNEL, ticket)
     }
 
     /// Applies the answers that a turn has collected for tracked publishes.
-    pub(crate) fn settle_tracked(&self, scope: &mut Scope<'_>) {
+    pub(crate) fn confirm_tracked(&self, turn: &mut Turn<'_>) {
         let mut finished = Finished::default();
         {
             let mut tracker = self.dedup.tracker.lock();
-            scope.tracked.drain(..).for_each(|settled| tracker.settle(&settled, &mut finished));
+            turn.tracked.drain(..).for_each(|settled| tracker.settle(&settled, &mut finished));
         }
         let Finished { keys, acks, nacks, retries, dropped } = finished;
         for ((vhost, exchange), cause) in dropped {
-            Dropped::at_exchange(scope.dropped(), &vhost, exchange.as_bytes(), cause);
+            Dropped::at_exchange(turn.dropped(), &vhost, exchange.as_bytes(), cause);
         }
         retries.iter().for_each(|settled| self.letters.retry_if_refused(settled));
-        for settled in self.share_keys(keys, acks, scope.now).into_iter().chain(nacks) {
-            self.tell_publisher(settled, scope);
+        for settled in self.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
+            self.confirm_publisher(settled, turn);
         }
     }
 }

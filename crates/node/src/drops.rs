@@ -1,6 +1,6 @@
 //! Counts and logs messages that are dropped for good.
 //!
-//! Code that has a [`Scope`] calls [`Scope::record_drop`]; queues report through their effects.
+//! Code that has a [`Turn`] calls [`Turn::record_drop`]; queues report through their effects.
 //! Both are collected per turn and reach the counters and the log in [`Node::finish`], when no
 //! queue is locked. Code without a scope calls [`Node::record_drop`].
 //! Only the node that decides on a drop records it, never a follower or a replay.
@@ -18,14 +18,14 @@ use leveret_engine::{Command, Effects, Queue, QueueId, Timestamp};
 use parking_lot::Mutex;
 
 use self::limiter::{Limiter, Line};
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::node::Node;
 use crate::queues::QueueCell;
 use crate::timers::{Armed, Timer};
 
 /// The drop counters of a node and the state of their log.
 #[derive(Default)]
-pub(crate) struct Drops {
+pub(crate) struct DropLog {
     /// Indexed by cause. Each has its own log budget, so routine drops cannot crowd out warnings.
     accounts: [Account; DropCause::ALL.len()],
     armed: Armed,
@@ -38,7 +38,7 @@ struct Account {
     limiter: Mutex<Limiter>,
 }
 
-impl Drops {
+impl DropLog {
     /// The counters of every cause.
     pub(crate) fn totals(&self) -> Vec<DropTotal> {
         let total = |(cause, account): (DropCause, &Account)| DropTotal {
@@ -63,7 +63,7 @@ impl Drops {
     }
 }
 
-impl Scope<'_> {
+impl Turn<'_> {
     /// Records that `n` messages of a queue are dropped for good. Cheap enough to call per message.
     pub(crate) fn record_drop(
         &mut self,
@@ -92,20 +92,20 @@ impl Node {
         }
     }
 
-    /// Like [`Scope::record_drop`] for a queue that is known by its id and may be deleted by now.
+    /// Like [`Turn::record_drop`] for a queue that is known by its id and may be deleted by now.
     pub(crate) fn record_drop_in(
         &self,
         queue: QueueId,
         cause: DropCause,
         n: u64,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         if n == 0 {
             return;
         }
         match self.queue_meta(queue) {
-            Some(meta) => scope.record_drop(&meta.vhost, &meta.name, cause, n),
-            None => scope.record_drop(&"".into(), &format!("#{}", queue.0).into(), cause, n),
+            Some(meta) => turn.record_drop(&meta.vhost, &meta.name, cause, n),
+            None => turn.record_drop(&"".into(), &format!("#{}", queue.0).into(), cause, n),
         }
     }
 
@@ -168,7 +168,7 @@ impl Node {
 /// this replica leads it.
 pub(crate) fn report_deletion(cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
     if queue.leads() {
-        let is_unused = cell.leaving.load(Ordering::Relaxed);
+        let is_unused = cell.deleting.load(Ordering::Relaxed);
         let cause = if is_unused { DropCause::QueueUnused } else { DropCause::QueueDeleted };
         let n_saved = queue.flush_letters(fx);
         queue.report_drop(cause, queue.n_messages() - n_saved, fx);

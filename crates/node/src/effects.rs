@@ -18,14 +18,14 @@ use leveret_engine::{
 use leveret_protocol::{Event, Screening};
 use smallvec::SmallVec;
 
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 use crate::dedup::Dedup;
-use crate::journal::Hold;
-use crate::letters::{Answered, Letter, Letters, Tries};
+use crate::journal::GroupHold;
+use crate::letters::{Letter, LetterOutcome, LetterTracker, RetryPolicy};
 use crate::mailbox::{Ready, Source};
 use crate::node::Node;
 use crate::queues::QueueCell;
-use crate::remote::session_of;
+use crate::remote::producer_of;
 use crate::timers::Timer;
 use crate::topology::Deletion;
 
@@ -37,25 +37,25 @@ pub(crate) const OWN_BACKLOG_BYTES_MAX: usize = 64 << 20;
 const BACKLOG_THROTTLE_MS: u64 = 1_000;
 
 /// What one turn of a connection (or of the timers) brings about beyond the queue it touches.
-pub(crate) struct Scope<'a> {
+pub(crate) struct Turn<'a> {
     pub(crate) now: Timestamp,
     /// The connection whose turn it is: what concerns itself needs no mailbox.
-    own: Option<(ConnectionId, &'a mut Own)>,
+    local: Option<(ConnectionId, &'a mut LocalMail)>,
     /// How long whoever published is not to be read, in milliseconds, since others cannot keep up.
-    pub(crate) rest: u64,
+    pub(crate) throttle_ms: u64,
     fx: Effects,
-    dead: VecDeque<DeadLetter>,
+    dead_letters: VecDeque<DeadLetter>,
     /// Messages whose time has come.
     due: VecDeque<Due>,
     /// Dead letters whose queues are to be told what became of them.
-    answered: Vec<Answered>,
+    letter_outcomes: Vec<LetterOutcome>,
     /// Holds the journal's open group until the dead letters are in their queues.
-    hold: Option<Hold>,
+    hold: Option<GroupHold>,
     pub(crate) deletes: SmallVec<[Deletion; 1]>,
     /// Consumers of other nodes that have something to take.
-    serve: SmallVec<[ConsumerId; 2]>,
+    ready_remote: SmallVec<[ConsumerId; 2]>,
     /// Answers to sessions, and who gives them.
-    sessions: Vec<(QueueId, SessionId, Settled)>,
+    producer_confirms: Vec<(QueueId, SessionId, Settled)>,
     /// Answers for publishes through deduplication exchanges.
     pub(crate) tracked: Vec<Settled>,
     /// Work for the proxies, oldest first.
@@ -74,39 +74,43 @@ pub(crate) enum ProxyWork {
 
 /// What a turn brings about for the connection whose turn it is.
 #[derive(Default)]
-pub(crate) struct Own {
+pub(crate) struct LocalMail {
     pub(crate) events: Vec<Event>,
     pub(crate) ready: Vec<Ready>,
 }
 
-impl<'a> Scope<'a> {
+impl<'a> Turn<'a> {
     pub(crate) fn new(now: Timestamp) -> Self {
         Self {
             now,
-            own: None,
-            rest: 0,
+            local: None,
+            throttle_ms: 0,
             fx: Effects::default(),
-            dead: VecDeque::new(),
+            dead_letters: VecDeque::new(),
             due: VecDeque::new(),
-            answered: Vec::new(),
+            letter_outcomes: Vec::new(),
             hold: None,
             deletes: SmallVec::new(),
-            serve: SmallVec::new(),
-            sessions: Vec::new(),
+            ready_remote: SmallVec::new(),
+            producer_confirms: Vec::new(),
             tracked: Vec::new(),
             proxy_work: VecDeque::new(),
         }
     }
 
-    pub(crate) fn of(connection: ConnectionId, own: &'a mut Own, now: Timestamp) -> Self {
-        Self { own: Some((connection, own)), ..Self::new(now) }
+    pub(crate) fn for_connection(
+        connection: ConnectionId,
+        own: &'a mut LocalMail,
+        now: Timestamp,
+    ) -> Self {
+        Self { local: Some((connection, own)), ..Self::new(now) }
     }
 }
 
-impl Scope<'_> {
+impl Turn<'_> {
     /// Tells a connection that there is something for one of its consumers.
-    pub(crate) fn ready(&mut self, to: &Handle, ready: Ready) {
-        match &mut self.own {
+    pub(crate) fn ready(&mut self, to: &ConnectionHandle, ready: Ready) {
+        match &mut self.local {
             Some((own, out)) if *own == to.id => out.ready.push(ready),
             _ => to.mailbox.ready(ready),
         }
@@ -129,11 +133,11 @@ impl Scope<'_> {
 
     /// Confirms a message whose queue was deleted meanwhile: that is how a deletion answers what was outstanding.
     // rabbitmq: publisher confirms
-    pub(crate) fn settled_at_once(&mut self, channel: ChannelKey, tag: u64) {
+    pub(crate) fn confirm_at_once(&mut self, channel: ChannelKey, tag: u64) {
         let settled = Settled { channel, first_tag: tag, n: 1, outcome: SettleOutcome::Accepted };
         if Dedup::owns(&settled) {
             self.tracked.push(settled);
-        } else if let Some((_, own)) = &mut self.own {
+        } else if let Some((_, own)) = &mut self.local {
             own.events.push(Event::Settled(settled));
         }
     }
@@ -144,234 +148,242 @@ impl Node {
     pub(crate) fn with_queue<R>(
         &self,
         cell: &Arc<QueueCell>,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
         work: impl FnOnce(&mut Queue, &mut Effects) -> R,
     ) -> R {
-        if scope.hold.is_none() {
-            self.journal.give_way();
+        if turn.hold.is_none() {
+            self.journal.yield_to_close();
         }
         let (result, deadline) = {
             let mut queue = cell.queue.lock();
-            let result = work(&mut queue, &mut scope.fx);
-            if !scope.fx.ops.is_empty() {
-                if !scope.fx.dead_letters.is_empty() {
-                    scope.hold.get_or_insert_with(|| self.journal.hold());
+            let result = work(&mut queue, &mut turn.fx);
+            if !turn.fx.ops.is_empty() {
+                if !turn.fx.dead_letters.is_empty() {
+                    turn.hold.get_or_insert_with(|| self.journal.hold());
                 }
-                if cell.copy.is_here() {
-                    self.log_ops(cell, &mut queue, scope.now, &mut scope.fx);
+                if cell.replica.is_present() {
+                    self.log_ops(cell, &mut queue, turn.now, &mut turn.fx);
                 } else {
-                    self.journal.append(cell, &mut scope.fx.ops);
+                    self.journal.append(cell, &mut turn.fx.ops);
                 }
             }
-            if scope.fx.delete.take().is_some() {
-                scope.deletes.extend(self.decide_deletion(cell));
+            if turn.fx.delete.take().is_some() {
+                turn.deletes.extend(self.decide_deletion(cell));
             }
             let deadline = queue.next_deadline();
-            (result, if cell.copy.is_here() { cell.copy.deadline(deadline) } else { deadline })
+            (
+                result,
+                if cell.replica.is_present() { cell.replica.deadline(deadline) } else { deadline },
+            )
         };
-        if !cell.leaving.load(Ordering::Relaxed) {
+        if !cell.deleting.load(Ordering::Relaxed) {
             self.timers.arm(Timer::Queue(cell.id), &cell.armed, deadline);
         }
-        self.carry_out(cell, scope);
+        self.apply_effects(cell, turn);
         result
     }
 
-    fn carry_out(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
-        for (connection, consumer) in scope.fx.wake.drain(..) {
+    fn apply_effects(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        for (connection, consumer) in turn.fx.wake.drain(..) {
             let ready = || Ready { source: Source::Queue(Arc::clone(cell)), consumer };
-            match &mut scope.own {
+            match &mut turn.local {
                 Some((own, out)) if *own == connection => out.ready.push(ready()),
-                _ if self.is_foreign(connection.0) => scope.serve.push(consumer),
+                _ if self.is_foreign(connection.0) => turn.ready_remote.push(consumer),
                 _ => {
                     self.connections.with(connection, |to| to.mailbox.ready(ready()));
                 }
             }
         }
-        for settled in scope.fx.settled.drain(..) {
-            if Letters::are_told(&settled) {
+        for settled in turn.fx.settled.drain(..) {
+            if LetterTracker::owns(&settled) {
                 if settled.outcome == SettleOutcome::Rejected && !self.leads(cell.id) {
                     self.letters.retry_if_refused(&settled);
                 }
-                self.letters.settled(&settled, |answered| scope.answered.push(answered));
+                self.letters.confirm(&settled, |answered| turn.letter_outcomes.push(answered));
             } else if Dedup::owns(&settled) {
                 if settled.outcome == SettleOutcome::Rejected && !self.leads(cell.id) {
                     self.dedup.mark_retryable(&settled);
                 }
-                scope.tracked.push(settled);
-            } else if let Some(session) = session_of(settled.channel) {
-                scope.sessions.push((cell.id, session, settled));
+                turn.tracked.push(settled);
+            } else if let Some(session) = producer_of(settled.channel) {
+                turn.producer_confirms.push((cell.id, session, settled));
             } else {
                 let connection = settled.channel.connection;
-                post(self, &mut scope.own, connection, Event::Settled(settled));
+                post(self, &mut turn.local, connection, Event::Settled(settled));
             }
         }
-        for (queue, session, settled) in std::mem::take(&mut scope.sessions) {
-            self.session_settled(queue, session, &settled, scope);
+        for (queue, session, settled) in std::mem::take(&mut turn.producer_confirms) {
+            self.queue_confirmed(queue, session, &settled, turn);
         }
-        for (_, channel, consumer) in scope.fx.cancelled.drain(..) {
+        for (_, channel, consumer) in turn.fx.cancelled.drain(..) {
             if self.is_foreign(channel.connection.0) {
-                self.cancel_taker(cell.id, consumer);
+                self.cancel_remote_consumer(cell.id, consumer);
                 continue;
             }
             let event = Event::Cancelled { channel, consumer };
-            post(self, &mut scope.own, channel.connection, event);
+            post(self, &mut turn.local, channel.connection, event);
         }
-        scope.dead.extend(scope.fx.dead_letters.drain(..));
-        scope.due.extend(scope.fx.due.drain(..));
-        if !scope.fx.loads.is_empty() {
-            self.journal.loads.ask(cell, &mut scope.fx.loads);
+        turn.dead_letters.extend(turn.fx.dead_letters.drain(..));
+        turn.due.extend(turn.fx.due.drain(..));
+        if !turn.fx.loads.is_empty() {
+            self.journal.loads.request(cell, &mut turn.fx.loads);
         }
-        if let Some(timed) = scope.fx.timed.take() {
+        if let Some(timed) = turn.fx.timed.take() {
             self.stages.add(timed);
         }
-        for deaths in scope.fx.deaths.drain(..) {
+        for deaths in turn.fx.deaths.drain(..) {
             self.deaths.add(deaths);
         }
     }
 
     /// Tells a publisher what became of its messages: a client of this node, or letters.
-    pub(crate) fn tell_publisher(&self, settled: Settled, scope: &mut Scope<'_>) {
-        if Letters::are_told(&settled) {
-            self.letters.settled(&settled, |answered| scope.answered.push(answered));
+    pub(crate) fn confirm_publisher(&self, settled: Settled, turn: &mut Turn<'_>) {
+        if LetterTracker::owns(&settled) {
+            self.letters.confirm(&settled, |answered| turn.letter_outcomes.push(answered));
             return;
         }
         if Dedup::owns(&settled) {
-            return scope.tracked.push(settled);
+            return turn.tracked.push(settled);
         }
         let connection = settled.channel.connection;
-        post(self, &mut scope.own, connection, Event::Settled(settled));
+        post(self, &mut turn.local, connection, Event::Settled(settled));
     }
 
     /// Ends a turn: dead letters reach their queues, queues that are to go are deleted.
-    pub(crate) fn finish(&self, scope: &mut Scope<'_>) {
+    pub(crate) fn finish(&self, turn: &mut Turn<'_>) {
         loop {
-            while let Some(work) = scope.proxy_work.pop_front() {
-                self.run_proxy_work(work, scope);
+            while let Some(work) = turn.proxy_work.pop_front() {
+                self.run_proxy_work(work, turn);
             }
             // First, so that the dead letter of a refused publish does not meet its own claim.
-            if !scope.tracked.is_empty() {
-                self.settle_tracked(scope);
+            if !turn.tracked.is_empty() {
+                self.confirm_tracked(turn);
             }
-            while let Some(dead) = scope.dead.pop_front() {
-                self.dead_letter(&dead, scope);
+            while let Some(dead) = turn.dead_letters.pop_front() {
+                self.dead_letter(&dead, turn);
             }
-            if let Some(due) = scope.due.pop_front() {
-                self.pass_on(&due, scope);
+            if let Some(due) = turn.due.pop_front() {
+                self.release_delayed(&due, turn);
                 continue;
             }
-            if let Some(consumer) = scope.serve.pop() {
-                self.serve_consumer(consumer, scope);
+            if let Some(consumer) = turn.ready_remote.pop() {
+                self.serve_consumer(consumer, turn);
                 continue;
             }
-            scope.hold = None;
-            if let Some(answered) = scope.answered.pop() {
-                self.letter_answered(answered, scope);
+            turn.hold = None;
+            if let Some(answered) = turn.letter_outcomes.pop() {
+                self.complete_letter(answered, turn);
                 continue;
             }
-            if !scope.tracked.is_empty() || !scope.proxy_work.is_empty() {
+            if !turn.tracked.is_empty() || !turn.proxy_work.is_empty() {
                 continue;
             }
-            let Some(deletion) = scope.deletes.pop() else { break };
-            self.delete_unused(deletion, scope.now);
+            let Some(deletion) = turn.deletes.pop() else { break };
+            self.propose_deletion(deletion, turn.now);
         }
-        for dropped in scope.fx.dropped.drain(..) {
-            self.record_drop(dropped, scope.now);
+        for dropped in turn.fx.dropped.drain(..) {
+            self.record_drop(dropped, turn.now);
         }
     }
 
-    fn run_proxy_work(&self, work: ProxyWork, scope: &mut Scope<'_>) {
+    fn run_proxy_work(&self, work: ProxyWork, turn: &mut Turn<'_>) {
         match work {
             ProxyWork::RetryGet { cell, node, request, asked_at } => {
                 // Otherwise that node asks the next leader.
                 if self.leads(cell.id) {
-                    self.asked_get(node, request, (&cell, Some(asked_at)), scope);
+                    self.handle_get(node, request, (&cell, Some(asked_at)), turn);
                 }
             }
             ProxyWork::AdmitConsumers(queue) => {
-                self.admit_consumers(queue, scope);
+                self.admit_consumers(queue, turn);
             }
             ProxyWork::EndProducer(queue, session) => {
-                self.end_session_at_leader(queue, session, scope);
+                self.end_producer_at_leader(queue, session, turn);
             }
         }
     }
 
-    fn dead_letter(&self, dead: &DeadLetter, scope: &mut Scope<'_>) {
+    fn dead_letter(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
         let held_at = |n: u64| {
             let (queue, position) = (dead.source, dead.held_at?.plus(n));
-            Some(Letter { queue, position, tries: self.tries(queue) })
+            Some(Letter { queue, position, tries: self.retry_policy(queue) })
         };
-        for (letter, n) in dead.republish(scope.now).zip(0..) {
+        for (letter, n) in dead.republish(turn.now).zip(0..) {
             let mut block = Block::new();
             letter.push_to(&mut block);
             let keys = letter.routing_keys();
-            let message = Unsent { exchange: letter.exchange(), keys: &keys, block: &block };
+            let message =
+                InternalMessage { exchange: letter.exchange(), keys: &keys, block: &block };
             let wanted = |queue: &QueueMeta| !letter.is_cycle(&queue.name);
             match held_at(n) {
                 None => {
-                    if let Some(cause) = self.send(&dead.vhost, &message, wanted, scope) {
-                        scope.record_drop(&dead.vhost, &dead.queue, cause, 1);
+                    if let Some(cause) = self.send(&dead.vhost, &message, wanted, turn) {
+                        turn.record_drop(&dead.vhost, &dead.queue, cause, 1);
                     }
                 }
-                Some(held) => self.send_held(&dead.vhost, &message, wanted, held, scope),
+                Some(held) => self.send_tracked(&dead.vhost, &message, wanted, held, turn),
             }
         }
     }
 
     /// How often the dead letters of a queue are tried, which stay there until then.
-    fn tries(&self, queue: QueueId) -> Tries {
+    fn retry_policy(&self, queue: QueueId) -> RetryPolicy {
         match self.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy) {
-            Some(DeadLetterStrategy::AtMostOnce) => Tries::Once,
-            _ => Tries::UntilTaken,
+            Some(DeadLetterStrategy::AtMostOnce) => RetryPolicy::Once,
+            _ => RetryPolicy::UntilTaken,
         }
     }
 
     /// Routes a message whose time has come. Without a target it is gone.
-    fn pass_on(&self, due: &Due, scope: &mut Scope<'_>) {
-        let (block, keys) = (due.released(scope.now), due.routing_keys());
-        let message = Unsent { exchange: &due.exchange, keys: &keys, block: &block };
+    fn release_delayed(&self, due: &Due, turn: &mut Turn<'_>) {
+        let (block, keys) = (due.released(turn.now), due.routing_keys());
+        let message = InternalMessage { exchange: &due.exchange, keys: &keys, block: &block };
         let (queue, position) = (due.source, due.position);
-        let letter = Letter { queue, position, tries: Tries::UntilNotRefused };
-        self.send_held(&due.vhost, &message, |_| true, letter, scope);
+        let letter = Letter { queue, position, tries: RetryPolicy::UntilNotRefused };
+        self.send_tracked(&due.vhost, &message, |_| true, letter, turn);
     }
 
     /// Publishes a message whose queue keeps it until every target has it.
-    fn send_held(
+    fn send_tracked(
         &self,
         vhost: &str,
-        message: &Unsent<'_>,
+        message: &InternalMessage<'_>,
         wanted: impl Fn(&QueueMeta) -> bool,
         letter: Letter,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        if !self.is_current(scope.now) {
+        if !self.is_current(turn.now) {
             // This node may be missing a binding. The queue sends the message again later.
-            return scope.answered.push(Answered { letter, taken: false, dropped: None });
+            return turn.letter_outcomes.push(LetterOutcome {
+                letter,
+                taken: false,
+                dropped: None,
+            });
         }
-        let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, scope.now);
+        let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, turn.now);
         // A duplicate of a pending message waits for the outcome of that message.
         let waits = screening.is_duplicate && screening.ticket.is_some();
         if cells.is_empty() && !waits {
-            self.tracked_confirm(screening, 0, None, scope);
-            let taken = letter.tries != Tries::UntilTaken || screening.is_duplicate;
+            self.tracked_confirm(screening, 0, None, turn);
+            let taken = letter.tries != RetryPolicy::UntilTaken || screening.is_duplicate;
             let cause = match (if_none, letter.tries) {
-                (DropCause::DeadLetterUnroutable, Tries::UntilNotRefused) => {
+                (DropCause::DeadLetterUnroutable, RetryPolicy::UntilNotRefused) => {
                     DropCause::DelayedUnroutable
                 }
                 (cause, _) => cause,
             };
-            return scope.answered.push(Answered {
+            return turn.letter_outcomes.push(LetterOutcome {
                 letter,
                 taken,
                 dropped: taken.then_some(cause),
             });
         }
         let confirm = self.letters.send(letter, screening.n_answers(cells.len()));
-        let confirm = self.tracked_confirm(screening, cells.len(), Some(confirm), scope);
+        let confirm = self.tracked_confirm(screening, cells.len(), Some(confirm), turn);
         for cell in cells {
             let confirms = SmallVec::from_iter(confirm);
             let incoming = Incoming { block: message.block.clone(), confirms };
-            self.hand_in(&cell, None, incoming, scope);
+            self.publish(&cell, None, incoming, turn);
         }
     }
 
@@ -381,19 +393,19 @@ impl Node {
         screening: Screening,
         n_queues: usize,
         confirm: Option<ConfirmRun>,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) -> Option<ConfirmRun> {
         let Some(ticket) = screening.ticket else { return confirm };
         let confirm = confirm.map(|run| (run.channel, run.first_tag));
-        let (channel, first_tag) = self.track_publish(ticket, n_queues, confirm, scope);
+        let (channel, first_tag) = self.track_publish(ticket, n_queues, confirm, turn);
         Some(ConfirmRun { first_record: 0, n: 1, channel, first_tag })
     }
 
-    fn letter_answered(&self, answered: Answered, scope: &mut Scope<'_>) {
-        let Answered { letter, taken, dropped } = answered;
+    fn complete_letter(&self, answered: LetterOutcome, turn: &mut Turn<'_>) {
+        let LetterOutcome { letter, taken, dropped } = answered;
         let Some(cell) = self.queues.get(letter.queue) else { return };
-        let now = scope.now;
-        self.with_queue(&cell, scope, |queue, fx| {
+        let now = turn.now;
+        self.with_queue(&cell, turn, |queue, fx| {
             // After a failover the next leader sends the letter again and decides on it.
             if let Some(cause) = dropped.filter(|_| queue.leads()) {
                 queue.report_drop(cause, 1, fx);
@@ -407,44 +419,49 @@ impl Node {
     pub(crate) fn send(
         &self,
         vhost: &str,
-        message: &Unsent<'_>,
+        message: &InternalMessage<'_>,
         wanted: impl Fn(&QueueMeta) -> bool,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) -> Option<DropCause> {
-        let targets = self.targets(vhost, message, wanted, scope.now);
+        let targets = self.targets(vhost, message, wanted, turn.now);
         if targets.cells.iter().any(|cell| self.own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX) {
-            scope.rest = scope.rest.max(BACKLOG_THROTTLE_MS);
+            turn.throttle_ms = turn.throttle_ms.max(BACKLOG_THROTTLE_MS);
         }
         let dropped = targets.cells.is_empty().then_some(targets.if_none);
-        self.send_to(targets, message, scope);
+        self.send_to(targets, message, turn);
         dropped
     }
 
     /// Publishes a trace or an event. Watching the broker must not block its clients, so the
     /// message is dropped for a queue whose leader has fallen too far behind.
-    pub(crate) fn send_diagnostic(&self, vhost: &str, message: &Unsent<'_>, scope: &mut Scope<'_>) {
-        let mut targets = self.targets(vhost, message, |_| true, scope.now);
+    pub(crate) fn send_diagnostic(
+        &self,
+        vhost: &str,
+        message: &InternalMessage<'_>,
+        turn: &mut Turn<'_>,
+    ) {
+        let mut targets = self.targets(vhost, message, |_| true, turn.now);
         targets.cells.retain(|cell| {
             let is_full = self.own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX;
-            self.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), scope);
+            self.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
             !is_full
         });
-        self.send_to(targets, message, scope);
+        self.send_to(targets, message, turn);
     }
 
-    fn send_to(&self, targets: Targets, message: &Unsent<'_>, scope: &mut Scope<'_>) {
-        let confirm = self.tracked_confirm(targets.screening, targets.cells.len(), None, scope);
+    fn send_to(&self, targets: Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
+        let confirm = self.tracked_confirm(targets.screening, targets.cells.len(), None, turn);
         for cell in &targets.cells {
             let incoming =
                 Incoming { block: message.block.clone(), confirms: SmallVec::from_iter(confirm) };
-            self.hand_in(cell, None, incoming, scope);
+            self.publish(cell, None, incoming, turn);
         }
     }
 
     fn targets(
         &self,
         vhost: &str,
-        message: &Unsent<'_>,
+        message: &InternalMessage<'_>,
         wanted: impl Fn(&QueueMeta) -> bool,
         now: Timestamp,
     ) -> Targets {
@@ -473,7 +490,7 @@ impl Node {
     }
 }
 
-/// The queues that an [`Unsent`] message goes to.
+/// The queues that an [`InternalMessage`] message goes to.
 struct Targets {
     cells: SmallVec<[Arc<QueueCell>; 2]>,
     /// Why a dead letter is dropped if there are none.
@@ -482,14 +499,19 @@ struct Targets {
 }
 
 /// A message that no client sent: a dead letter, a delayed message, a copy for the firehose.
-pub(crate) struct Unsent<'a> {
+pub(crate) struct InternalMessage<'a> {
     pub(crate) exchange: &'a str,
     pub(crate) keys: &'a [&'a [u8]],
     /// Its one record.
     pub(crate) block: &'a Block,
 }
 
-fn post(node: &Node, own: &mut Option<(ConnectionId, &mut Own)>, to: ConnectionId, event: Event) {
+fn post(
+    node: &Node,
+    own: &mut Option<(ConnectionId, &mut LocalMail)>,
+    to: ConnectionId,
+    event: Event,
+) {
     match own {
         Some((connection, own)) if *connection == to => own.events.push(event),
         _ => {

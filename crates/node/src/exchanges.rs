@@ -19,7 +19,7 @@ use leveret_store::MessageStore;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
-use crate::effects::{Scope, Unsent};
+use crate::effects::{InternalMessage, Turn};
 use crate::node::Node;
 use crate::queues::QueueCell;
 
@@ -219,13 +219,13 @@ impl Node {
 
     /// Brings all of a queue into memory. What cannot be read is left to whoever reads the store later on, and says so.
     fn load_ready(&self, queue: &Arc<QueueCell>, store: &dyn MessageStore, now: Timestamp) {
-        let mut scope = Scope::new(now);
-        self.with_queue(queue, &mut scope, |queue, fx| queue.load_ready(fx));
-        self.finish(&mut scope);
+        let mut turn = Turn::new(now);
+        self.with_queue(queue, &mut turn, |queue, fx| queue.load_ready(fx));
+        self.finish(&mut turn);
         while let Some(load) = self.next_load(Waker::noop()) {
             match store.read_chunk(&load.key) {
                 Ok(bytes) => _ = self.loaded(load, Some(&bytes), now),
-                Err(_) => return self.journal.loads.give_back(load),
+                Err(_) => return self.journal.loads.put_back(load),
             }
         }
     }
@@ -246,23 +246,23 @@ impl Node {
         Some(Replay { vhost: Arc::clone(&spec.vhost), to, messages })
     }
 
-    pub(crate) fn replay(&self, replay: &Replay, scope: &mut Scope<'_>) {
-        let now = scope.now;
+    pub(crate) fn replay(&self, replay: &Replay, turn: &mut Turn<'_>) {
+        let now = turn.now;
         match &replay.to {
             ReplayTo::Queue(id) => {
                 let Some(cell) = self.queues.get(*id) else { return };
                 for message in &replay.messages {
                     let block = message.renewed(now);
                     let incoming = Incoming { block, confirms: SmallVec::new() };
-                    self.hand_in(&cell, None, incoming, scope);
+                    self.publish(&cell, None, incoming, turn);
                 }
             }
             ReplayTo::Exchange(name) => {
                 // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
                 for message in replay.messages.iter().rev() {
                     let (block, keys) = (message.renewed(now), message.routing_keys());
-                    let message = Unsent { exchange: name, keys: &keys, block: &block };
-                    self.send(&replay.vhost, &message, |_| true, scope);
+                    let message = InternalMessage { exchange: name, keys: &keys, block: &block };
+                    self.send(&replay.vhost, &message, |_| true, turn);
                 }
             }
         }

@@ -4,20 +4,20 @@
 use leveret_engine::firehose::{Copy, EXCHANGE, Event, Sighting};
 use leveret_protocol::{Tap, TapEvent};
 
-use crate::effects::{Scope, Unsent};
+use crate::effects::{InternalMessage, Turn};
 use crate::node::Node;
 
 impl Node {
     /// Copies what a client has published or is about to get, over the broker's end `local` of its connection.
-    pub(crate) fn tap(&self, tap: &Tap<'_>, local: &str, scope: &mut Scope<'_>) {
+    pub(crate) fn tap(&self, tap: &Tap<'_>, local: &str, turn: &mut Turn<'_>) {
         let connection = format!("{} -> {local}", tap.peer);
-        let Some(copy) = self.copy(tap, &connection) else { return };
+        let Some(copy) = self.firehose_copy(tap, &connection) else { return };
         let keys = [copy.routing_key.as_slice()];
-        let message = Unsent { exchange: EXCHANGE, keys: &keys, block: &copy.block };
-        self.send_diagnostic(tap.vhost, &message, scope);
+        let message = InternalMessage { exchange: EXCHANGE, keys: &keys, block: &copy.block };
+        self.send_diagnostic(tap.vhost, &message, turn);
     }
 
-    fn copy(&self, tap: &Tap<'_>, connection: &str) -> Option<Copy> {
+    fn firehose_copy(&self, tap: &Tap<'_>, connection: &str) -> Option<Copy> {
         let topology = self.topology.read();
         let name = |id| topology.queue_by_id(id).map(|queue| &*queue.name);
         let routed: Vec<&str>;

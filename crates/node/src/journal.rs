@@ -40,20 +40,20 @@ use leveret_engine::queue::ops::{LoggedOp, Op, OpIndex, Trace};
 use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
 
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 use crate::id_map::IdMap;
 use crate::queues::QueueCell;
-use held::Holding;
-use loads::Loads;
+use held::PendingCheckpoints;
+use loads::LoadQueue;
 use retire::Window;
 
-pub(crate) use copies::{CopyWrite, Destination};
-pub use loads::Load;
-pub(crate) use recovery::take_stock;
+pub(crate) use copies::{ChunkDestination, ReplicaWrite};
+pub use loads::ChunkLoad;
+pub(crate) use recovery::scan_store;
 pub use recovery::{Delivered, Recovered, RecoveryError};
-pub(crate) use retire::Written;
-pub use seal::Sealed;
-pub use set_aside::OldCopy;
+pub(crate) use retire::WrittenCheckpoint;
+pub use seal::SealedGroup;
+pub use set_aside::QuarantinedReplica;
 
 /// Bytes that wait to be written beyond which publishers rest until less does: a disk that is slower than its
 /// publishers must not fill the memory. Some hundredths of a second of what a fast disk takes; several copies of it are on the way.
@@ -69,7 +69,7 @@ const HELD_GROUP_BYTES: usize = 1 << 30;
 
 /// How long a publisher rests at most, in milliseconds, when it is ahead of the disk. As a rule it goes on when the next
 /// group is closed; this is for a disk that takes longer than anybody should wait without a look.
-const REST_MAX_MS: u64 = 1000;
+const THROTTLE_MAX_MS: u64 = 1000;
 
 /// Bytes of an open group from which it is written while another one is synced. For less it does not pay: more of it comes
 /// before that sync is over.
@@ -77,10 +77,10 @@ const EARLY_BYTES: usize = 256 * 1024;
 
 /// How long a group waits for the dead letters that are on their way before turns that might begin others wait for it: on many
 /// cores there may always be some.
-const PATIENCE: Duration = Duration::from_millis(1);
+const HOLD_WAIT: Duration = Duration::from_millis(1);
 
 /// How long such a turn waits at most. What the dead letters still need may be locked by whoever waits.
-const GIVES_WAY_FOR: Duration = Duration::from_millis(10);
+const YIELD_WAIT: Duration = Duration::from_millis(10);
 
 /// What of a group is spoken of by no byte count: ranges and lists.
 const OP_BYTES: usize = 48;
@@ -88,7 +88,7 @@ const OP_BYTES: usize = 48;
 /// The ops that wait to be written, and what is known of those that were.
 #[derive(Default)]
 pub(crate) struct Journal {
-    open: Mutex<Open>,
+    open: Mutex<OpenGroup>,
     /// Told when the last hold on the open group ends.
     released: Condvar,
     /// Whether the open group is to be closed before anybody else holds it, and told when it is.
@@ -96,33 +96,33 @@ pub(crate) struct Journal {
     closed: Condvar,
     /// Only the store's owner touches it, once per group.
     window: Mutex<Window>,
-    pub(crate) loads: Loads,
+    pub(crate) loads: LoadQueue,
     /// Checkpoints that wait until what they say is committed.
-    holding: Holding,
+    pending_checkpoints: PendingCheckpoints,
     /// Whether the store's owner is wanted for something else than a group.
-    wanted: AtomicBool,
+    tasks_wanted: AtomicBool,
     /// Whether checkpoints are being written beside the groups.
-    filing: AtomicBool,
+    writing_checkpoints: AtomicBool,
     /// Whether a group is wanted for the checkpoints in it.
     checkpoints_wanted: AtomicBool,
     /// Bytes of memory to be freed with the next group.
     paging: AtomicUsize,
     /// Whether freeing memory does not keep up with publishers.
-    crowded: AtomicBool,
+    memory_pressure: AtomicBool,
     /// Bytes of memory that were freed, or are being freed, since the queues were last looked at.
     freed: AtomicUsize,
     /// Whether the next group removes what queues left on disk.
     sweep: AtomicBool,
     /// Looks at memory since the last one that swept.
-    looks: AtomicUsize,
+    n_checks: AtomicUsize,
     /// Bytes of the open group and of the full ones. Changed under their lock, and read without.
     waiting_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
-struct Open {
+struct OpenGroup {
     /// The groups before it that are full, oldest first.
-    full: VecDeque<Closed>,
+    full: VecDeque<ClosedGroup>,
     /// Which group it is, counted from the start of the process.
     number: u64,
     entries: Vec<Entry>,
@@ -132,20 +132,20 @@ struct Open {
     /// Slots of queues that are gone.
     dropped: Vec<Slot>,
     /// Slots that are to be read out before they go.
-    set_aside: IdMap<Slot, Arc<QueueCell>>,
+    quarantined: IdMap<Slot, Arc<QueueCell>>,
     /// Turns that took messages from one queue and have not put them into the next yet.
     holds: u32,
     /// Publishers that are not read until the group is closed.
-    resting: Vec<Arc<Handle>>,
+    throttled: Vec<Arc<ConnectionHandle>>,
     /// Whether the group before is being synced.
     syncing: bool,
     waker: Option<Waker>,
     /// Whoever writes a large group during a sync.
-    second: Option<Waker>,
+    second_writer: Option<Waker>,
 }
 
 /// What was in a group.
-struct Closed {
+struct ClosedGroup {
     number: u64,
     entries: Vec<Entry>,
     /// About how much memory the ops take.
@@ -156,7 +156,7 @@ struct Closed {
 struct Entry {
     cell: Arc<QueueCell>,
     /// How often its copy here had been given up before.
-    given_up: u64,
+    n_discarded: u64,
     content: Content,
     /// Changed producer positions; only beside [`Content::Ops`].
     producers: Producers,
@@ -166,12 +166,12 @@ enum Content {
     /// The ops of a queue that has no other copy.
     Ops(Vec<LoggedOp>),
     /// What a copy keeps: up to which entry and under which ticket.
-    Copy { writes: Vec<CopyWrite>, last: OpIndex, ticket: Ticket },
+    Replica { writes: Vec<ReplicaWrite>, last: OpIndex, ticket: Ticket },
 }
 
 /// What a queue's cell remembers for the journal.
 #[derive(Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct JournalState {
     /// The slot plus 1, once the first group of the queue was sealed; 0 before.
     slot: AtomicU64,
     /// The open group that the queue is in, plus 1, and its entry there. Written under the journal's lock.
@@ -180,20 +180,20 @@ pub(crate) struct Place {
     /// The ops up to this number are in the queue's newest checkpoint.
     retired: AtomicU64,
     /// Whether the queue was deleted: nothing of it is written any more.
-    gone: AtomicBool,
+    deleted: AtomicBool,
     /// The slot plus 1 of a copy that is on its way here.
     incoming: AtomicU64,
     /// How often the copy here was given up or replaced: what was written before does not count.
-    life: AtomicU64,
+    generation: AtomicU64,
     /// How often the copy here was given up: what waits to be written of it is not.
-    given_up: AtomicU64,
+    n_discarded: AtomicU64,
     /// How often something was written that is in no entry of the log and that the next checkpoint makes superfluous, and
     /// how often that was when the newest checkpoint was written.
     notes: AtomicU64,
     notes_retired: AtomicU64,
 }
 
-impl Place {
+impl JournalState {
     pub(crate) fn slot(&self) -> Option<Slot> {
         self.slot.load(Ordering::Relaxed).checked_sub(1).map(Slot)
     }
@@ -203,12 +203,12 @@ impl Place {
     }
 
     /// Whether the queue was deleted.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.gone.load(Ordering::Relaxed)
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.deleted.load(Ordering::Relaxed)
     }
 
-    fn life(&self) -> u64 {
-        self.life.load(Ordering::Relaxed)
+    fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     pub(super) fn notes(&self) -> u64 {
@@ -238,7 +238,7 @@ impl Journal {
             match open.entries.get_mut(entry).map(|entry| &mut entry.content) {
                 Some(Content::Ops(known)) if known.is_empty() => std::mem::swap(known, ops),
                 Some(Content::Ops(known)) => known.append(ops),
-                Some(Content::Copy { .. }) | None => {}
+                Some(Content::Replica { .. }) | None => {}
             }
             if !open.staged.is_empty() {
                 open.take_staged(cell.id, entry);
@@ -253,29 +253,29 @@ impl Journal {
 
     /// Keeps the open group from being closed: what the ops that come now take from a queue is on its way into another one, and
     /// the disk is to learn of both at once.
-    pub(crate) fn hold(self: &Arc<Self>) -> Hold {
+    pub(crate) fn hold(self: &Arc<Self>) -> GroupHold {
         let mut open = self.open.lock();
         open.make_room();
         open.holds += 1;
-        Hold(Arc::clone(self))
+        GroupHold(Arc::clone(self))
     }
 
     /// Lets a group that waits to be closed go first. For turns that hold neither it nor the lock of a queue.
     #[inline]
-    pub(crate) fn give_way(&self) {
+    pub(crate) fn yield_to_close(&self) {
         if self.closing.load(Ordering::Relaxed) {
-            let closing = |_: &mut Open| self.closing.load(Ordering::Relaxed);
-            self.closed.wait_while_for(&mut self.open.lock(), closing, GIVES_WAY_FOR);
+            let closing = |_: &mut OpenGroup| self.closing.load(Ordering::Relaxed);
+            self.closed.wait_while_for(&mut self.open.lock(), closing, YIELD_WAIT);
         }
     }
 
     /// A queue is gone: what is on disk of it may go.
     pub(crate) fn forget(&self, cell: &QueueCell) {
-        cell.place.gone.store(true, Ordering::Relaxed);
+        cell.journal.deleted.store(true, Ordering::Relaxed);
         let waker = {
             let mut open = self.open.lock();
-            open.dropped.extend(cell.place.slot());
-            open.dropped.extend(cell.place.take_incoming());
+            open.dropped.extend(cell.journal.slot());
+            open.dropped.extend(cell.journal.take_incoming());
             open.waker.take()
         };
         wake(waker);
@@ -288,8 +288,8 @@ impl Journal {
 
     /// How long a publisher has to rest, in milliseconds at most, so that the disk keeps up with it: 0 unless much waits to be
     /// written or memory is crowded. Its mailbox is told when it may go on.
-    pub(crate) fn rest(&self, publisher: &Arc<Handle>) -> u64 {
-        let may_go_on = || !self.is_behind() && !self.crowded.load(Ordering::Relaxed);
+    pub(crate) fn throttle(&self, publisher: &Arc<ConnectionHandle>) -> u64 {
+        let may_go_on = || !self.is_behind() && !self.memory_pressure.load(Ordering::Relaxed);
         if may_go_on() {
             return 0;
         }
@@ -298,10 +298,10 @@ impl Journal {
         if may_go_on() {
             return 0;
         }
-        if !open.resting.last().is_some_and(|last| Arc::ptr_eq(last, publisher)) {
-            open.resting.push(Arc::clone(publisher));
+        if !open.throttled.last().is_some_and(|last| Arc::ptr_eq(last, publisher)) {
+            open.throttled.push(Arc::clone(publisher));
         }
-        REST_MAX_MS
+        THROTTLE_MAX_MS
     }
 
     /// Whether more waits to be written than publishers may add to.
@@ -311,9 +311,9 @@ impl Journal {
 }
 
 /// Holds the open group until it is dropped, whatever becomes of the turn that needs it.
-pub(crate) struct Hold(Arc<Journal>);
+pub(crate) struct GroupHold(Arc<Journal>);
 
-impl Drop for Hold {
+impl Drop for GroupHold {
     fn drop(&mut self) {
         let mut open = self.0.open.lock();
         open.holds -= 1;
@@ -323,7 +323,7 @@ impl Drop for Hold {
     }
 }
 
-impl Open {
+impl OpenGroup {
     /// Whether there is a group to be closed now.
     fn is_due(&self) -> bool {
         let is_worth_it = !self.syncing || self.bytes >= EARLY_BYTES;
@@ -335,7 +335,7 @@ impl Open {
         if !self.is_due() {
             return None;
         }
-        self.waker.take().or_else(|| if self.syncing { self.second.take() } else { None })
+        self.waker.take().or_else(|| if self.syncing { self.second_writer.take() } else { None })
     }
 
     /// Begins the next group if this one is full.
@@ -348,35 +348,35 @@ impl Open {
     }
 
     /// Takes what is in the group; the next one begins.
-    fn close(&mut self) -> Closed {
+    fn close(&mut self) -> ClosedGroup {
         let number = self.number;
         self.number += 1;
         let (entries, bytes) = (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes));
-        Closed { number, entries, bytes }
+        ClosedGroup { number, entries, bytes }
     }
 
     /// The queue's entry, for its ops or for what a copy keeps; made if there is none.
     fn entry(&mut self, cell: &Arc<QueueCell>, copy: bool) -> usize {
         self.make_room();
-        let place = &cell.place;
-        let given_up = place.given_up.load(Ordering::Relaxed);
+        let place = &cell.journal;
+        let given_up = place.n_discarded.load(Ordering::Relaxed);
         if place.group.load(Ordering::Relaxed) == self.number + 1 {
             let at = place.entry.load(Ordering::Relaxed);
-            let known = self.entries.get(at).filter(|entry| entry.given_up == given_up);
-            if known.is_some_and(|entry| matches!(entry.content, Content::Copy { .. }) == copy) {
+            let known = self.entries.get(at).filter(|entry| entry.n_discarded == given_up);
+            if known.is_some_and(|entry| matches!(entry.content, Content::Replica { .. }) == copy) {
                 return at;
             }
         }
         let at = self.entries.len();
         let content = if copy {
             let (writes, last, ticket) = Default::default();
-            Content::Copy { writes, last, ticket }
+            Content::Replica { writes, last, ticket }
         } else {
             Content::Ops(Vec::new())
         };
         self.entries.push(Entry {
             cell: Arc::clone(cell),
-            given_up,
+            n_discarded: given_up,
             content,
             producers: Producers::default(),
         });

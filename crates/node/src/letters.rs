@@ -8,19 +8,20 @@ use parking_lot::Mutex;
 use crate::id_map::IdMap;
 
 /// The connection that dead letters are published by: none of a client's has this id.
-const INSIDE: ChannelKey = ChannelKey { connection: ConnectionId(0), number: 0, incarnation: 0 };
+const LETTER_CHANNEL: ChannelKey =
+    ChannelKey { connection: ConnectionId(0), number: 0, incarnation: 0 };
 
 /// A dead letter, as the queue that keeps it knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Letter {
     pub(crate) queue: QueueId,
     pub(crate) position: Seq,
-    pub(crate) tries: Tries,
+    pub(crate) tries: RetryPolicy,
 }
 
 /// When a letter that nobody has taken is tried again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tries {
+pub(crate) enum RetryPolicy {
     /// Until every target has it, and while there is none.
     UntilTaken,
     /// While a target refuses it. Where there is none it is gone.
@@ -31,7 +32,7 @@ pub(crate) enum Tries {
 
 /// What became of a dead letter.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Answered {
+pub(crate) struct LetterOutcome {
     pub(crate) letter: Letter,
     /// Every target has it.
     pub(crate) taken: bool,
@@ -41,7 +42,7 @@ pub(crate) struct Answered {
 
 /// The dead letters that wait for answers. Bounded by what each queue may have on its way.
 #[derive(Default)]
-pub(crate) struct Letters {
+pub(crate) struct LetterTracker {
     inner: Mutex<Inner>,
 }
 
@@ -58,19 +59,19 @@ struct Waiting {
     refused: bool,
 }
 
-impl Letters {
+impl LetterTracker {
     /// Notes a dead letter that goes to `n` queues, at least one; each is to be asked for this confirm.
     pub(crate) fn send(&self, letter: Letter, n: usize) -> ConfirmRun {
         let mut inner = self.inner.lock();
         inner.last += 1;
         let ticket = inner.last;
         inner.waiting.insert(ticket, Waiting { letter, n, refused: false });
-        ConfirmRun { first_record: 0, n: 1, channel: INSIDE, first_tag: ticket }
+        ConfirmRun { first_record: 0, n: 1, channel: LETTER_CHANNEL, first_tag: ticket }
     }
 
     /// Whether an answer is one for a dead letter.
-    pub(crate) fn are_told(settled: &Settled) -> bool {
-        settled.channel == INSIDE
+    pub(crate) fn owns(settled: &Settled) -> bool {
+        settled.channel == LETTER_CHANNEL
     }
 
     /// Marks letters whose target refused them only because its leader changed.
@@ -78,14 +79,14 @@ impl Letters {
         let mut inner = self.inner.lock();
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             let waiting = inner.waiting.get_mut(&ticket);
-            if let Some(waiting) = waiting.filter(|it| it.letter.tries == Tries::Once) {
-                waiting.letter.tries = Tries::UntilNotRefused;
+            if let Some(waiting) = waiting.filter(|it| it.letter.tries == RetryPolicy::Once) {
+                waiting.letter.tries = RetryPolicy::UntilNotRefused;
             }
         }
     }
 
     /// Takes in answers; those that were the last of their letters are told.
-    pub(crate) fn settled(&self, settled: &Settled, mut told: impl FnMut(Answered)) {
+    pub(crate) fn confirm(&self, settled: &Settled, mut told: impl FnMut(LetterOutcome)) {
         let mut inner = self.inner.lock();
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             let Some(waiting) = inner.waiting.get_mut(&ticket) else { continue };
@@ -94,9 +95,9 @@ impl Letters {
             if waiting.n == 0
                 && let Some(Waiting { letter, refused, .. }) = inner.waiting.remove(&ticket)
             {
-                let taken = !refused || letter.tries == Tries::Once;
+                let taken = !refused || letter.tries == RetryPolicy::Once;
                 let dropped = (refused && taken).then_some(DropCause::DeadLetterRefused);
-                told(Answered { letter, taken, dropped });
+                told(LetterOutcome { letter, taken, dropped });
             }
         }
     }
@@ -107,22 +108,22 @@ mod tests {
     use super::*;
 
     fn answer(ticket: u64, outcome: SettleOutcome) -> Settled {
-        Settled { channel: INSIDE, first_tag: ticket, n: 1, outcome }
+        Settled { channel: LETTER_CHANNEL, first_tag: ticket, n: 1, outcome }
     }
 
     #[test]
     fn letter_is_answered_when_the_last_of_its_targets_is() {
-        let letters = Letters::default();
+        let letters = LetterTracker::default();
         let letter = |index| {
             let (queue, position) = (QueueId(1), Seq::new(0, index));
-            Letter { queue, position, tries: Tries::UntilTaken }
+            Letter { queue, position, tries: RetryPolicy::UntilTaken }
         };
         let runs = [letters.send(letter(0), 2), letters.send(letter(1), 1)];
         assert_ne!(runs[0].first_tag, runs[1].first_tag);
         let mut told = Vec::new();
         let mut settle = |ticket, outcome| {
             let before = told.len();
-            letters.settled(&answer(ticket, outcome), |answered| {
+            letters.confirm(&answer(ticket, outcome), |answered| {
                 told.push((answered.letter.position.index(), answered.taken));
             });
             told.get(before).copied()

@@ -1,6 +1,6 @@
 //! leveret-node: what a broker process is, without its threads.
 //!
-//! A [`Node`] holds the topology, the queues and the connections. A [`Session`] is one client
+//! A [`Node`] holds the topology, the queues and the connections. A [`ClientSession`] is one client
 //! connection on it. Both are plain functions of their input and of `now`: the server calls them from its
 //! tasks, a simulator calls them from its one loop.
 //!
@@ -46,6 +46,7 @@ mod ports;
 mod published;
 mod queues;
 mod remote;
+mod renamed;
 mod replicas;
 mod replies;
 mod session;
@@ -57,14 +58,18 @@ mod timers;
 mod topology;
 mod views;
 
-pub use journal::{Delivered, Load, OldCopy, Recovered, RecoveryError, Sealed};
+pub use journal::{
+    ChunkLoad, Delivered, QuarantinedReplica, Recovered, RecoveryError, SealedGroup,
+};
 pub use node::{Node, NodeConfig};
-pub use operators::{Taken, Untold};
-pub use passwords::SlowWork;
+pub use operators::{ClusterEventBatch, PendingClusterEvent};
+pub use passwords::BlockingRunner;
 pub use peek::Peeked;
 pub use peers::{Leads, Membership};
-pub use replicas::CopiesError;
-pub use session::Session;
+#[expect(deprecated, reason = "the aliases keep their released paths")]
+pub use renamed::{CopiesError, Load, OldCopy, Sealed, Session, SlowWork, Taken, Untold};
+pub use replicas::ReplicaError;
+pub use session::ClientSession;
 pub use spans::{Span, Spans, Step};
 pub use stages::distribution;
 pub use views::Endpoints;

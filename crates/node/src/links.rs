@@ -15,7 +15,7 @@ use leveret_cluster::replication::{Message, NodeId};
 use leveret_engine::{ConsumerId, QueueId};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 use crate::id_map::IdMap;
 
 /// Bytes that may wait for one peer before bulk senders have to wait. The last frame may exceed
@@ -43,12 +43,12 @@ enum Waiter {
 }
 
 /// Bytes that count against a connection's limit of unconfirmed publishes until this is dropped.
-struct Charge(Arc<Handle>, usize);
+struct Charge(Arc<ConnectionHandle>, usize);
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        if self.0.unsettled.take(self.1) {
-            self.0.mailbox.end_rest();
+        if self.0.unconfirmed.release(self.1) {
+            self.0.mailbox.resume_reading();
         }
     }
 }
@@ -177,12 +177,12 @@ impl Links {
     }
 
     /// Queues a direct reply. On a full link it counts against its publisher's connection.
-    pub(crate) fn send_reply(&self, to: NodeId, frame: Frame, publisher: &Arc<Handle>) {
+    pub(crate) fn send_reply(&self, to: NodeId, frame: Frame, publisher: &Arc<ConnectionHandle>) {
         let mut inner = self.inner.lock();
         let Some(link) = inner.up.get_mut(&to) else { return };
         if link.is_full() {
             let bytes = OVERHEAD_BYTES + payload_bytes(&frame);
-            publisher.unsettled.add(bytes);
+            publisher.unconfirmed.add(bytes);
             link.waiters.push_back(Waiter::Replies(Charge(Arc::clone(publisher), bytes)));
         }
         link.push(frame);

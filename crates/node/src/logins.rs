@@ -105,7 +105,7 @@ impl Node {
         }
         let peer = PeerAddress { loopback: login.loopback };
         let user = self.logins.by_token(login, now).unwrap_or_else(|| match login.proof {
-            LoginProof::Password(password) => self.by_password(login.user, password, peer),
+            LoginProof::Password(password) => self.check_password(login.user, password, peer),
             LoginProof::Certificate => self.topology.read().authenticate_external(login.user, peer),
         });
         let mut logins = self.logins.0.lock();
@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Begins to count logins anew.
-    pub fn forget_login_counts(&self) {
+    pub fn reset_login_counts(&self) {
         let mut logins = self.logins.0.lock();
         (logins.amqp, logins.http) = (Counts::default(), Counts::default());
     }

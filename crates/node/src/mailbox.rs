@@ -13,7 +13,7 @@ use leveret_protocol::Event;
 use parking_lot::Mutex;
 
 use crate::queues::QueueCell;
-use crate::remote::Consumer;
+use crate::remote::ProxyConsumer;
 
 /// Something for a consumer of this connection. Connections take in this order what several consumers of a channel have.
 pub(crate) struct Ready {
@@ -26,7 +26,7 @@ pub(crate) enum Source {
     /// A queue has assigned messages to the consumer.
     Queue(Arc<QueueCell>),
     /// Another node has sent messages for it; once for each time that some have come.
-    Far(Arc<Consumer>),
+    Proxy(Arc<ProxyConsumer>),
 }
 
 /// What a client waits for, to be tried again.
@@ -40,7 +40,7 @@ pub(crate) enum Retry {
         asked_at: Option<OpIndex>,
     },
     /// The end of a consumer for which nothing more comes from another node.
-    Cancel(Arc<Consumer>),
+    Cancel(Arc<ProxyConsumer>),
     /// A `queue.declare` whose queue went before it was answered: another node may have given the name away, too.
     Declare { channel: ChannelKey, declare: Arc<QueueDeclare> },
 }
@@ -76,7 +76,7 @@ pub(crate) struct Mail {
     pub(crate) ready: Vec<Ready>,
     pub(crate) retries: Vec<Retry>,
     /// Whether what the client was not read for is over.
-    pub(crate) rested: bool,
+    pub(crate) resumed: bool,
 }
 
 impl Mailbox {
@@ -87,25 +87,25 @@ impl Mailbox {
 
     /// The same; false if the connection is gone and will not see it.
     pub(crate) fn try_post(&self, event: Event) -> bool {
-        self.leave(|inner| inner.events.push(event))
+        self.push(|inner| inner.events.push(event))
     }
 
     /// Tells the connection that there is something for one of its consumers.
     pub(crate) fn ready(&self, ready: Ready) {
-        self.leave(|inner| inner.ready.push(ready));
+        self.push(|inner| inner.ready.push(ready));
     }
 
     /// Tells the connection that the disk has caught up with what it published.
-    pub(crate) fn end_rest(&self) {
-        self.leave(|inner| inner.rested = true);
+    pub(crate) fn resume_reading(&self) {
+        self.push(|inner| inner.rested = true);
     }
 
     /// Tells the connection that something is worth another try.
     pub(crate) fn retry(&self, retry: Retry) {
-        self.leave(|inner| inner.retries.push(retry));
+        self.push(|inner| inner.retries.push(retry));
     }
 
-    fn leave(&self, put: impl FnOnce(&mut Inner)) -> bool {
+    fn push(&self, put: impl FnOnce(&mut Inner)) -> bool {
         let waker = {
             let mut inner = self.inner.lock();
             if inner.closed {
@@ -136,6 +136,6 @@ impl Mailbox {
         mail.events.append(&mut inner.events);
         mail.ready.append(&mut inner.ready);
         mail.retries.append(&mut inner.retries);
-        mail.rested |= std::mem::take(&mut inner.rested);
+        mail.resumed |= std::mem::take(&mut inner.rested);
     }
 }

@@ -15,28 +15,28 @@ use rand::{RngCore, SeedableRng};
 
 use crate::admission::Admission;
 use crate::alarms::Alarms;
-use crate::connections::{ConnectionTable, Handle};
-use crate::counters::Retired;
+use crate::connections::{ConnectionHandle, ConnectionTable};
+use crate::counters::ConnectionTotals;
 use crate::deaths::DeathCounters;
 use crate::dedup::Dedup;
-use crate::drops::Drops;
-use crate::effects::Scope;
+use crate::drops::DropLog;
+use crate::effects::Turn;
 use crate::exchanges::ExchangeTable;
 use crate::journal::Journal;
-use crate::letters::Letters;
+use crate::letters::LetterTracker;
 use crate::logins::Logins;
 use crate::notices::Watched;
 use crate::operators::Operators;
 use crate::passwords::Passwords;
 use crate::peers::{Membership, Peers};
-use crate::published::Published;
+use crate::published::ExchangeStats;
 use crate::queues::QueueTable;
 use crate::remote::{Remote, first_id};
 use crate::replicas::Replicas;
 use crate::replies::Replies;
-use crate::session::Session;
+use crate::session::ClientSession;
 use crate::spans::SpanTable;
-use crate::stages::Stages;
+use crate::stages::StageTimes;
 use crate::timers::{Timer, Timers};
 use crate::topology::FailedDeletions;
 use crate::views::Endpoints;
@@ -77,7 +77,7 @@ pub struct Node {
     pub(crate) exchanges: ExchangeTable,
     pub(crate) dedup: Dedup,
     pub(crate) journal: Arc<Journal>,
-    pub(crate) letters: Letters,
+    pub(crate) letters: LetterTracker,
     pub(crate) replicas: Replicas,
     pub(crate) watched: Watched,
     pub(crate) operators: Operators,
@@ -89,11 +89,11 @@ pub struct Node {
     pub(crate) replies: Replies,
     pub(crate) remote: Remote,
     pub(crate) timers: Timers,
-    pub(crate) retired: Retired,
-    pub(crate) published: Published,
-    pub(crate) stages: Stages,
+    pub(crate) retired: ConnectionTotals,
+    pub(crate) published: ExchangeStats,
+    pub(crate) stages: StageTimes,
     pub(crate) deaths: DeathCounters,
-    pub(crate) drops: Drops,
+    pub(crate) drops: DropLog,
     pub(crate) ids: Ids,
     connection_config: Mutex<Arc<ConnectionConfig>>,
     /// The settings of connections that the process itself makes for a user who has proved who it is.
@@ -149,7 +149,7 @@ impl Node {
             exchanges: ExchangeTable::default(),
             dedup: Dedup::default(),
             journal: Arc::default(),
-            letters: Letters::default(),
+            letters: LetterTracker::default(),
             replicas: Replicas::default(),
             watched: Watched::default(),
             operators: Operators::default(),
@@ -161,11 +161,11 @@ impl Node {
             replies: Replies::default(),
             remote: Remote::default(),
             timers: Timers::default(),
-            retired: Retired::default(),
-            published: Published::default(),
-            stages: Stages::default(),
+            retired: ConnectionTotals::default(),
+            published: ExchangeStats::default(),
+            stages: StageTimes::default(),
             deaths: DeathCounters::default(),
-            drops: Drops::default(),
+            drops: DropLog::default(),
             ids: Ids::of(config.membership),
             inside_config: Mutex::new(Arc::new(inside(&config.connection))),
             connection_config: Mutex::new(Arc::new(config.connection)),
@@ -182,7 +182,12 @@ impl Node {
     }
 
     /// A client has connected; its session begins with the protocol header.
-    pub fn connect(self: &Arc<Self>, peer: Peer, endpoints: Endpoints, now: Timestamp) -> Session {
+    pub fn connect(
+        self: &Arc<Self>,
+        peer: Peer,
+        endpoints: Endpoints,
+        now: Timestamp,
+    ) -> ClientSession {
         let config = Arc::clone(&self.connection_config.lock());
         self.connect_with(config, peer, endpoints, now)
     }
@@ -195,7 +200,7 @@ impl Node {
 
     /// A connection that the process itself makes for a user who has logged in elsewhere, by HTTP: it speaks AMQP like any
     /// other, and EXTERNAL takes the user as it is.
-    pub fn connect_inside(self: &Arc<Self>, user: &Arc<User>, now: Timestamp) -> Session {
+    pub fn connect_inside(self: &Arc<Self>, user: &Arc<User>, now: Timestamp) -> ClientSession {
         let peer = Peer {
             address: Arc::from("management"),
             loopback: true,
@@ -213,19 +218,19 @@ impl Node {
         peer: Peer,
         endpoints: Endpoints,
         now: Timestamp,
-    ) -> Session {
+    ) -> ClientSession {
         let id = self.ids.connection();
         let connection = Connection::new(id, config, peer, now);
-        let handle = Arc::new(Handle::new(id, endpoints));
+        let handle = Arc::new(ConnectionHandle::new(id, endpoints));
         self.connections.add(&handle);
-        self.alarms.tell(&handle);
-        Session::new(Arc::clone(self), connection, handle)
+        self.alarms.notify_client(&handle);
+        ClientSession::new(Arc::clone(self), connection, handle)
     }
 
     /// The socket of a connection is gone and its session has given back what it held.
-    pub(crate) fn disconnected(&self, handle: &Handle, now: Timestamp) {
+    pub(crate) fn disconnected(&self, handle: &ConnectionHandle, now: Timestamp) {
         self.connections.remove(handle.id);
-        self.leave_far(handle, now);
+        self.end_producers_of(handle, now);
         self.admission.release(handle.id);
         self.retired.add(handle);
         let command = Command::DeleteOwned { connection: handle.id };
@@ -241,24 +246,24 @@ impl Node {
     /// Looks at what has its time: messages expire, delayed ones reach their queues, unused queues go.
     pub fn tick(&self, now: Timestamp) {
         for timer in self.timers.due(now) {
-            let mut scope = Scope::new(now);
+            let mut turn = Turn::new(now);
             match timer {
-                Timer::Queue(queue) => self.tick_queue(queue, &mut scope),
+                Timer::Queue(queue) => self.tick_queue(queue, &mut turn),
                 Timer::Alarms => self.tick_alarms(now),
                 Timer::Dedup => self.tick_dedup(now),
                 Timer::DropLog => self.tick_drop_log(now),
             }
-            self.finish(&mut scope);
+            self.finish(&mut turn);
         }
     }
 
-    fn tick_queue(&self, id: QueueId, scope: &mut Scope<'_>) {
+    fn tick_queue(&self, id: QueueId, turn: &mut Turn<'_>) {
         let Some(cell) = self.queues.get(id) else { return };
         cell.armed.reset();
-        let now = scope.now;
+        let now = turn.now;
         // The replica first: a leader whose lease has ended must not let its queue expire.
-        self.tick_copy(&cell, scope);
-        self.with_queue(&cell, scope, |queue, fx| queue.tick(now, fx));
+        self.tick_replica(&cell, turn);
+        self.with_queue(&cell, turn, |queue, fx| queue.tick(now, fx));
     }
 
     /// Asks every client to go: `connection.close` with 320 and `text`.
@@ -287,7 +292,7 @@ impl Node {
         self.routing_version.load(Ordering::Acquire)
     }
 
-    pub(crate) fn random(&self) -> [u8; 16] {
+    pub(crate) fn random_bytes(&self) -> [u8; 16] {
         let mut bytes = [0; 16];
         self.random.lock().fill_bytes(&mut bytes);
         bytes
@@ -309,7 +314,12 @@ impl Node {
     }
 
     /// Proposes a change of nodes and copies; what came of it is told to `done`.
-    pub fn decide(&self, command: ClusterCommand, now: Timestamp, done: DecidedDone) {
+    pub fn propose_cluster_command(
+        &self,
+        command: ClusterCommand,
+        now: Timestamp,
+        done: DecidedDone,
+    ) {
         self.meta.decide(command, now, done);
     }
 

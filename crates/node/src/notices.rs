@@ -11,10 +11,10 @@ use leveret_engine::notice::{EVENT_EXCHANGE, EVENT_VHOST, Event, Notice};
 use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, Topology};
 use leveret_protocol::ConnectionEnd;
 
-use crate::connections::{Handle, Shape};
-use crate::effects::{Scope, Unsent};
+use crate::connections::{ConnectionDetails, ConnectionHandle};
+use crate::effects::{InternalMessage, Turn};
 use crate::node::Node;
-use crate::remote::home_of;
+use crate::remote::node_of_id;
 
 /// Whether anybody wants to hear of events. Written with the topology locked, read by everybody.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct Watched {
 
 impl Watched {
     /// Looks at what the topology says.
-    pub(crate) fn follow(&self, topology: &Topology) {
+    pub(crate) fn update(&self, topology: &Topology) {
         let vhost = topology.vhost(EVENT_VHOST);
         let bound = vhost.is_some_and(|vhost| vhost.bindings_from(EVENT_EXCHANGE).next().is_some());
         self.listened.store(bound, Ordering::Relaxed);
@@ -38,41 +38,45 @@ impl Watched {
 }
 
 impl Node {
-    pub(crate) fn notify(&self, vhost: &str, notice: Option<Notice>, scope: &mut Scope<'_>) {
+    pub(crate) fn publish_notice(&self, vhost: &str, notice: Option<Notice>, turn: &mut Turn<'_>) {
         let Some(Notice { exchange, key, block }) = notice else { return };
-        self.send_diagnostic(vhost, &Unsent { exchange, keys: &[&key], block: &block }, scope);
+        self.send_diagnostic(
+            vhost,
+            &InternalMessage { exchange, keys: &[&key], block: &block },
+            turn,
+        );
     }
 
     /// Tells whoever listens what happened.
-    pub(crate) fn tell(&self, event: Event, scope: &mut Scope<'_>) {
-        let notice = event.notice(scope.now);
-        self.notify(EVENT_VHOST, notice, scope);
+    pub(crate) fn publish_event(&self, event: Event, turn: &mut Turn<'_>) {
+        let notice = event.notice(turn.now);
+        self.publish_notice(EVENT_VHOST, notice, turn);
     }
 
     /// Tells what a client does, if anybody listens.
-    pub(crate) fn tell_of(
+    pub(crate) fn publish_client_event(
         &self,
-        handle: &Handle,
-        scope: &mut Scope<'_>,
+        handle: &ConnectionHandle,
+        turn: &mut Turn<'_>,
         event: impl FnOnce(&ClientFacts<'_>) -> Event,
     ) {
         if self.watched.is_listened()
-            && let Some(shape) = handle.shape()
+            && let Some(shape) = handle.details()
         {
-            self.tell(event(&self.facts(&shape, handle)), scope);
+            self.publish_event(event(&self.facts(&shape, handle)), turn);
         }
     }
 
     /// A client has ended a consumer. Its own node tells that, whichever leads the queue.
-    pub(crate) fn tell_of_cancel(
+    pub(crate) fn consumer_cancelled(
         &self,
-        handle: &Handle,
+        handle: &ConnectionHandle,
         (queue, spec): (QueueId, &ConsumerSpec),
         hand_over: HandOver,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         if let Some(queue) = self.queue_if_listened(queue) {
-            self.tell_of(handle, scope, |client| {
+            self.publish_client_event(handle, turn, |client| {
                 client.cancelled(&queue.name, spec, &queue.settings, hand_over)
             });
         }
@@ -84,20 +88,20 @@ impl Node {
     }
 
     /// A consumer goes with its queue, which was led here. What its channel tells is told by the node of that.
-    pub(crate) fn tell_of_lost_queue(
+    pub(crate) fn consumer_lost_queue(
         &self,
         (meta, spec): (&QueueMeta, &ConsumerSpec),
         by: Option<&str>,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         let (connection, queue) = (spec.channel.connection, &meta.name);
-        let node = &self.name_or_own(Some(home_of(connection.0)));
+        let node = &self.name_or_own(Some(node_of_id(connection.0)));
         let consumer = ConsumerFacts { node, vhost: &meta.vhost, queue, spec };
         if let Some(event) = consumer.lost_queue(&meta.settings, by) {
-            self.tell(event, scope);
+            self.publish_event(event, turn);
         }
         if let Some(handle) = self.connections.get(connection) {
-            self.tell_of(&handle, scope, |client| client.lost_consumer(queue, spec));
+            self.publish_client_event(&handle, turn, |client| client.lost_consumer(queue, spec));
         }
     }
 
@@ -115,7 +119,11 @@ impl Node {
         Arc::clone(known.map_or(&self.name, |node| &node.name))
     }
 
-    fn facts<'a>(&'a self, shape: &'a Shape, handle: &'a Handle) -> ClientFacts<'a> {
+    fn facts<'a>(
+        &'a self,
+        shape: &'a ConnectionDetails,
+        handle: &'a ConnectionHandle,
+    ) -> ClientFacts<'a> {
         let info = &shape.connection;
         ClientFacts {
             id: handle.id,
@@ -137,31 +145,35 @@ impl Node {
     /// A client has logged in and opened its vhost.
     pub(crate) fn connection_opened(
         &self,
-        handle: &Handle,
+        handle: &ConnectionHandle,
         user: &str,
         vhost: &str,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        self.tell_of(handle, scope, |client| ClientFacts { user, vhost, ..*client }.logged_in());
-        self.tell_of(handle, scope, |client| ClientFacts { user, vhost, ..*client }.connected());
+        self.publish_client_event(handle, turn, |client| {
+            ClientFacts { user, vhost, ..*client }.logged_in()
+        });
+        self.publish_client_event(handle, turn, |client| {
+            ClientFacts { user, vhost, ..*client }.connected()
+        });
     }
 
     /// A client is gone, or was not let in.
     pub(crate) fn connection_ended(
         &self,
-        handle: &Handle,
+        handle: &ConnectionHandle,
         end: &ConnectionEnd,
         was_open: bool,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         let refused = matches!(end, ConnectionEnd::LoginRefused { .. });
         if let ConnectionEnd::LoginRefused { user, reason } = end {
-            self.tell_of(handle, scope, |client| {
+            self.publish_client_event(handle, turn, |client| {
                 ClientFacts { user, ..*client }.login_refused(reason)
             });
         }
         if refused || was_open {
-            self.tell_of(handle, scope, |client| client.disconnected());
+            self.publish_client_event(handle, turn, |client| client.disconnected());
         }
     }
 }

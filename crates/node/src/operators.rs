@@ -19,12 +19,12 @@ use leveret_engine::notice::EVENT_VHOST;
 use leveret_engine::notice::cluster::{ClusterEvent, ClusterNotice};
 use parking_lot::Mutex;
 
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::node::Node;
 
 use self::outbox::Outbox;
 
-pub use self::outbox::Untold;
+pub use self::outbox::PendingClusterEvent;
 
 /// Lines in the log of one change, at most: with a node thousands of queues may change their leader.
 const LINES_MAX: usize = 50;
@@ -50,9 +50,9 @@ enum Sender {
 
 /// Notices for whoever sends them elsewhere.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct ClusterEventBatch {
     /// The oldest first.
-    pub notices: Vec<Untold>,
+    pub notices: Vec<PendingClusterEvent>,
     /// How many there were before them and are not kept.
     pub dropped: u64,
 }
@@ -65,46 +65,51 @@ pub(crate) fn forgotten(command: &ClusterCommand, metadata: &Metadata) -> Option
 
 impl Node {
     /// Somebody will take notices to send them elsewhere. Without it they are told by being on the event exchange.
-    pub fn expect_sender(&self) {
+    pub fn expect_event_sender(&self) {
         *self.operators.sender.lock() = Sender::Expected;
     }
 
     /// What this node has to send elsewhere; `waker` is woken when there is more.
-    pub fn take_notices(&self, waker: &Waker) -> Taken {
+    pub fn take_cluster_events(&self, waker: &Waker) -> ClusterEventBatch {
         *self.operators.sender.lock() = Sender::Waits(waker.clone());
         let mut outbox = self.operators.outbox.lock();
         let notices = outbox.take();
         let dropped = if notices.is_empty() { 0 } else { std::mem::take(&mut outbox.dropped) };
-        Taken { notices, dropped }
+        ClusterEventBatch { notices, dropped }
     }
 
     /// Whether a notice that was taken is still to be sent: another node may have done so.
-    pub fn is_untold(&self, notice: &Untold) -> bool {
+    pub fn is_event_pending(&self, notice: &PendingClusterEvent) -> bool {
         self.operators.outbox.lock().is_taken(&notice.dated)
     }
 
     /// A notice was sent.
-    pub fn notified(&self, notice: &Untold) {
-        self.are_told(vec![notice.dated]);
+    pub fn mark_event_sent(&self, notice: &PendingClusterEvent) {
+        self.mark_sent(vec![notice.dated]);
     }
 
     /// How often each thing has happened since this process began.
-    pub fn notice_counts(&self) -> Vec<(ClusterEvent, u64)> {
+    pub fn cluster_event_counts(&self) -> Vec<(ClusterEvent, u64)> {
         let counts = self.operators.counts.iter().map(|count| count.load(Ordering::Relaxed));
         ClusterEvent::ALL.into_iter().zip(counts).collect()
     }
 
     /// Takes up what a change has brought that was made at the time `at`. It is told when this node has a lease the next
     /// time, so that it knows what the others do.
-    pub(crate) fn announce(&self, notices: &[Notice], forgotten: Option<&Arc<str>>, at: Timestamp) {
+    pub(crate) fn record_cluster_events(
+        &self,
+        notices: &[Notice],
+        forgotten: Option<&Arc<str>>,
+        at: Timestamp,
+    ) {
         if notices.is_empty() {
             return;
         }
         self.record_stale_promotions(notices, at);
         let in_words = |notice: &Notice| {
             let (dated, notice) =
-                (Dated { at, notice: *notice }, self.in_words(notice, forgotten)?);
-            Some(Untold { dated, notice })
+                (Dated { at, notice: *notice }, self.describe(notice, forgotten)?);
+            Some(PendingClusterEvent { dated, notice })
         };
         let notices: Vec<_> = notices.iter().filter_map(in_words).collect();
         for untold in &notices {
@@ -116,23 +121,23 @@ impl Node {
         if let Some(more) = notices.len().checked_sub(LINES_MAX).filter(|more| *more > 0) {
             tracing::warn!(more, "further queues have changed in the same way");
         }
-        self.operators.outbox.lock().keep(notices);
+        self.operators.outbox.lock().push(notices);
     }
 
     /// Tells what is this node's to tell. It has a lease, and so knows who else is up.
-    pub(crate) fn tell_operators(&self, now: Timestamp) {
+    pub(crate) fn publish_due_events(&self, now: Timestamp) {
         if self.operators.outbox.lock().is_empty() {
             return;
         }
-        let Some(before) = self.up_for_longer() else { return };
-        let publish = self.operators.outbox.lock().turn(before, now);
+        let Some(before) = self.n_older_nodes() else { return };
+        let publish = self.operators.outbox.lock().advance(before, now);
         if self.watched.is_listened() {
-            let mut scope = Scope::new(now);
+            let mut turn = Turn::new(now);
             for untold in &publish {
                 let event = untold.notice.event().notice(untold.at());
-                self.notify(EVENT_VHOST, event, &mut scope);
+                self.publish_notice(EVENT_VHOST, event, &mut turn);
             }
-            self.finish(&mut scope);
+            self.finish(&mut turn);
         }
         match &*self.operators.sender.lock() {
             Sender::Nobody => {}
@@ -140,11 +145,11 @@ impl Node {
             Sender::Waits(waker) => return waker.wake_by_ref(),
         }
         let told = self.operators.outbox.lock().take();
-        self.are_told(told.iter().map(|untold| untold.dated).collect());
+        self.mark_sent(told.iter().map(|untold| untold.dated).collect());
     }
 
     /// How many nodes are up that have been so for longer than this one; `None` if it does not count as up itself.
-    fn up_for_longer(&self) -> Option<u64> {
+    fn n_older_nodes(&self) -> Option<u64> {
         let me = self.membership()?;
         let metadata = self.peers.metadata();
         let own = metadata.node(me.node)?;
@@ -154,31 +159,31 @@ impl Node {
         is_up.then(|| metadata.nodes().filter(longer).count() as u64)
     }
 
-    fn are_told(&self, told: Vec<Dated>) {
+    fn mark_sent(&self, told: Vec<Dated>) {
         if told.is_empty() {
             return;
         }
-        self.operators.outbox.lock().settle(&told);
+        self.operators.outbox.lock().mark_sent(&told);
         for node in self.connected_nodes() {
             self.send_frame(node, Frame::Notified(told.clone()));
         }
     }
 
     /// Another node has told operators something.
-    pub(crate) fn others_notified(&self, told: &[Dated]) {
-        self.operators.outbox.lock().settled_by_other(told);
+    pub(crate) fn receive_sent_events(&self, told: &[Dated]) {
+        self.operators.outbox.lock().mark_sent_by_peer(told);
     }
 
     /// A node is connected again: it may not have heard what was told meanwhile.
-    pub(crate) fn share_told(&self, node: NodeId) {
-        let told = self.operators.outbox.lock().told();
+    pub(crate) fn send_sent_events(&self, node: NodeId) {
+        let told = self.operators.outbox.lock().sent();
         if !told.is_empty() {
             self.send_frame(node, Frame::Notified(told));
         }
     }
 
     /// Two copies have no majority without one of them, which may surprise whoever declares such a queue.
-    pub(crate) fn warn_of_two_copies(&self, change: &Change) {
+    pub(crate) fn warn_of_two_replicas(&self, change: &Change) {
         let Change::QueueAdded(queue) = change else { return };
         let has_two = self.with_metadata(|metadata| {
             let record = metadata.queue(queue.id);
@@ -209,7 +214,7 @@ impl Node {
     }
 
     /// `None` for what is gone again.
-    fn in_words(&self, notice: &Notice, forgotten: Option<&Arc<str>>) -> Option<ClusterNotice> {
+    fn describe(&self, notice: &Notice, forgotten: Option<&Arc<str>>) -> Option<ClusterNotice> {
         use ClusterEvent as E;
         let metadata = self.peers.metadata();
         let name = |id: NodeId| -> Arc<str> {

@@ -14,27 +14,27 @@ use crate::node::Node;
 const REMEMBERED_MAX: usize = 10_000;
 
 /// Does work that takes long, so that nothing else has to wait for it.
-pub type SlowWork = fn(&mut dyn FnMut());
+pub type BlockingRunner = fn(&mut dyn FnMut());
 
 /// The last right password of each user with a slow hash, and how such a hash is made.
 #[derive(Default)]
-pub(crate) struct Passwords(Mutex<HashMap<Arc<str>, Right>>, OnceLock<SlowWork>);
+pub(crate) struct Passwords(Mutex<HashMap<Arc<str>, Verified>>, OnceLock<BlockingRunner>);
 
-struct Right {
+struct Verified {
     /// What it was checked with: another password has another.
     slow: PasswordHash,
     quick: PasswordHash,
 }
 
 impl Passwords {
-    fn knows(&self, user: &User, password: &[u8]) -> bool {
+    fn is_cached(&self, user: &User, password: &[u8]) -> bool {
         let remembered = self.0.lock();
         let right = remembered.get(&user.name);
         right.is_some_and(|r| user.password.as_ref() == Some(&r.slow) && r.quick.verify(password))
     }
 
     /// Checks a password with a slow hash.
-    fn fits(&self, hash: &PasswordHash, password: &[u8]) -> bool {
+    fn verify(&self, hash: &PasswordHash, password: &[u8]) -> bool {
         let mut fits = false;
         let mut check = || fits = hash.verify(password);
         match self.1.get() {
@@ -49,19 +49,19 @@ impl Passwords {
         if remembered.len() >= REMEMBERED_MAX {
             remembered.clear();
         }
-        remembered.insert(Arc::clone(&user.name), Right { slow: slow.clone(), quick });
+        remembered.insert(Arc::clone(&user.name), Verified { slow: slow.clone(), quick });
     }
 }
 
 impl Node {
     /// From now on `aside` checks passwords with slow hashes, once and for all.
-    pub fn set_slow_work(&self, aside: SlowWork) {
+    pub fn set_blocking_runner(&self, aside: BlockingRunner) {
         // Only the server does it, when it starts.
         let _ = self.passwords.1.set(aside);
     }
 
     /// The user of a name and password.
-    pub(crate) fn by_password(
+    pub(crate) fn check_password(
         &self,
         name: &str,
         password: &[u8],
@@ -72,11 +72,11 @@ impl Node {
         let Some((user, hash)) = hash.filter(|(_, hash)| hash.algorithm().is_slow()) else {
             return self.topology.read().authenticate(name, password, peer);
         };
-        if !self.passwords.knows(user, password) {
-            if !self.passwords.fits(hash, password) {
+        if !self.passwords.is_cached(user, password) {
+            if !self.passwords.verify(hash, password) {
                 return Err(AuthError::InvalidCredentials);
             }
-            let quick = PasswordHash::new(HashAlgorithm::Sha256, password, self.random());
+            let quick = PasswordHash::new(HashAlgorithm::Sha256, password, self.random_bytes());
             self.passwords.remember(user, hash, quick);
         }
         self.topology.read().authenticate_external(name, peer)
@@ -99,7 +99,7 @@ mod tests {
         let passwords = Passwords::default();
         assert!(passwords.1.set(aside).is_ok());
         let hash = PasswordHash::new(HashAlgorithm::Sha256, b"old", [1; 4]);
-        assert!(passwords.fits(&hash, b"old") && !passwords.fits(&hash, b"new"));
+        assert!(passwords.verify(&hash, b"old") && !passwords.verify(&hash, b"new"));
         assert!(ASIDE.load(Ordering::Relaxed));
     }
 
@@ -111,10 +111,10 @@ mod tests {
         let mut user =
             User { name: "anna".into(), password: Some(old.clone()), ..User::operator() };
         let passwords = Passwords::default();
-        assert!(!passwords.knows(&user, b"old"));
+        assert!(!passwords.is_cached(&user, b"old"));
         passwords.remember(&user, &old, hash(b"old", 2));
-        assert!(passwords.knows(&user, b"old") && !passwords.knows(&user, b"new"));
+        assert!(passwords.is_cached(&user, b"old") && !passwords.is_cached(&user, b"new"));
         user.password = Some(new);
-        assert!(!passwords.knows(&user, b"old"));
+        assert!(!passwords.is_cached(&user, b"old"));
     }
 }

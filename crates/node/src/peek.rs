@@ -4,7 +4,7 @@ use leveret_engine::view::HandGot;
 use leveret_engine::{Budget, Delivery, QueueId, Seq, Timestamp};
 use leveret_protocol::with_returns;
 
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::node::Node;
 
 /// What is looked at with the queue held, at most; more takes more calls.
@@ -34,13 +34,13 @@ impl Node {
         let Some(cell) = self.queues.get(queue).filter(|_| self.leads(queue)) else {
             return Peeked::default();
         };
-        let mut scope = Scope::new(now);
+        let mut turn = Turn::new(now);
         let mut found = Vec::new();
         let budget = Budget { records: n.min(AT_ONCE.records), ..AT_ONCE };
-        let (next, ready) = self.with_queue(&cell, &mut scope, |queue, fx| {
+        let (next, ready) = self.with_queue(&cell, &mut turn, |queue, fx| {
             (queue.peek(from, budget, &mut found, fx), queue.counts().ready)
         });
-        self.finish(&mut scope);
+        self.finish(&mut turn);
         let messages = found.iter().map(|message| shown(message, keep_bytes)).collect();
         Peeked { messages, ready, next }
     }

@@ -13,7 +13,7 @@ use leveret_engine::command::Change;
 use leveret_engine::{QueueId, Timestamp, Topology};
 use parking_lot::{RwLock, RwLockReadGuard};
 
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::links::{Links, Sender};
 use crate::node::Node;
 
@@ -144,32 +144,36 @@ impl Node {
     /// Lets the senders go on that were waiting for room on a link, until it is full again.
     pub fn resume_senders(&self, now: Timestamp) {
         while let Some(sender) = self.peers.links.next_sender() {
-            let mut scope = Scope::new(now);
+            let mut turn = Turn::new(now);
             match sender {
-                Sender::Publishes(queue) => self.resume_publishes(queue, &mut scope),
-                Sender::Deliveries(consumer) => self.serve_consumer(consumer, &mut scope),
+                Sender::Publishes(queue) => self.resume_publishes(queue, &mut turn),
+                Sender::Deliveries(consumer) => self.serve_consumer(consumer, &mut turn),
             }
-            self.finish(&mut scope);
+            self.finish(&mut turn);
         }
     }
 
     /// A frame from a node that has proved who it is, in the order in which it was sent. Frames that are not for a node but
     /// for its agreement and its transport do not come here.
-    pub fn frame(&self, from: NodeId, frame: Frame, now: Timestamp) {
+    pub fn receive_frame(&self, from: NodeId, frame: Frame, now: Timestamp) {
         match frame {
-            Frame::Copies(messages) => self.copies(from, messages, now),
+            Frame::Copies(messages) => self.receive_messages(from, messages, now),
             Frame::Alter(alteration) => {
                 // The leader of the queue sees in the record whether it was done.
-                self.decide(ClusterCommand::Alter(alteration), now, Box::new(|_| {}));
+                self.propose_cluster_command(
+                    ClusterCommand::Alter(alteration),
+                    now,
+                    Box::new(|_| {}),
+                );
             }
-            Frame::Ask(epoch, ask) => self.asked(from, epoch, ask, now),
-            Frame::Tell(tell) => self.told(from, tell, now),
-            Frame::Transient(told) => self.others_have(from, told, now),
+            Frame::Ask(epoch, ask) => self.handle_request(from, epoch, ask, now),
+            Frame::Tell(tell) => self.handle_event(from, tell, now),
+            Frame::Transient(told) => self.receive_legacy_commands(from, told, now),
             Frame::Routing(message) => self.routing_received(from, message, now),
-            Frame::Notified(told) => self.others_notified(&told),
-            Frame::Alarm(reason) => self.other_has_alarm(from, reason, now),
+            Frame::Notified(told) => self.receive_sent_events(&told),
+            Frame::Alarm(reason) => self.receive_alarm(from, reason, now),
             Frame::Dedup(message) => self.dedup_message(from, message, now),
-            Frame::Knows { upto } => self.other_knows(from, upto),
+            Frame::Knows { upto } => self.receive_legacy_ack(from, upto),
             _ => {}
         }
     }
@@ -177,10 +181,10 @@ impl Node {
     /// A node is connected: frames reach it from now on.
     pub fn peer_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
         self.peers.links.open(node);
-        self.copies_reconnected(node, now);
+        self.peer_reconnected(node, now);
         self.link_up(node, incarnation, now);
-        self.share_told(node);
-        self.share_alarm(node, incarnation, now);
+        self.send_sent_events(node);
+        self.send_alarm_to(node, incarnation, now);
         self.dedup_peer_up(node, now);
     }
 
@@ -193,7 +197,7 @@ impl Node {
 
     /// The connection of a node to this one has ended.
     pub fn peer_silent(&self, node: NodeId, now: Timestamp) {
-        self.other_has_alarm(node, None, now);
+        self.receive_alarm(node, None, now);
         self.link_silent(node, now);
     }
 
@@ -224,13 +228,13 @@ impl Node {
 
     /// Records of queues have changed: whoever has a copy learns its record, whoever works with one led elsewhere finds
     /// its leader.
-    pub(crate) fn records_changed(&self, changes: &Changes, now: Timestamp) {
+    pub(crate) fn apply_assignments(&self, changes: &Changes, now: Timestamp) {
         if self.peers.membership.is_none() || changes.touched.is_empty() {
             return;
         }
-        self.leaders_change(changes, now);
-        self.learn(changes, now);
-        self.leaders_changed(changes, now);
+        self.before_leader_change(changes, now);
+        self.follow_changes(changes, now);
+        self.after_leader_change(changes, now);
     }
 }
 

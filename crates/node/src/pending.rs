@@ -12,7 +12,7 @@ use crate::queues::QueueCell;
 const CAPACITY_HINT_MAX: usize = leveret_engine::BLOCK_TARGET;
 
 /// The part of a batch that goes to one queue.
-pub(crate) struct Batch {
+pub(crate) struct QueueBatch {
     pub(crate) cell: Arc<QueueCell>,
     pub(crate) block: Block,
     pub(crate) confirms: SmallVec<[ConfirmRun; 2]>,
@@ -24,7 +24,7 @@ pub(crate) struct Batch {
     records: usize,
 }
 
-impl Batch {
+impl QueueBatch {
     fn new(cell: Arc<QueueCell>) -> Self {
         Self {
             cell,
@@ -85,15 +85,15 @@ pub(crate) enum Push<'a> {
     /// It waits there for the end of the batch.
     Room,
     /// It waits there, and its block is full: hand it over before more is added.
-    Full(&'a mut Batch),
+    Full(&'a mut QueueBatch),
     /// Its queue is gone.
     Gone,
 }
 
 /// The batches of a connection. Those of earlier turns are kept a while, so that a steady publisher finds its queue at once.
 #[derive(Default)]
-pub(crate) struct Pending {
-    batches: Vec<Batch>,
+pub(crate) struct Batches {
+    batches: Vec<QueueBatch>,
     by_queue: IdMap<QueueId, usize>,
     last: usize,
     /// The batches with settles, in the order in which the connection came to them.
@@ -105,7 +105,7 @@ pub(crate) struct Pending {
 /// Batches kept from turn to turn; a connection that touches more queues than this in one turn starts afresh.
 const BATCHES_KEPT: usize = 64;
 
-impl Pending {
+impl Batches {
     /// Adds a message for `queue`.
     #[inline]
     pub(crate) fn publish(
@@ -145,8 +145,8 @@ impl Pending {
         &mut self,
         queue: QueueId,
         find: impl FnOnce(QueueId) -> Option<Arc<QueueCell>>,
-    ) -> Option<&mut Batch> {
-        let hit = |batch: Option<&Batch>| batch.is_some_and(|b| b.cell.id == queue);
+    ) -> Option<&mut QueueBatch> {
+        let hit = |batch: Option<&QueueBatch>| batch.is_some_and(|b| b.cell.id == queue);
         if !hit(self.batches.get(self.last)) {
             let next = self.last + 1;
             self.last = if hit(self.batches.get(next)) { next } else { self.look_up(queue, find)? };
@@ -164,18 +164,18 @@ impl Pending {
             return Some(*at);
         }
         let cell = find(queue)?;
-        self.batches.push(Batch::new(cell));
+        self.batches.push(QueueBatch::new(cell));
         self.by_queue.insert(queue, self.batches.len() - 1);
         Some(self.batches.len() - 1)
     }
 
     /// The batches, so that the caller can hand them over one by one.
-    pub(crate) fn batches(&mut self) -> &mut [Batch] {
+    pub(crate) fn batches(&mut self) -> &mut [QueueBatch] {
         &mut self.batches
     }
 
     /// Hands over what was settled.
-    pub(crate) fn hand_over_settled(&mut self, mut hand_over: impl FnMut(&mut Batch)) {
+    pub(crate) fn flush_settled(&mut self, mut hand_over: impl FnMut(&mut QueueBatch)) {
         for at in self.settled.drain(..) {
             if let Some(batch) = self.batches.get_mut(at) {
                 hand_over(batch);
@@ -184,7 +184,7 @@ impl Pending {
     }
 
     /// Everything was handed over.
-    pub(crate) fn handed_over(&mut self) {
+    pub(crate) fn mark_flushed(&mut self) {
         self.published = false;
     }
 

@@ -18,21 +18,21 @@ use leveret_protocol::{Answer, Broker, Call, Counts, Event, Screening, Tap};
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
-use crate::connections::Handle;
-use crate::effects::Scope;
+use crate::connections::ConnectionHandle;
+use crate::effects::Turn;
 use crate::mailbox::Retry;
 use crate::node::Node;
-use crate::pending::{Batch, Pending, Push};
+use crate::pending::{Batches, Push, QueueBatch};
 use crate::queues::QueueCell;
-use crate::remote::{Question, Wanted};
+use crate::remote::{PendingRequest, RequestKind};
 
 /// How long a publisher is not read when the consumers of its queue cannot keep up, in milliseconds. They drain faster
 /// than new memory could be filled; a consumer that does not read cannot hold a publisher back for longer than this
 /// per batch.
-const REST_MS: u64 = 1;
+const THROTTLE_MS: u64 = 1;
 
 /// What is told of a queue by a declare.
-pub(crate) fn told_counts(queue: &Queue) -> Counts {
+pub(crate) fn declare_counts(queue: &Queue) -> Counts {
     let counts = queue.counts();
     // rabbitmq: nobody is told how many read a stream
     let consumers = if queue.is_stream() { 0 } else { counts.consumers };
@@ -40,32 +40,32 @@ pub(crate) fn told_counts(queue: &Queue) -> Counts {
 }
 
 /// One connection's way into the node during one turn.
-pub(crate) struct Ports<'n, 's> {
+pub(crate) struct NodeBroker<'n, 's> {
     node: &'n Node,
-    handle: &'n Arc<Handle>,
-    pending: &'n mut Pending,
-    scope: &'n mut Scope<'s>,
+    handle: &'n Arc<ConnectionHandle>,
+    batches: &'n mut Batches,
+    turn: &'n mut Turn<'s>,
 }
 
-impl<'n, 's> Ports<'n, 's> {
+impl<'n, 's> NodeBroker<'n, 's> {
     pub(crate) fn new(
         node: &'n Node,
-        handle: &'n Arc<Handle>,
-        pending: &'n mut Pending,
-        scope: &'n mut Scope<'s>,
+        handle: &'n Arc<ConnectionHandle>,
+        pending: &'n mut Batches,
+        turn: &'n mut Turn<'s>,
     ) -> Self {
-        Self { node, handle, pending, scope }
+        Self { node, handle, batches: pending, turn }
     }
 
     /// Hands everything pending to its queues: one lock per queue, or two. Publishes go first, so that a message that was
     /// passed on before its original was acked is never in no queue; only what was settled before all of them goes with
     /// those to its queue, so that whoever acks and publishes is ready for the next message.
     pub(crate) fn flush(&mut self) {
-        for batch in self.pending.batches() {
-            hand_over_publishes(self.node, self.handle, self.scope, batch);
+        for batch in self.batches.batches() {
+            flush_publishes(self.node, self.handle, self.turn, batch);
         }
-        self.pending.hand_over_settled(|batch| hand_over_settles(self.node, self.scope, batch));
-        self.pending.handed_over();
+        self.batches.flush_settled(|batch| flush_settles(self.node, self.turn, batch));
+        self.batches.mark_flushed();
     }
 
     /// Runs `work` on a queue, if it is still there.
@@ -75,35 +75,39 @@ impl<'n, 's> Ports<'n, 's> {
         work: impl FnOnce(&mut Queue, &mut Effects) -> R,
     ) -> Option<R> {
         let cell = self.node.queues.get(queue)?;
-        Some(self.node.with_queue(&cell, self.scope, work))
+        Some(self.node.with_queue(&cell, self.turn, work))
     }
 
-    /// Proposes `command`; `shape` makes the answer of what it came to, now or later.
+    /// Proposes `command`; `reply` makes the answer of what it came to, now or later.
     fn propose(
         &mut self,
         channel: ChannelKey,
         command: Command,
-        shape: impl Fn(&Node, Proposed, Timestamp) -> Answer + Clone + Send + Sync + 'static,
+        reply: impl Fn(&Node, Proposed, Timestamp) -> Answer + Clone + Send + Sync + 'static,
     ) -> Option<Answer> {
-        self.node.propose_for(
+        self.node.propose_for_client(
             self.handle,
             channel,
             command,
-            self.scope.now,
-            move |node, came, now| Some(shape(node, came, now)),
+            self.turn.now,
+            move |node, came, now| Some(reply(node, came, now)),
         )
     }
 
     /// Declares a queue. What is in one that exists is asked of its leader.
     fn declare(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
         let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
-        let (declare, now) = (Arc::new(declare), self.scope.now);
-        self.node.propose_for(self.handle, channel, command, now, move |node, proposed, now| {
-            match proposed {
-                Ok(outcome) => node.declared_for((&handle, channel), &declare, outcome, now),
+        let (declare, now) = (Arc::new(declare), self.turn.now);
+        self.node.propose_for_client(
+            self.handle,
+            channel,
+            command,
+            now,
+            move |node, proposed, now| match proposed {
+                Ok(outcome) => node.answer_declare((&handle, channel), &declare, outcome, now),
                 Err(error) => Some(Answer::Declared(Err(error))),
-            }
-        })
+            },
+        )
     }
 
     fn delete(
@@ -116,53 +120,55 @@ impl<'n, 's> Ports<'n, 's> {
         let counts = if self.node.leads(meta.id) {
             self.node.decide_delete_if(meta, DeleteOnly { if_unused, if_empty })
         } else {
-            match self.node.nobody_leads(meta.id) {
+            match self.node.no_leader_error(meta.id) {
                 Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
                 // rabbitmq: a queue whose node is down is deleted all the same
                 Some(_) => Counts::default(),
                 None => {
                     let queue = Arc::clone(meta);
-                    let wanted = Wanted::Deleted { channel, queue, if_unused, if_empty };
-                    return self.question(meta.id, wanted);
+                    let kind = RequestKind::Delete { channel, queue, if_unused, if_empty };
+                    return self.request(meta.id, kind);
                 }
             }
         };
-        self.node.delete_counted(
+        self.node.delete_with_counts(
             self.handle,
             channel,
             meta,
             (if_unused, if_empty),
             counts,
-            self.scope.now,
+            self.turn.now,
         )
     }
 
     /// Runs `work` on a queue that is still there, or refuses the client if its deletion is decided.
-    fn with_staying<R>(
+    fn with_live_queue<R>(
         &mut self,
         queue: QueueId,
         work: impl FnOnce(&mut Queue, &mut Effects) -> Result<R, BrokerError>,
     ) -> Option<Result<R, BrokerError>> {
         let cell = self.node.queues.get(queue)?;
-        Some(self.node.with_queue(&cell, self.scope, |queue, fx| {
-            cell.check_staying(queue)?;
+        Some(self.node.with_queue(&cell, self.turn, |queue, fx| {
+            cell.check_not_deleting(queue)?;
             work(queue, fx)
         }))
     }
 
     /// Asks the leader of a queue, which is another node.
-    fn question(&self, queue: QueueId, wanted: Wanted) -> Option<Answer> {
+    fn request(&self, queue: QueueId, kind: RequestKind) -> Option<Answer> {
         let handle = Arc::clone(self.handle);
-        self.node.question(Question { queue, handle, wanted }, self.scope.now);
+        self.node.request(PendingRequest { queue, handle, kind }, self.turn.now);
         None
     }
 
     fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
-        let (now, channel, consumer) = (self.scope.now, spec.channel, spec.id);
+        let (now, channel, consumer) = (self.turn.now, spec.channel, spec.id);
         let told = self.node.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
-        let taken = self.with_staying(queue, |queue, fx| queue.consume(spec, now, fx));
+        let taken = self.with_live_queue(queue, |queue, fx| queue.consume(spec, now, fx));
         if let (Some((meta, spec)), Some(Ok(()))) = (told, &taken) {
-            self.node.tell_of(self.handle, self.scope, |client| client.consumes(&meta.name, &spec));
+            self.node.publish_client_event(self.handle, self.turn, |client| {
+                client.consumes(&meta.name, &spec)
+            });
         }
         if self.node.is_deleted(queue) {
             // Since it was looked up: to the client that was a moment later.
@@ -179,17 +185,17 @@ impl<'n, 's> Ports<'n, 's> {
         consumer: ConsumerId,
         hand_over: HandOver,
     ) -> Option<Vec<Delivery>> {
-        let _held = self.node.hold_consumers();
+        let _held = self.node.lock_consumers();
         let channel_stays = hand_over == HandOver::AtOnce;
-        if let Some(consumer) = self.node.far_consumer(queue, consumer) {
+        if let Some(consumer) = self.node.proxy_consumer(queue, consumer) {
             if channel_stays && self.node.is_served(&consumer) {
-                self.question(queue, Wanted::Finished { consumer });
+                self.request(queue, RequestKind::Finish { consumer });
                 return None;
             }
-            return Some(self.node.end_far(&consumer, hand_over, self.scope));
+            return Some(self.node.end_consumer(&consumer, hand_over, self.turn));
         }
         let mut last = Vec::new();
-        let now = self.scope.now;
+        let now = self.turn.now;
         let listened = self.node.watched.is_listened();
         let gone = self.with(queue, |queue, fx| {
             let gone = if listened { queue.consumer(consumer) } else { None };
@@ -201,11 +207,11 @@ impl<'n, 's> Ports<'n, 's> {
             gone
         });
         // The deletion is proposed at the end of the turn, and the client's next frame may be part of this one.
-        if let Some(deletion) = self.scope.deletes.last().filter(|it| it.queue == queue) {
-            self.node.doom(*deletion);
+        if let Some(deletion) = self.turn.deletes.last().filter(|it| it.queue == queue) {
+            self.node.mark_deleting(*deletion);
         }
         if let Some(spec) = gone.flatten() {
-            self.node.tell_of_cancel(self.handle, (queue, &spec), hand_over, self.scope);
+            self.node.consumer_cancelled(self.handle, (queue, &spec), hand_over, self.turn);
         }
         Some(last)
     }
@@ -220,11 +226,11 @@ impl<'n, 's> Ports<'n, 's> {
                 self.declare(channel, Arc::unwrap_or_clone(declare))
             }
             Retry::Cancel(consumer) => {
-                let _held = self.node.hold_consumers();
+                let _held = self.node.lock_consumers();
                 let (queue, id) = (consumer.queue, consumer.spec.id);
-                let last = match self.node.far_consumer(queue, id) {
-                    _ if consumer.is_gone() => Vec::new(),
-                    Some(_) => self.node.end_far(&consumer, HandOver::AtOnce, self.scope),
+                let last = match self.node.proxy_consumer(queue, id) {
+                    _ if consumer.is_cancelled() => Vec::new(),
+                    Some(_) => self.node.end_consumer(&consumer, HandOver::AtOnce, self.turn),
                     // Its queue is led here now.
                     None => self.cancel(queue, id, HandOver::AtOnce)?,
                 };
@@ -242,17 +248,17 @@ impl<'n, 's> Ports<'n, 's> {
         no_ack: bool,
         asked_at: Option<OpIndex>,
     ) -> Option<Answer> {
-        let now = self.scope.now;
+        let now = self.turn.now;
         let (node, handle) = (self.node, self.handle);
-        if !node.leads(cell.id) && !cell.place.is_gone() {
-            return match node.nobody_leads(cell.id) {
+        if !node.leads(cell.id) && !cell.journal.is_deleted() {
+            return match node.no_leader_error(cell.id) {
                 Some(error) => Some(Answer::Got(Err(error))),
-                None => self.question(cell.id, Wanted::Got { channel, no_ack }),
+                None => self.request(cell.id, RequestKind::Get { channel, no_ack }),
             };
         }
         handle.note_get(cell.id);
-        node.with_queue(cell, self.scope, |queue, fx| {
-            if let Err(error) = cell.check_staying(queue) {
+        node.with_queue(cell, self.turn, |queue, fx| {
+            if let Err(error) = cell.check_not_deleting(queue) {
                 return Some(Answer::Got(Err(error)));
             }
             let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
@@ -261,7 +267,7 @@ impl<'n, 's> Ports<'n, 's> {
             };
             let Poll::Ready(found) = cell.get(queue, upto, get) else {
                 // Under the queue's lock: it cannot be there before this is noted.
-                node.journal.loads.wait(cell, handle, (channel, no_ack), upto);
+                node.journal.loads.wait_for_client(cell, handle, (channel, no_ack), upto);
                 return None;
             };
             Some(Answer::Got(Ok(found)))
@@ -269,16 +275,16 @@ impl<'n, 's> Ports<'n, 's> {
     }
 
     fn counts(&mut self, queue: QueueId) -> Option<Counts> {
-        let now = self.scope.now;
-        let counts = self.with_staying(queue, |queue, _| {
+        let now = self.turn.now;
+        let counts = self.with_live_queue(queue, |queue, _| {
             queue.touch(now);
-            Ok(told_counts(queue))
+            Ok(declare_counts(queue))
         });
         counts?.ok()
     }
 }
 
-impl Broker for Ports<'_, '_> {
+impl Broker for NodeBroker<'_, '_> {
     type Guard<'a>
         = RwLockReadGuard<'a, Topology>
     where
@@ -309,20 +315,20 @@ impl Broker for Ports<'_, '_> {
         confirm: Option<(ChannelKey, u64)>,
     ) {
         let node = self.node;
-        match self.pending.publish(queue, record, confirm, |id| node.queues.get(id)) {
+        match self.batches.publish(queue, record, confirm, |id| node.queues.get(id)) {
             Push::Room => {}
-            Push::Full(batch) => hand_over_publishes(node, self.handle, self.scope, batch),
+            Push::Full(batch) => flush_publishes(node, self.handle, self.turn, batch),
             Push::Gone => {
-                node.record_drop_in(queue, DropCause::QueueDeleted, 1, self.scope);
+                node.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
                 if let Some((channel, tag)) = confirm {
-                    self.scope.settled_at_once(channel, tag);
+                    self.turn.confirm_at_once(channel, tag);
                 }
             }
         }
     }
 
     fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> Passage {
-        self.node.pass(exchange, record.properties, self.scope.now, || block_of(record))
+        self.node.pass(exchange, record.properties, self.turn.now, || block_of(record))
     }
 
     fn screen(
@@ -331,8 +337,7 @@ impl Broker for Ports<'_, '_> {
         record: &NewRecord<'_>,
         screening: &mut Screening,
     ) -> Passage {
-        self.node
-            .screen(exchange, record.properties, screening, self.scope.now, || block_of(record))
+        self.node.screen(exchange, record.properties, screening, self.turn.now, || block_of(record))
     }
 
     fn track(
@@ -341,15 +346,15 @@ impl Broker for Ports<'_, '_> {
         n_queues: usize,
         confirm: Option<(ChannelKey, u64)>,
     ) -> Option<(ChannelKey, u64)> {
-        Some(self.node.track_publish(ticket, n_queues, confirm, self.scope))
+        Some(self.node.track_publish(ticket, n_queues, confirm, self.turn))
     }
 
     fn dropped(&mut self, vhost: &Arc<str>, exchange: &[u8], cause: DropCause) {
-        Dropped::at_exchange(self.scope.dropped(), vhost, exchange, cause);
+        Dropped::at_exchange(self.turn.dropped(), vhost, exchange, cause);
     }
 
     fn tap(&mut self, tap: &Tap<'_>) {
-        self.node.tap(tap, &self.handle.endpoints.local, self.scope);
+        self.node.tap(tap, &self.handle.endpoints.local, self.turn);
     }
 
     #[inline]
@@ -358,11 +363,11 @@ impl Broker for Ports<'_, '_> {
     }
 
     fn follow(&mut self, context: TraceContext, tap: &Tap<'_>) {
-        self.node.note_span(context, tap, self.scope.now);
+        self.node.note_span(context, tap, self.turn.now);
     }
 
     fn settle(&mut self, queue: QueueId, settle: Settle) {
-        self.pending.settle(queue, settle, |id| self.node.queues.get(id));
+        self.batches.settle(queue, settle, |id| self.node.queues.get(id));
     }
 
     fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {
@@ -370,16 +375,16 @@ impl Broker for Ports<'_, '_> {
         block.push(record);
         match self.node.replies.find(token) {
             Some(channel) => self.node.reply_to(channel, block),
-            None => self.node.reply_far(token, &block, self.handle),
+            None => self.node.reply_remote(token, &block, self.handle),
         }
     }
 
     fn reply_alive(&self, token: &str) -> bool {
-        self.node.replies.find(token).is_some() || self.node.far_reply_node(token).is_some()
+        self.node.replies.find(token).is_some() || self.node.remote_reply_node(token).is_some()
     }
 
     fn open_reply(&mut self, channel: ChannelKey) -> Arc<str> {
-        let secret = self.node.random();
+        let secret = self.node.random_bytes();
         let node = self.node.membership().map(|me| me.node);
         self.node.replies.open(channel, secret, node)
     }
@@ -390,7 +395,7 @@ impl Broker for Ports<'_, '_> {
 
     fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
         self.flush();
-        let now = self.scope.now;
+        let now = self.turn.now;
         Some(match call {
             Call::Open { vhost, user } => {
                 let opened = {
@@ -399,7 +404,7 @@ impl Broker for Ports<'_, '_> {
                     self.node.admission.connection(&topology, id, &vhost, &user)
                 };
                 if opened.is_ok() {
-                    self.node.connection_opened(self.handle, &user, &vhost, self.scope);
+                    self.node.connection_opened(self.handle, &user, &vhost, self.turn);
                 }
                 Answer::Opened(opened)
             }
@@ -410,15 +415,16 @@ impl Broker for Ports<'_, '_> {
                 };
                 if opened.is_ok() {
                     let number = channel.number;
-                    self.node
-                        .tell_of(self.handle, self.scope, |client| client.channel_opened(number));
+                    self.node.publish_client_event(self.handle, self.turn, |client| {
+                        client.channel_opened(number)
+                    });
                 }
                 Answer::Opened(opened)
             }
             Call::CloseChannel { consumers, .. } => {
                 self.node.admission.release_channel(self.handle.id);
                 let number = channel.number;
-                self.node.tell_of(self.handle, self.scope, |client| {
+                self.node.publish_client_event(self.handle, self.turn, |client| {
                     client.channel_closed(number, consumers)
                 });
                 Answer::Noted
@@ -431,14 +437,14 @@ impl Broker for Ports<'_, '_> {
                 return self.delete(channel, &queue, if_unused, if_empty);
             }
             Call::Consume { queue, spec } => {
-                let _held = self.node.hold_consumers();
+                let _held = self.node.lock_consumers();
                 if self.node.leads(queue) && !self.node.defers_consumers(queue) {
                     return Some(Answer::Consuming(self.consume(queue, spec)));
                 }
-                if let Some(error) = self.node.nobody_leads(queue) {
+                if let Some(error) = self.node.no_leader_error(queue) {
                     return Some(Answer::Consuming(Err(error)));
                 }
-                self.node.consume_far(queue, spec, self.handle, self.scope.now);
+                self.node.consume_remote(queue, spec, self.handle, self.turn.now);
                 return None;
             }
             Call::Cancel { queue, consumer, hand_over } => {
@@ -449,25 +455,25 @@ impl Broker for Ports<'_, '_> {
                 None => Answer::Got(Ok(None)),
             },
             Call::Purge { queue } if !self.node.leads(queue) => {
-                if let Some(error) = self.node.nobody_leads(queue) {
+                if let Some(error) = self.node.no_leader_error(queue) {
                     return Some(Answer::Purged(Err(error)));
                 }
-                return self.question(queue, Wanted::Purged { channel });
+                return self.request(queue, RequestKind::Purge { channel });
             }
             Call::Purge { queue } => {
-                let purged = self.with_staying(queue, |queue, fx| Ok(queue.purge(fx)));
+                let purged = self.with_live_queue(queue, |queue, fx| Ok(queue.purge(fx)));
                 Answer::Purged(purged.unwrap_or(Ok(0)))
             }
             Call::Counts { queue } if !self.node.leads(queue) => {
-                if let Some(error) = self.node.nobody_leads(queue) {
+                if let Some(error) = self.node.no_leader_error(queue) {
                     return Some(Answer::Counts(Err(error)));
                 }
-                return self.question(queue, Wanted::Counts { channel });
+                return self.request(queue, RequestKind::Counts { channel });
             }
             Call::Counts { queue } => Answer::Counts(Ok(self.counts(queue))),
             Call::ShareCredit { queue, consumer, credit } => {
-                match self.node.far_consumer(queue, consumer) {
-                    Some(far) => self.node.share_far_credit(&far, credit),
+                match self.node.proxy_consumer(queue, consumer) {
+                    Some(proxy) => self.node.share_credit(&proxy, credit),
                     None => {
                         self.with(queue, |queue, _| queue.share_credit(consumer, credit));
                     }
@@ -475,8 +481,8 @@ impl Broker for Ports<'_, '_> {
                 Answer::Noted
             }
             Call::Credit { queue, consumer } => {
-                match self.node.far_consumer(queue, consumer) {
-                    Some(far) => self.node.far_credit_changed(&far, self.scope),
+                match self.node.proxy_consumer(queue, consumer) {
+                    Some(proxy) => self.node.credit_changed(&proxy, self.turn),
                     None => {
                         self.with(queue, |queue, fx| queue.credit_changed(consumer, now, fx));
                     }
@@ -487,7 +493,7 @@ impl Broker for Ports<'_, '_> {
     }
 
     fn random(&mut self) -> [u8; 16] {
-        self.node.random()
+        self.node.random_bytes()
     }
 
     fn next_consumer_id(&mut self) -> ConsumerId {
@@ -502,26 +508,26 @@ fn block_of(record: &NewRecord<'_>) -> Block {
 }
 
 #[inline]
-fn hand_over_publishes(
+fn flush_publishes(
     node: &Node,
-    publisher: &Arc<Handle>,
-    scope: &mut Scope<'_>,
-    batch: &mut Batch,
+    publisher: &Arc<ConnectionHandle>,
+    turn: &mut Turn<'_>,
+    batch: &mut QueueBatch,
 ) {
     if batch.block.is_empty() {
         return;
     }
-    let now = scope.now;
+    let now = turn.now;
     let early = std::mem::take(&mut batch.early);
-    if node.is_far(&batch.cell, Some(publisher)) {
+    if node.uses_proxy(&batch.cell, Some(publisher)) {
         let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();
-        settle_far_or_here(node, scope, &batch.cell, &settles);
+        settle_anywhere(node, turn, &batch.cell, &settles);
         let (queue, incoming) = (batch.cell.id, batch.take_incoming());
-        return node.publish_far(queue, Some(publisher), incoming, scope);
+        return node.publish_proxied(queue, Some(publisher), incoming, turn);
     }
     let incoming = batch.take_incoming();
     let settled = batch.settles.get(..early).unwrap_or_default();
-    let pressed = node.with_queue(&batch.cell, scope, |queue, fx| {
+    let pressed = node.with_queue(&batch.cell, turn, |queue, fx| {
         if !settled.is_empty() {
             queue.settle(settled, now, fx);
         }
@@ -530,30 +536,25 @@ fn hand_over_publishes(
     });
     batch.settles.drain(..early);
     if pressed {
-        scope.rest = scope.rest.max(REST_MS);
+        turn.throttle_ms = turn.throttle_ms.max(THROTTLE_MS);
     }
-    scope.rest = scope.rest.max(node.journal.rest(publisher));
-    batch.reuse(scope.take_spare());
+    turn.throttle_ms = turn.throttle_ms.max(node.journal.throttle(publisher));
+    batch.reuse(turn.take_spare());
 }
 
 #[inline]
-fn hand_over_settles(node: &Node, scope: &mut Scope<'_>, batch: &mut Batch) {
+fn flush_settles(node: &Node, turn: &mut Turn<'_>, batch: &mut QueueBatch) {
     if batch.settles.is_empty() {
         return;
     }
-    settle_far_or_here(node, scope, &batch.cell, &batch.settles);
+    settle_anywhere(node, turn, &batch.cell, &batch.settles);
     batch.settles.clear();
     batch.early = 0;
 }
 
 #[inline]
-fn settle_far_or_here(
-    node: &Node,
-    scope: &mut Scope<'_>,
-    cell: &Arc<QueueCell>,
-    settles: &[Settle],
-) {
-    if !settles.is_empty() && !node.settle_far(cell.id, settles, scope) {
-        node.settle_own(cell, settles, scope);
+fn settle_anywhere(node: &Node, turn: &mut Turn<'_>, cell: &Arc<QueueCell>, settles: &[Settle]) {
+    if !settles.is_empty() && !node.settle_proxied(cell.id, settles, turn) {
+        node.settle_local(cell, settles, turn);
     }
 }

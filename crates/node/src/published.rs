@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 
 /// The counters of the exchanges that something was published to: taken by channels when they look an exchange up.
 #[derive(Default)]
-pub(crate) struct Published(Mutex<HashMap<Arc<str>, Exchanges>>);
+pub(crate) struct ExchangeStats(Mutex<HashMap<Arc<str>, Exchanges>>);
 
 type Exchanges = HashMap<Arc<str>, Arc<ExchangeCounters>>;
 
-impl Published {
+impl ExchangeStats {
     /// The counters of an exchange, which begin with the first publish.
     pub(crate) fn counters(&self, vhost: &Arc<str>, exchange: &Arc<str>) -> Arc<ExchangeCounters> {
         let mut vhosts = self.0.lock();
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn an_exchange_that_is_declared_again_begins_anew() {
-        let published = Published::default();
+        let published = ExchangeStats::default();
         let (vhost, exchange) = ("/".into(), "x".into());
         published.counters(&vhost, &exchange);
         assert_eq!(published.totals(), [], "nothing was published");

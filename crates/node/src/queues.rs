@@ -10,8 +10,8 @@ use leveret_engine::{Effects, Queue, QueueId, QueueKind, QueueMeta, Timestamp};
 use parking_lot::{Mutex, RwLock};
 
 use crate::id_map::IdMap;
-use crate::journal::Place;
-use crate::replicas::CopyPlace;
+use crate::journal::JournalState;
+use crate::replicas::ReplicaCell;
 use crate::timers::Armed;
 
 /// One live queue. Its lock is taken once per batch, and no other queue's lock while it is held.
@@ -21,13 +21,13 @@ pub(crate) struct QueueCell {
     /// The deadline of its timer.
     pub(crate) armed: Armed,
     /// Whether it has asked to be deleted, so that it neither asks again nor is looked at until it is.
-    pub(crate) leaving: AtomicBool,
+    pub(crate) deleting: AtomicBool,
     /// Which of its messages are kept on disk, if any.
     pub(crate) keep: Option<Keep>,
     /// Where the journal has it.
-    pub(crate) place: Place,
+    pub(crate) journal: JournalState,
     /// Its copy on this node, if other nodes have copies as well.
-    pub(crate) copy: CopyPlace,
+    pub(crate) replica: ReplicaCell,
 }
 
 // With the counts of its `Arc`. The allocator's next size is 640.
@@ -51,10 +51,10 @@ impl QueueCell {
             id: meta.id,
             queue: Mutex::new(queue),
             armed: Armed::default(),
-            leaving: AtomicBool::new(false),
+            deleting: AtomicBool::new(false),
             keep,
-            place: Place::default(),
-            copy: CopyPlace::default(),
+            journal: JournalState::default(),
+            replica: ReplicaCell::default(),
         }
     }
 
@@ -64,10 +64,10 @@ impl QueueCell {
             id: queue.id(),
             queue: Mutex::new(queue),
             armed: Armed::default(),
-            leaving: AtomicBool::new(false),
+            deleting: AtomicBool::new(false),
             keep: None,
-            place: Place::default(),
-            copy: CopyPlace::default(),
+            journal: JournalState::default(),
+            replica: ReplicaCell::default(),
         }
     }
 
@@ -82,7 +82,7 @@ impl QueueCell {
     ) -> Poll<Option<T>> {
         let found = if queue.may_hide_urgent(upto) { None } else { get(queue) };
         let is_early = found.is_none() && (queue.is_get_early() || queue.is_hiding(upto));
-        if is_early && !self.place.is_gone() { Poll::Pending } else { Poll::Ready(found) }
+        if is_early && !self.journal.is_deleted() { Poll::Pending } else { Poll::Ready(found) }
     }
 }
 
@@ -122,20 +122,20 @@ impl Churn {
 }
 
 /// What queues delivered, by their type, in the order of [`QueueKind::ALL`].
-pub(crate) type Delivered = [MessageStats; QueueKind::ALL.len()];
+pub(crate) type DeliveredByKind = [MessageStats; QueueKind::ALL.len()];
 
 /// Adds what a queue delivered.
-pub(crate) fn add_delivered(sum: &mut Delivered, queue: &Queue) {
+pub(crate) fn add_delivered(sum: &mut DeliveredByKind, queue: &Queue) {
     sum[queue.settings().kind() as usize].add_delivered(queue.stats());
 }
 
 /// What deleted queues leave behind, so that sums over all queues never go down.
 #[derive(Clone, Default)]
-pub(crate) struct Gone {
+pub(crate) struct DeletedQueues {
     /// Those that are no longer in the table and still count.
     pub(crate) closing: Vec<Arc<QueueCell>>,
     /// What the others delivered.
-    pub(crate) delivered: Delivered,
+    pub(crate) delivered: DeliveredByKind,
 }
 
 /// All live queues by id. Written when a queue comes or goes, while the topology is locked for writing, so that
@@ -144,17 +144,17 @@ pub(crate) struct Gone {
 pub(crate) struct QueueTable {
     cells: RwLock<IdMap<QueueId, Arc<QueueCell>>>,
     /// Locked after `cells`, and before no queue.
-    gone: Mutex<Gone>,
+    deleted: Mutex<DeletedQueues>,
     churn: Churn,
     /// Whether what is durable is kept on disk.
-    keeps: bool,
+    is_persistent: bool,
     /// Whether there are other nodes.
     clustered: bool,
 }
 
 impl QueueTable {
     pub(crate) fn new(keeps: bool, clustered: bool) -> Self {
-        Self { keeps, clustered, ..Self::default() }
+        Self { is_persistent: keeps, clustered, ..Self::default() }
     }
 
     pub(crate) fn get(&self, id: QueueId) -> Option<Arc<QueueCell>> {
@@ -163,7 +163,7 @@ impl QueueTable {
 
     pub(crate) fn add(&self, meta: &QueueMeta, now: Timestamp) -> Arc<QueueCell> {
         self.churn.created.fetch_add(1, Ordering::Relaxed);
-        let cell = Arc::new(QueueCell::new(meta, self.keeps, self.clustered, now));
+        let cell = Arc::new(QueueCell::new(meta, self.is_persistent, self.clustered, now));
         self.cells.write().insert(meta.id, Arc::clone(&cell));
         cell
     }
@@ -172,13 +172,13 @@ impl QueueTable {
         self.churn.deleted.fetch_add(1, Ordering::Relaxed);
         let mut cells = self.cells.write();
         let cell = cells.remove(&id)?;
-        self.gone.lock().closing.push(Arc::clone(&cell));
+        self.deleted.lock().closing.push(Arc::clone(&cell));
         Some(cell)
     }
 
     /// A queue that was removed is closed, and had delivered this.
-    pub(crate) fn closed(&self, cell: &Arc<QueueCell>, delivered: &Delivered) {
-        let mut gone = self.gone.lock();
+    pub(crate) fn closed(&self, cell: &Arc<QueueCell>, delivered: &DeliveredByKind) {
+        let mut gone = self.deleted.lock();
         gone.closing.retain(|own| !Arc::ptr_eq(own, cell));
         for (sum, of_queue) in gone.delivered.iter_mut().zip(delivered) {
             sum.add(of_queue);
@@ -186,9 +186,9 @@ impl QueueTable {
     }
 
     /// All queues, and what those that are not among them leave behind.
-    pub(crate) fn all_and_gone(&self) -> (Vec<Arc<QueueCell>>, Gone) {
+    pub(crate) fn all_and_deleted(&self) -> (Vec<Arc<QueueCell>>, DeletedQueues) {
         let cells = self.cells.read();
-        let gone = self.gone.lock().clone();
+        let gone = self.deleted.lock().clone();
         (cells.values().cloned().collect(), gone)
     }
 

@@ -18,7 +18,7 @@
 //! other nodes as it knows its own.
 //!
 //! *Invariants:* what is published by one connection to one queue is handed over in its order, by one thread at a time. No
-//! queue is locked while a lock of this module is held, but for [`Node::hold_consumers`], which comes before all others.
+//! queue is locked while a lock of this module is held, but for [`Node::lock_consumers`], which comes before all others.
 
 mod asked;
 mod consumer;
@@ -54,24 +54,24 @@ use leveret_engine::seq::RangeSet;
 use leveret_engine::{ConnectionId, ConsumerId, QueueId, Seq, SeqRange, Timestamp};
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::peers::{Leads, Membership};
 use crate::queues::QueueCell;
 
-pub(crate) use consumer::{Consumer, row};
-use known::Spread;
-use publisher::Publisher;
-pub(crate) use publisher::{UNSETTLED_BYTES_MAX, key_of, session_of};
+pub(crate) use consumer::{ProxyConsumer, row};
+use known::PeerAcks;
+use publisher::Producer;
+pub(crate) use publisher::{UNCONFIRMED_BYTES_MAX, producer_channel, producer_of};
 use purges::Purges;
-use requests::Requests;
-pub(crate) use requests::{Question, Wanted};
+use requests::RequestTable;
+pub(crate) use requests::{PendingRequest, RequestKind};
 use roll_call::RollCalls;
-use serving::Serving;
-use subscribers::Subscribers;
+use serving::ProducerTable;
+use subscribers::RemoteConsumers;
+pub(crate) use transient::TransientUpdate;
 use transient::Transients;
-pub(crate) use transient::Turn;
 
 /// Where the number of a node begins in the ids of its connections and consumers.
 const NODE_SHIFT: u32 = 48;
@@ -82,28 +82,28 @@ pub(crate) fn first_id(node: NodeId) -> u64 {
 }
 
 /// The node that an id belongs to.
-pub(crate) fn home_of(id: u64) -> NodeId {
+pub(crate) fn node_of_id(id: u64) -> NodeId {
     NodeId(id >> NODE_SHIFT)
 }
 
 /// The connection that a session is named after: the client's, or one of the node itself.
-fn session_connection(me: Membership, publisher: Option<&Arc<Handle>>) -> ConnectionId {
+fn producer_connection(me: Membership, publisher: Option<&Arc<ConnectionHandle>>) -> ConnectionId {
     publisher.map_or_else(|| ConnectionId(first_id(me.node)), |handle| handle.id)
 }
 
 /// All that this node does for its clients with queues that it does not lead alone, and for clients of others.
 #[derive(Default)]
 pub(crate) struct Remote {
-    far: RwLock<IdMap<QueueId, Arc<Far>>>,
-    /// See [`Node::hold_consumers`].
+    proxies: RwLock<IdMap<QueueId, Arc<QueueProxy>>>,
+    /// See [`Node::lock_consumers`].
     moving: ReentrantMutex<()>,
-    requests: Requests,
-    serving: Serving,
-    subscribers: Subscribers,
+    requests: RequestTable,
+    producers: ProducerTable,
+    consumers: RemoteConsumers,
     roll_calls: Mutex<RollCalls>,
     purges: Purges,
     transients: Mutex<Transients>,
-    spread: Spread,
+    acks: PeerAcks,
     numbers: numbers::PublishNumbers,
     /// The nodes that this node's frames reach, with their starts.
     linked: RwLock<IdMap<NodeId, Incarnation>>,
@@ -112,27 +112,27 @@ pub(crate) struct Remote {
 }
 
 /// A queue as clients of this node use it by way of its leader.
-pub(crate) struct Far {
+pub(crate) struct QueueProxy {
     pub(crate) id: QueueId,
-    state: Mutex<State>,
+    state: Mutex<ProxyState>,
 }
 
 #[derive(Default)]
-struct State {
+struct ProxyState {
     /// Who leads, as consumers know.
-    leads: Option<Leads>,
+    leader: Option<Leads>,
     /// Who leads in which epoch, as was last acted on.
     followed: Option<(Leads, Epoch)>,
     /// Whether the queue here has not taken in what it was handed, since it did not lead yet.
-    deaf: bool,
-    publishers: IdMap<ConnectionId, Publisher>,
+    awaits_leader: bool,
+    producers: IdMap<ConnectionId, Producer>,
     /// Those with something that the leader has not been sent.
     waiting: VecDeque<ConnectionId>,
     /// Whether somebody is handing it over.
     sending: bool,
     /// Since when nobody takes it.
     stuck_since: Option<Timestamp>,
-    consumers: IdMap<ConsumerId, Arc<Consumer>>,
+    consumers: IdMap<ConsumerId, Arc<ProxyConsumer>>,
     /// What clients of this node have from earlier leaders, or from this node when it led before, and have not settled;
     /// but for what is with `consumers`.
     earlier: RangeSet,
@@ -146,22 +146,22 @@ struct State {
     consumer_left: bool,
 }
 
-impl State {
+impl ProxyState {
     /// A client has got a message of the queue's leader.
-    fn has_got(&mut self, position: Seq) {
+    fn note_got(&mut self, position: Seq) {
         self.earlier.insert(position.0..position.0 + 1);
     }
 
     /// Forgets a consumer. What its client has of it stays with its channel.
     fn drop_consumer(&mut self, id: ConsumerId) {
         if let Some(consumer) = self.consumers.remove(&id) {
-            let has = consumer.give_up();
+            let has = consumer.release_unacked();
             has.into_iter().for_each(|range| self.earlier.insert(row(range)));
         }
     }
 
     fn is_idle(&self) -> bool {
-        self.publishers.is_empty()
+        self.producers.is_empty()
             && self.consumers.is_empty()
             && self.earlier.is_empty()
             && self.late.is_empty()
@@ -170,36 +170,36 @@ impl State {
 }
 
 impl Remote {
-    fn far(&self, queue: QueueId) -> Option<Arc<Far>> {
-        self.far.read().get(&queue).cloned()
+    fn proxy(&self, queue: QueueId) -> Option<Arc<QueueProxy>> {
+        self.proxies.read().get(&queue).cloned()
     }
 
-    fn far_or_new(&self, queue: QueueId) -> Arc<Far> {
-        if let Some(far) = self.far(queue) {
-            return far;
+    fn proxy_or_new(&self, queue: QueueId) -> Arc<QueueProxy> {
+        if let Some(proxy) = self.proxy(queue) {
+            return proxy;
         }
-        let mut all = self.far.write();
-        let new = || Arc::new(Far { id: queue, state: Mutex::default() });
+        let mut all = self.proxies.write();
+        let new = || Arc::new(QueueProxy { id: queue, state: Mutex::default() });
         Arc::clone(all.entry(queue).or_insert_with(new))
     }
 
-    fn all_far(&self) -> Vec<Arc<Far>> {
-        self.far.read().values().cloned().collect()
+    fn all_proxies(&self) -> Vec<Arc<QueueProxy>> {
+        self.proxies.read().values().cloned().collect()
     }
 
     /// What is known of the publishes to a queue that this node leads alone, for the log of its copies. Under the queue's lock.
-    pub(crate) fn written_sessions(&self, queue: QueueId) -> Vec<(SessionId, u64)> {
-        self.serving.written_sessions(queue)
+    pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(SessionId, u64)> {
+        self.producers.written_producers(queue)
     }
 
     /// The log of a queue's copies ends: what it has of publishes in this reign stays known. Under the queue's lock.
     pub(crate) fn take_log_over(&self, queue: QueueId, reign: Epoch, log: Vec<(SessionId, Known)>) {
-        self.serving.take_log_over(queue, reign, log);
+        self.producers.take_log_over(queue, reign, log);
     }
 
     /// Of what was taken from a queue that which clients of this node have.
-    pub(crate) fn without_out(&self, queue: QueueId, taken: Vec<SeqRange>) -> RangeSet {
-        self.subscribers.without_out(queue, taken)
+    pub(crate) fn locally_unacked(&self, queue: QueueId, taken: Vec<SeqRange>) -> RangeSet {
+        self.consumers.locally_unacked(queue, taken)
     }
 
     /// Forgets the remote consumers of a queue that is deleted or led elsewhere, and returns
@@ -207,7 +207,7 @@ impl Remote {
     fn forget_consumers(&self, queue: QueueId) -> BTreeSet<NodeId> {
         self.roll_calls.lock().forget(queue);
         self.purges.forget_queue(queue);
-        self.subscribers.forget_queue(queue)
+        self.consumers.forget_queue(queue)
     }
 
     /// Whether this node's frames reach another one.
@@ -225,23 +225,28 @@ impl Remote {
 impl Node {
     /// Whether an id is one of another node.
     pub(crate) fn is_foreign(&self, id: u64) -> bool {
-        let home = home_of(id);
+        let home = node_of_id(id);
         home.0 != 0 && self.membership().is_none_or(|me| me.node != home)
     }
 
     /// Whether what somebody publishes to a queue is handed to its leader by session: if another node leads it, and if it has
     /// several copies or still has their log. So it is as long as anything of his is under way like that: nothing overtakes it.
     #[inline]
-    pub(crate) fn is_far(&self, cell: &QueueCell, publisher: Option<&Arc<Handle>>) -> bool {
-        self.membership()
-            .is_some_and(|me| cell.copy.is_here() || self.is_far_in_cluster(cell.id, me, publisher))
+    pub(crate) fn uses_proxy(
+        &self,
+        cell: &QueueCell,
+        publisher: Option<&Arc<ConnectionHandle>>,
+    ) -> bool {
+        self.membership().is_some_and(|me| {
+            cell.replica.is_present() || self.uses_proxy_in_cluster(cell.id, me, publisher)
+        })
     }
 
-    fn is_far_in_cluster(
+    fn uses_proxy_in_cluster(
         &self,
         queue: QueueId,
         me: Membership,
-        publisher: Option<&Arc<Handle>>,
+        publisher: Option<&Arc<ConnectionHandle>>,
     ) -> bool {
         let has_mirrors = || {
             let metadata = self.peers.metadata();
@@ -249,22 +254,22 @@ impl Node {
         };
         self.leader_of(queue) != Leads::Here
             || has_mirrors()
-            || self.is_under_way(queue, me, publisher)
+            || self.has_unconfirmed(queue, me, publisher)
     }
 
     /// Whether something that was published by session is not settled: it may not be where it has to go.
-    fn is_under_way(
+    fn has_unconfirmed(
         &self,
         queue: QueueId,
         me: Membership,
-        publisher: Option<&Arc<Handle>>,
+        publisher: Option<&Arc<ConnectionHandle>>,
     ) -> bool {
-        if publisher.is_some_and(|handle| handle.unsettled.is_none()) {
+        if publisher.is_some_and(|handle| handle.unconfirmed.is_empty()) {
             return false;
         }
-        let Some(far) = self.remote.far(queue) else { return false };
-        let state = far.state.lock();
-        let known = state.publishers.get(&session_connection(me, publisher));
+        let Some(proxy) = self.remote.proxy(queue) else { return false };
+        let state = proxy.state.lock();
+        let known = state.producers.get(&producer_connection(me, publisher));
         known.is_some_and(|known| !known.is_done())
     }
 
@@ -283,17 +288,17 @@ impl Node {
     }
 
     /// A queue for somebody who is about to ask its leader: when another one leads, he begins again.
-    fn far_to_ask(&self, queue: QueueId) -> Arc<Far> {
-        let far = self.remote.far_or_new(queue);
-        far.state.lock().followed.get_or_insert_with(|| self.reign_of(queue));
-        far
+    fn proxy_for_request(&self, queue: QueueId) -> Arc<QueueProxy> {
+        let proxy = self.remote.proxy_or_new(queue);
+        proxy.state.lock().followed.get_or_insert_with(|| self.leader_and_epoch(queue));
+        proxy
     }
 
-    fn ask(&self, leader: NodeId, ask: Ask) {
+    fn send_request(&self, leader: NodeId, ask: Ask) {
         self.send_frame(leader, Frame::Ask(self.epoch_of(asked::queue_of(&ask)), ask));
     }
 
-    fn tell_node(&self, node: NodeId, tell: Tell) {
+    fn send_event(&self, node: NodeId, tell: Tell) {
         self.send_frame(node, Frame::Tell(tell));
     }
 }

@@ -1,7 +1,7 @@
 //! One client connection on the node: its protocol machine, what it has pending, and what is ready for it. Hot path.
 //!
-//! The task that owns the socket calls [`Session::receive`] with what it read, [`Session::run`] when it is woken, and
-//! writes [`Session::output`]. Nothing here waits.
+//! The task that owns the socket calls [`ClientSession::receive`] with what it read, [`ClientSession::run`] when it is woken, and
+//! writes [`ClientSession::output`]. Nothing here waits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use leveret_protocol::{
     Watchers,
 };
 
-use crate::connections::Handle;
-use crate::effects::{Own, Scope};
+use crate::connections::ConnectionHandle;
+use crate::effects::{LocalMail, Turn};
 use crate::mailbox::{Mail, Ready, Retry, Source};
 use crate::node::Node;
-use crate::pending::Pending;
-use crate::ports::Ports;
+use crate::pending::Batches;
+use crate::ports::NodeBroker;
 
 /// Encoded bytes beyond which a connection takes no more deliveries until its socket has taken some. As large as a
 /// socket takes in one call on loopback; larger only adds latency and memory.
@@ -31,12 +31,12 @@ const SHARE_BYTES: usize = 128 * 1024;
 const SHARE_RECORDS: u32 = 8192;
 
 /// A client connection, without its socket.
-pub struct Session {
+pub struct ClientSession {
     node: Arc<Node>,
     connection: Connection,
-    handle: Arc<Handle>,
-    pending: Pending,
-    own: Own,
+    handle: Arc<ConnectionHandle>,
+    batches: Batches,
+    local: LocalMail,
     ready: VecDeque<Ready>,
     mail: Mail,
     deliveries: Vec<Delivery>,
@@ -45,26 +45,30 @@ pub struct Session {
     /// When this session last did something.
     now: Timestamp,
     /// Until when the client is not read, so that consumers catch up.
-    rest_until: Timestamp,
+    throttled_until: Timestamp,
     out: Output,
     /// Whether the client has ever opened its vhost.
     was_open: bool,
 }
 
-impl Session {
-    pub(crate) fn new(node: Arc<Node>, connection: Connection, handle: Arc<Handle>) -> Self {
+impl ClientSession {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        connection: Connection,
+        handle: Arc<ConnectionHandle>,
+    ) -> Self {
         Self {
             node,
             connection,
             handle,
-            pending: Pending::default(),
-            own: Own::default(),
+            batches: Batches::default(),
+            local: LocalMail::default(),
             ready: VecDeque::new(),
             mail: Mail::default(),
             deliveries: Vec::new(),
             traced: (0, false),
             now: Timestamp(0),
-            rest_until: Timestamp(0),
+            throttled_until: Timestamp(0),
             out: Output::default(),
             was_open: false,
         }
@@ -73,7 +77,7 @@ impl Session {
     /// Takes what the socket brought; returns how many bytes were used. The rest is to be passed again, with more behind it.
     pub fn receive(&mut self, input: &[u8], now: Timestamp) -> usize {
         let used =
-            self.turn(now, |connection, ports, out| connection.receive(input, now, ports, out));
+            self.turn(now, |connection, broker, out| connection.receive(input, now, broker, out));
         self.deliver(now);
         used
     }
@@ -83,8 +87,8 @@ impl Session {
     pub fn run(&mut self, now: Timestamp, waker: &Waker) {
         self.now = now;
         self.handle.mailbox.drain(&mut self.mail, waker);
-        if std::mem::take(&mut self.mail.rested) {
-            self.rest_until = now;
+        if std::mem::take(&mut self.mail.resumed) {
+            self.throttled_until = now;
         }
         self.ready.extend(self.mail.ready.drain(..));
         for retry in std::mem::take(&mut self.mail.retries) {
@@ -92,17 +96,17 @@ impl Session {
         }
         if !self.mail.events.is_empty() {
             let events = std::mem::take(&mut self.mail.events);
-            self.hand_over(events, now);
+            self.handle_events(events, now);
         }
         if self.next_deadline().is_some_and(|at| at <= now) {
-            self.turn(now, |connection, ports, out| connection.tick(now, ports, out));
+            self.turn(now, |connection, broker, out| connection.tick(now, broker, out));
         }
         self.deliver(now);
     }
 
     /// Puts a message into a queue, past every exchange. For what the process itself moves.
     pub fn put(&mut self, channel: u16, put: &Put<'_>, now: Timestamp) {
-        self.turn(now, |connection, ports, out| connection.put(channel, put, now, ports, out));
+        self.turn(now, |connection, broker, out| connection.put(channel, put, now, broker, out));
     }
 
     /// What is to be written to the socket.
@@ -113,14 +117,14 @@ impl Session {
     /// Whether the socket should be read: not while the client is blocked, nor while it does not take what it is sent, nor
     /// while this node may not know what is agreed on, or what the others have.
     pub fn wants_read(&self, now: Timestamp) -> bool {
-        now >= self.rest_until
+        now >= self.throttled_until
             && self.out.len() < OUTPUT_HIGH
-            && !self.handle.unsettled.is_full()
+            && !self.handle.unconfirmed.is_full()
             && self.connection.wants_read()
             && (self.node.is_current(now) || !self.is_open())
     }
 
-    /// Whether [`Session::run`] has deliveries to encode at once.
+    /// Whether [`ClientSession::run`] has deliveries to encode at once.
     pub fn has_work(&self) -> bool {
         !self.ready.is_empty() && self.out.len() < OUTPUT_HIGH
     }
@@ -135,10 +139,10 @@ impl Session {
         self.connection.is_closed()
     }
 
-    /// When [`Session::run`] is to be called even if nothing happens.
+    /// When [`ClientSession::run`] is to be called even if nothing happens.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let refresh = self.handle.refresh_due();
-        let rest = (self.rest_until > self.now).then_some(self.rest_until);
+        let rest = (self.throttled_until > self.now).then_some(self.throttled_until);
         self.connection.next_deadline().into_iter().chain(refresh).chain(rest).min()
     }
 
@@ -166,68 +170,68 @@ impl Session {
         // What the client has sent may wait for an answer that is there by now.
         self.handle.mailbox.drain(&mut self.mail, Waker::noop());
         let events = std::mem::take(&mut self.mail.events);
-        self.hand_over(events, now);
-        self.turn(now, |connection, ports, _| connection.closed(now, ports));
-        self.node.forget_questions_of(&self.handle);
+        self.handle_events(events, now);
+        self.turn(now, |connection, broker, _| connection.closed(now, broker));
+        self.node.forget_requests_of(&self.handle);
         // Messages that have come meanwhile go back with the others.
         let mut events = self.handle.mailbox.close();
         events.retain(|event| matches!(event, Event::Answer { answer: Answer::Got(_), .. }));
-        self.hand_over(events, now);
-        let mut scope = Scope::of(self.handle.id, &mut self.own, now);
+        self.handle_events(events, now);
+        let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         let end = self.connection.end();
-        self.node.connection_ended(&self.handle, &end, was_open, &mut scope);
-        self.node.finish(&mut scope);
+        self.node.connection_ended(&self.handle, &end, was_open, &mut turn);
+        self.node.finish(&mut turn);
         self.node.disconnected(&self.handle, now);
     }
 
     fn turn<R>(
         &mut self,
         now: Timestamp,
-        work: impl FnOnce(&mut Connection, &mut Ports<'_, '_>, &mut Output) -> R,
+        work: impl FnOnce(&mut Connection, &mut NodeBroker<'_, '_>, &mut Output) -> R,
     ) -> R {
         let result = self.step(now, work);
         self.was_open |= self.is_open();
-        while !self.own.events.is_empty() {
-            let events = std::mem::take(&mut self.own.events);
-            self.hand_over(events, now);
+        while !self.local.events.is_empty() {
+            let events = std::mem::take(&mut self.local.events);
+            self.handle_events(events, now);
         }
         self.connection.batch_end(&mut self.out);
-        self.ready.extend(self.own.ready.drain(..));
+        self.ready.extend(self.local.ready.drain(..));
         self.handle.refresh(&mut self.connection, self.out.total(), now);
         result
     }
 
-    fn hand_over(&mut self, events: Vec<Event>, now: Timestamp) {
-        self.turn(now, |connection, ports, out| {
+    fn handle_events(&mut self, events: Vec<Event>, now: Timestamp) {
+        self.turn(now, |connection, broker, out| {
             for event in events {
-                connection.event(event, now, ports, out);
+                connection.event(event, now, broker, out);
             }
         });
     }
 
     fn retry(&mut self, retry: Retry, now: Timestamp) {
         let channel = retry.channel();
-        let answer = self.step(now, |_, ports, _| ports.retry(retry));
+        let answer = self.step(now, |_, broker, _| broker.retry(retry));
         if let Some(answer) = answer {
-            self.hand_over(vec![Event::Answer { channel, answer }], now);
+            self.handle_events(vec![Event::Answer { channel, answer }], now);
         }
     }
 
     fn step<R>(
         &mut self,
         now: Timestamp,
-        work: impl FnOnce(&mut Connection, &mut Ports<'_, '_>, &mut Output) -> R,
+        work: impl FnOnce(&mut Connection, &mut NodeBroker<'_, '_>, &mut Output) -> R,
     ) -> R {
-        let mut scope = Scope::of(self.handle.id, &mut self.own, now);
-        let mut ports = Ports::new(&self.node, &self.handle, &mut self.pending, &mut scope);
-        let result = work(&mut self.connection, &mut ports, &mut self.out);
-        ports.flush();
-        self.node.finish(&mut scope);
+        let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
+        let mut broker = NodeBroker::new(&self.node, &self.handle, &mut self.batches, &mut turn);
+        let result = work(&mut self.connection, &mut broker, &mut self.out);
+        broker.flush();
+        self.node.finish(&mut turn);
         self.now = now;
-        if scope.rest > 0 {
-            self.rest_until = now.plus(scope.rest);
+        if turn.throttle_ms > 0 {
+            self.throttled_until = now.plus(turn.throttle_ms);
         }
-        self.pending.end();
+        self.batches.end();
         result
     }
 
@@ -238,7 +242,7 @@ impl Session {
         let watchers = Watchers { firehose: self.is_traced(), traces: self.node.spans.followed() };
         let watched = !watchers.is_none();
         let mut tapped = Vec::new();
-        let mut scope = Scope::of(self.handle.id, &mut self.own, now);
+        let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         // Each once: what is written now is worked on by the client while more is encoded.
         let share = if self.ready.len() == 1 { OUTPUT_HIGH } else { SHARE_BYTES };
         for _ in 0..self.ready.len() {
@@ -251,14 +255,14 @@ impl Session {
             let budget = Budget { records: SHARE_RECORDS, bytes: bytes as u32 };
             let taken = &mut self.deliveries;
             let more = match &entry.source {
-                Source::Queue(cell) => self.node.with_queue(cell, &mut scope, |queue, fx| {
+                Source::Queue(cell) => self.node.with_queue(cell, &mut turn, |queue, fx| {
                     queue.take_in_order(entry.consumer, budget, now, taken, fx)
                 }),
-                Source::Far(consumer) => self.node.take_far(consumer, budget, taken),
+                Source::Proxy(consumer) => self.node.take_deliveries(consumer, budget, taken),
             };
             for delivery in self.deliveries.drain(..) {
                 if !self.connection.deliver(&delivery, &mut self.out) {
-                    self.node.give_back(&entry.source, &delivery, &mut scope);
+                    self.node.requeue_undelivered(&entry.source, &delivery, &mut turn);
                 } else if watched {
                     tapped.push(delivery);
                 }
@@ -267,16 +271,16 @@ impl Session {
                 _ if !more => {}
                 Source::Queue(_) => self.ready.push_back(entry),
                 // What comes next may be for another consumer on its channel.
-                Source::Far(_) => self.ready.push_front(entry),
+                Source::Proxy(_) => self.ready.push_front(entry),
             }
         }
-        self.node.finish(&mut scope);
+        self.node.finish(&mut turn);
         if !tapped.is_empty() {
-            self.step(now, |connection, ports, _| {
-                tapped.iter().for_each(|delivery| connection.tap(delivery, watchers, ports));
+            self.step(now, |connection, broker, _| {
+                tapped.iter().for_each(|delivery| connection.tap(delivery, watchers, broker));
             });
         }
-        self.ready.extend(self.own.ready.drain(..));
+        self.ready.extend(self.local.ready.drain(..));
         self.handle.refresh(&mut self.connection, self.out.total(), now);
     }
 
@@ -294,12 +298,12 @@ impl Node {
     /// Messages were taken for a consumer that its connection does not know: its queue is being deleted, or has begun to be led
     /// here and has taken it, and that answer is still in the mailbox.
     #[cold]
-    fn give_back(&self, source: &Source, delivery: &Delivery, scope: &mut Scope<'_>) {
+    fn requeue_undelivered(&self, source: &Source, delivery: &Delivery, turn: &mut Turn<'_>) {
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
         let settle = Settle { consumer: Some(delivery.consumer), range, how: Settlement::Requeue };
         match source {
-            Source::Queue(cell) => self.settle_own(cell, &[settle], scope),
-            Source::Far(consumer) => _ = self.settle_far(consumer.queue, &[settle], scope),
+            Source::Queue(cell) => self.settle_local(cell, &[settle], turn),
+            Source::Proxy(consumer) => _ = self.settle_proxied(consumer.queue, &[settle], turn),
         }
     }
 }

@@ -8,18 +8,18 @@ use leveret_store::{BUCKETS, Histogram, Recorder};
 const BOUNDS: [u64; BUCKETS - 1] =
     [1, 5, 10, 25, 50, 100, 250, 500, 1_000, 5_000, 10_000, 60_000, 600_000, 3_600_000];
 
-pub(crate) struct Stages {
+pub(crate) struct StageTimes {
     queue: Recorder,
     consumer: Recorder,
 }
 
-impl Default for Stages {
+impl Default for StageTimes {
     fn default() -> Self {
         Self { queue: Recorder::new(&BOUNDS), consumer: Recorder::new(&BOUNDS) }
     }
 }
 
-impl Stages {
+impl StageTimes {
     pub(crate) fn add(&self, timed: Timed) {
         self.of(timed.stage).add_many(timed.ms, timed.n);
     }
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn times_are_counted_in_the_class_that_holds_them() {
-        let stages = Stages::default();
+        let stages = StageTimes::default();
         for (ms, n) in [(0, 3), (1, 1), (2, 1), (10_000_000, 2)] {
             stages.add(Timed { stage: Stage::Queue, ms, n });
         }

@@ -16,65 +16,68 @@ use leveret_engine::notice::Event;
 use leveret_engine::notice::changes::Deed;
 use leveret_engine::{Applied, BindingSpec, BrokerError, Command, QueueMeta, Timestamp, Topology};
 
-use crate::connections::Shape;
+use crate::connections::ConnectionDetails;
 use crate::drops::report_deletion;
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::exchanges::Replay;
 use crate::node::Node;
 use crate::operators::forgotten;
-use crate::queues::{Delivered, QueueCell, add_delivered};
-use crate::remote::Turn;
+use crate::queues::{DeliveredByKind, QueueCell, add_delivered};
+use crate::remote::TransientUpdate;
 use crate::timers::Timer;
 
 pub(crate) use self::deletions::{Deletion, FailedDeletions, check_delete, may_delete};
-pub(crate) use self::registry::{Member, Registry, is_of};
+pub(crate) use self::registry::{Member, Registry, is_created_by};
 
 /// What is left to do of a command's changes once the topology is unlocked.
-enum Aftermath {
+enum FollowUp {
     /// A queue is gone, deleted by somebody or by the broker.
     Close(Arc<QueueCell>, Arc<QueueMeta>, Option<Arc<str>>),
-    Reset(Arc<QueueMeta>),
+    Reconfigure(Arc<QueueMeta>),
     Disconnect {
-        who: Who,
+        who: Clients,
         text: String,
     },
     Replay(Replay),
-    Tell(Event),
+    Publish(Event),
 }
 
 /// Where a command comes from.
 #[derive(Clone, Copy)]
-enum Given {
+enum CommandSource {
     /// From this node, which it concerns alone.
-    Here,
+    Local,
     /// It is agreed on, and was proposed on this node.
-    Agreed(NodeId),
+    Committed(NodeId),
 }
 
-enum Who {
+enum Clients {
     Vhost(Arc<str>),
     User(Arc<str>),
 }
 
 impl StateMachine for Node {
     fn offer(&self, command: &Command, now: Timestamp) -> Option<Settled> {
-        self.change(command, Given::Here, now, |topology| topology.offer(command, now).transpose())
+        self.change(command, CommandSource::Local, now, |topology| {
+            topology.offer(command, now).transpose()
+        })
     }
 
     fn apply(&self, agreed: &Agreed, from: NodeId, now: Timestamp) -> Answer {
         match agreed {
             Agreed::Topology(command) if self.with_metadata(|all| all.supersedes(command)) => {
-                self.change_transients(now, |turn| turn.committed(command, from, None));
+                self.change_transients(now, |update| update.committed(command, from, None));
                 Answer::Topology(Settled::skipped())
             }
             Agreed::Topology(command) => {
                 let mut collected = None;
-                let settled = self.change(command, Given::Agreed(from), now, |topology| {
-                    let applied = topology.apply_agreed(command, now);
-                    collected =
-                        applied.as_ref().ok().and_then(|it| it.collected_too_early(command));
-                    Some(applied)
-                });
+                let settled =
+                    self.change(command, CommandSource::Committed(from), now, |topology| {
+                        let applied = topology.apply_agreed(command, now);
+                        collected =
+                            applied.as_ref().ok().and_then(|it| it.collected_too_early(command));
+                        Some(applied)
+                    });
                 if let Some((declare, bindings)) = collected {
                     self.keep_exchange(declare, bindings, now);
                 }
@@ -84,19 +87,19 @@ impl StateMachine for Node {
             Agreed::Cluster(command) => {
                 let forgotten = forgotten(command, &self.peers.metadata());
                 let (reply, changes) = self.peers.decide(command, &self.topology.read());
-                self.records_changed(&changes, now);
+                self.apply_assignments(&changes, now);
                 self.note_fenced(command, now);
-                self.announce(&changes.notices, forgotten.as_ref(), now);
+                self.record_cluster_events(&changes.notices, forgotten.as_ref(), now);
                 if !changes.touched.is_empty() {
-                    self.spare_superseded(&mut self.topology.write());
+                    self.abort_superseded(&mut self.topology.write());
                 }
                 let mut is_fenced = false;
-                self.change_transients(now, |turn| is_fenced = turn.cluster_changed(command));
+                self.change_transients(now, |update| is_fenced = update.cluster_changed(command));
                 if is_fenced {
                     self.disconnect_subscribers();
                 }
                 if let (ClusterCommand::Forget { node }, Ok(_)) = (command, &reply) {
-                    self.forget_sessions_of(*node, now);
+                    self.forget_producers_of(*node, now);
                 }
                 Answer::Cluster(reply)
             }
@@ -121,19 +124,19 @@ impl StateMachine for Node {
             records = self.peers.replace(&state.metadata);
             let steps = difference::install(topology, &state.commands, now);
             verdict = difference::verify(topology, &state.commands);
-            self.spare_superseded(topology);
-            let repairs = self.with_transients(topology, now, |turn| turn.restored(&steps));
+            self.abort_superseded(topology);
+            let repairs = self.with_transients(topology, now, |update| update.restored(&steps));
             steps.into_iter().flat_map(|(_, applied)| applied.changes).chain(repairs).collect()
         });
         verdict?;
         self.refetch_keys();
-        self.records_changed(&records, now);
+        self.apply_assignments(&records, now);
         self.disconnect_subscribers();
         Ok(())
     }
 
     fn entry_applied(&self, index: u64, now: Timestamp) {
-        self.change_transients(now, |turn| turn.entry_applied(index));
+        self.change_transients(now, |update| update.entry_applied(index));
     }
 
     fn with_metadata(&self, look: &mut dyn FnMut(&Metadata)) {
@@ -143,22 +146,26 @@ impl StateMachine for Node {
 
 impl Node {
     /// Runs `work` on the registry of non-durable topology, and acts on the changes of the routing table that follow.
-    pub(crate) fn change_transients(&self, now: Timestamp, work: impl FnOnce(&mut Turn<'_>)) {
+    pub(crate) fn change_transients(
+        &self,
+        now: Timestamp,
+        work: impl FnOnce(&mut TransientUpdate<'_>),
+    ) {
         if self.membership().is_some() {
             self.change_quietly(now, |topology| self.with_transients(topology, now, work));
-            self.answer_held();
+            self.release_waiters();
         }
     }
 
     /// Like [`Node::change`], for changes that another node reports on the event exchange.
     fn change_quietly(&self, now: Timestamp, change: impl FnOnce(&mut Topology) -> Vec<Change>) {
-        let aftermath: Vec<_> = {
+        let follow_ups: Vec<_> = {
             let mut topology = self.topology.write();
             let changes = change(&mut topology);
-            self.watched.follow(&topology);
-            changes.into_iter().filter_map(|change| self.note(change, None, now)).collect()
+            self.watched.update(&topology);
+            changes.into_iter().filter_map(|change| self.apply_change(change, None, now)).collect()
         };
-        for rest in aftermath {
+        for rest in follow_ups {
             self.follow_up(rest, now);
         }
     }
@@ -166,7 +173,7 @@ impl Node {
     /// Declares a durable auto-delete exchange again that another node took for unused while this one bound something
     /// non-durable to it. The bindings wait in the registry of every node meanwhile.
     fn keep_exchange(&self, declare: Command, bindings: Vec<BindingSpec>, now: Timestamp) {
-        let is_own = |spec| self.far_transient(&Command::Bind(spec)).is_none();
+        let is_own = |spec| self.remote_transient_queue(&Command::Bind(spec)).is_none();
         if self.membership().is_some() && bindings.into_iter().any(is_own) {
             // Nobody waits for the outcome.
             let _ = self.propose(declare, now, Box::new(|_| {}));
@@ -177,62 +184,66 @@ impl Node {
     fn change(
         &self,
         command: &Command,
-        given: Given,
+        source: CommandSource,
         now: Timestamp,
         change: impl FnOnce(&mut Topology) -> Option<Result<Applied, BrokerError>>,
     ) -> Option<Settled> {
-        let (settled, aftermath, records) = {
+        let (settled, follow_ups, records) = {
             let mut topology = self.topology.write();
             let applied = change(&mut topology)?;
-            let records = match (given, &applied) {
-                (Given::Agreed(from), Ok(applied)) => self.peers.follow(&applied.changes, from),
+            let records = match (source, &applied) {
+                (CommandSource::Committed(from), Ok(applied)) => {
+                    self.peers.follow(&applied.changes, from)
+                }
                 _ => Changes::default(),
             };
             let repairs =
-                self.with_transients(&mut topology, now, |turn| match (given, &applied) {
-                    (Given::Agreed(from), _) => {
-                        turn.committed(command, from, applied.as_ref().ok())
+                self.with_transients(&mut topology, now, |update| match (source, &applied) {
+                    (CommandSource::Committed(from), _) => {
+                        update.committed(command, from, applied.as_ref().ok())
                     }
-                    (Given::Here, Ok(applied)) => turn.local(command, applied),
-                    (Given::Here, Err(_)) => {}
+                    (CommandSource::Local, Ok(applied)) => update.local(command, applied),
+                    (CommandSource::Local, Err(_)) => {}
                 });
             // What follows of it on one node alone.
-            let is_own = match given {
-                Given::Here => true,
-                Given::Agreed(from) => self.membership().is_none_or(|me| me.node == from),
+            let is_own = match source {
+                CommandSource::Local => true,
+                CommandSource::Committed(from) => {
+                    self.membership().is_none_or(|me| me.node == from)
+                }
             };
             let changes = applied.as_ref().map(|applied| applied.changes.clone());
             let changes = changes.unwrap_or_default();
             for change in changes.iter().filter(|_| is_own) {
-                self.warn_of_two_copies(change);
+                self.warn_of_two_replicas(change);
                 self.warn_of_no_mirrors(change);
             }
-            let mut aftermath: Vec<_> = changes
+            let mut follow_ups: Vec<_> = changes
                 .into_iter()
                 .chain(repairs)
-                .filter_map(|change| self.note(change, command.actor(), now))
+                .filter_map(|change| self.apply_change(change, command.actor(), now))
                 .collect();
             let was_listened = self.watched.is_listened();
-            self.watched.follow(&topology);
+            self.watched.update(&topology);
             if is_own
                 && (was_listened || self.watched.is_listened())
                 && let Ok(applied) = &applied
             {
                 let node = &self.node_of_events(&applied.changes);
                 let events = Deed { command, applied, topology: &topology, node }.events();
-                aftermath.extend(events.into_iter().map(Aftermath::Tell));
+                follow_ups.extend(events.into_iter().map(FollowUp::Publish));
             }
             let bound = is_own
                 && matches!(&applied, Ok(applied)
                 if matches!(applied.outcome, Outcome::Bound { created: true }));
             if bound && let Command::Bind(spec) = command.deed() {
-                aftermath.extend(self.replay_of(&topology, spec).map(Aftermath::Replay));
+                follow_ups.extend(self.replay_of(&topology, spec).map(FollowUp::Replay));
             }
-            (Settled::from(applied), aftermath, records)
+            (Settled::from(applied), follow_ups, records)
         };
-        self.records_changed(&records, now);
-        self.announce(&records.notices, None, now);
-        for rest in aftermath {
+        self.apply_assignments(&records, now);
+        self.record_cluster_events(&records.notices, None, now);
+        for rest in follow_ups {
             self.follow_up(rest, now);
         }
         Some(settled)
@@ -241,7 +252,7 @@ impl Node {
     /// Makes the queues that the topology begins with, and watches their deadlines.
     pub(crate) fn open_queues(&self, now: Timestamp) {
         let topology = self.topology.read();
-        self.watched.follow(&topology);
+        self.watched.update(&topology);
         for exchange in topology.vhosts().flat_map(|vhost| vhost.exchanges()) {
             self.exchanges.add(exchange);
         }
@@ -253,7 +264,12 @@ impl Node {
     }
 
     /// Does what must be done before anyone sees the change: the topology is locked.
-    fn note(&self, change: Change, by: Option<&Arc<str>>, now: Timestamp) -> Option<Aftermath> {
+    fn apply_change(
+        &self,
+        change: Change,
+        by: Option<&Arc<str>>,
+        now: Timestamp,
+    ) -> Option<FollowUp> {
         match change {
             Change::QueueAdded(queue) => {
                 self.queues.add(&queue, now);
@@ -262,9 +278,9 @@ impl Node {
             Change::QueueRemoved(queue) => {
                 let cell = self.queues.remove(queue.id)?;
                 self.journal.forget(&cell);
-                Some(Aftermath::Close(cell, queue, by.cloned()))
+                Some(FollowUp::Close(cell, queue, by.cloned()))
             }
-            Change::QueueChanged(queue) => Some(Aftermath::Reset(queue)),
+            Change::QueueChanged(queue) => Some(FollowUp::Reconfigure(queue)),
             Change::ExchangeAdded(exchange) => {
                 self.exchange_added(&exchange);
                 None
@@ -277,28 +293,28 @@ impl Node {
             Change::VhostRemoved(name) => {
                 self.published.forget_vhost(&name);
                 let text = format!("vhost '{name}' is deleted");
-                Some(Aftermath::Disconnect { who: Who::Vhost(name), text })
+                Some(FollowUp::Disconnect { who: Clients::Vhost(name), text })
             }
             Change::UserRemoved(name) => {
                 let text = format!("user '{name}' is deleted");
-                Some(Aftermath::Disconnect { who: Who::User(name), text })
+                Some(FollowUp::Disconnect { who: Clients::User(name), text })
             }
             _ => None,
         }
     }
 
-    fn follow_up(&self, rest: Aftermath, now: Timestamp) {
-        let mut scope = Scope::new(now);
+    fn follow_up(&self, rest: FollowUp, now: Timestamp) {
+        let mut turn = Turn::new(now);
         match rest {
-            Aftermath::Close(cell, meta, by) => {
+            FollowUp::Close(cell, meta, by) => {
                 self.timers.retire(Timer::Queue(cell.id), &cell.armed);
                 if self.has_lost_home(&meta) {
                     self.record_lost_queue(&Self::delete_command(&meta), now);
                 }
-                self.record_unsent_publishes(&meta, &mut scope);
-                self.far_queue_gone(cell.id, &mut scope);
-                let (mut delivered, mut consumers) = (Delivered::default(), Vec::new());
-                self.with_queue(&cell, &mut scope, |queue, fx| {
+                self.record_unsent_publishes(&meta, &mut turn);
+                self.queue_deleted(cell.id, &mut turn);
+                let (mut delivered, mut consumers) = (DeliveredByKind::default(), Vec::new());
+                self.with_queue(&cell, &mut turn, |queue, fx| {
                     if self.watched.is_listened() {
                         consumers.extend(queue.consumers().map(|view| view.spec.clone()));
                     }
@@ -306,36 +322,36 @@ impl Node {
                     queue.close(now, fx);
                     add_delivered(&mut delivered, queue);
                 });
-                self.retry_gets(&cell, &mut scope);
+                self.retry_gets(&cell, &mut turn);
                 self.queues.closed(&cell, &delivered);
                 for spec in &consumers {
-                    self.tell_of_lost_queue((&meta, spec), by.as_deref(), &mut scope);
+                    self.consumer_lost_queue((&meta, spec), by.as_deref(), &mut turn);
                 }
             }
-            Aftermath::Reset(meta) => {
+            FollowUp::Reconfigure(meta) => {
                 if let Some(cell) = self.queues.get(meta.id) {
                     let settings = meta.settings.clone();
-                    self.with_queue(&cell, &mut scope, |queue, fx| {
+                    self.with_queue(&cell, &mut turn, |queue, fx| {
                         queue.set_settings(settings, now, fx);
                     });
                 }
             }
-            Aftermath::Tell(event) => self.tell(event, &mut scope),
-            Aftermath::Replay(replay) => self.replay(&replay, &mut scope),
-            Aftermath::Disconnect { who, text } => {
+            FollowUp::Publish(event) => self.publish_event(event, &mut turn),
+            FollowUp::Replay(replay) => self.replay(&replay, &mut turn),
+            FollowUp::Disconnect { who, text } => {
                 self.close_where(&text, |shape| match &who {
-                    Who::Vhost(name) => shape.connection.vhost == *name,
-                    Who::User(name) => shape.connection.user == *name,
+                    Clients::Vhost(name) => shape.connection.vhost == *name,
+                    Clients::User(name) => shape.connection.user == *name,
                 });
             }
         }
-        self.finish(&mut scope);
+        self.finish(&mut turn);
     }
 
     /// Closes the connections that `chosen` names: 320 with `text`.
-    pub(crate) fn close_where(&self, text: &str, chosen: impl Fn(&Shape) -> bool) {
+    pub(crate) fn close_where(&self, text: &str, chosen: impl Fn(&ConnectionDetails) -> bool) {
         for handle in self.connections.all() {
-            if handle.shape().is_some_and(|shape| chosen(&shape)) {
+            if handle.details().is_some_and(|shape| chosen(&shape)) {
                 handle.mailbox.post(leveret_protocol::Event::forced_close(text));
             }
         }

@@ -16,9 +16,9 @@ use leveret_engine::{
 };
 use leveret_protocol::{ChannelInfo, Event, FlowsInfo, MessageCounters};
 
-use crate::connections::Handle;
-use crate::counters::Tally;
-use crate::effects::Scope;
+use crate::connections::ConnectionHandle;
+use crate::counters::Counters;
+use crate::effects::Turn;
 use crate::node::Node;
 use crate::queues::add_delivered;
 
@@ -89,7 +89,7 @@ impl Registry for Node {
     fn channels(&self) -> Vec<ChannelView> {
         let mut channels = Vec::new();
         for handle in self.connections.all() {
-            if let Some(shape) = handle.shape() {
+            if let Some(shape) = handle.details() {
                 channels.extend(shape.channels.iter().map(channel_view));
             }
         }
@@ -124,8 +124,8 @@ impl Registry for Node {
     }
 
     fn totals(&self) -> Totals {
-        let tally = self.tally();
-        let (cells, gone) = self.queues.all_and_gone();
+        let tally = self.connection_counters();
+        let (cells, gone) = self.queues.all_and_deleted();
         let mut totals = Totals {
             connections: self.connections.len() as u64,
             connections_opened: self.ids.connections_made(),
@@ -183,7 +183,7 @@ impl Registry for Node {
     }
 
     fn flows(&self) -> Vec<ChannelFlows> {
-        let shapes = self.connections.all().into_iter().filter_map(|handle| handle.shape());
+        let shapes = self.connections.all().into_iter().filter_map(|handle| handle.details());
         let shapes: Vec<_> = shapes.collect();
         let topology = self.topology.read();
         let channels = shapes.iter().flat_map(|shape| {
@@ -202,8 +202,8 @@ impl Registry for Node {
     }
 
     fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals> {
-        let tallies = self.vhost_tallies().into_iter();
-        let show = |tally: Tally| VhostTotals {
+        let tallies = self.vhost_counters().into_iter();
+        let show = |tally: Counters| VhostTotals {
             received_bytes: tally.bytes_received,
             sent_bytes: tally.sent.bytes,
             messages: message_stats(&tally.messages),
@@ -224,19 +224,19 @@ impl Node {
             return Err(BrokerError::NotImplemented(text.into()));
         }
         let Some(cell) = self.queues.get(queue.id) else { return Ok(0) };
-        let mut scope = Scope::new(now);
-        let purged = self.with_queue(&cell, &mut scope, |queue, fx| queue.purge(fx));
-        self.finish(&mut scope);
+        let mut turn = Turn::new(now);
+        let purged = self.with_queue(&cell, &mut turn, |queue, fx| queue.purge(fx));
+        self.finish(&mut turn);
         Ok(purged)
     }
 
     /// Takes a delayed message out of its queue; `false` if it does not wait there any more.
     pub fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
         let Some(cell) = self.queues.get(queue).filter(|_| self.leads(queue)) else { return false };
-        let mut scope = Scope::new(now);
+        let mut turn = Turn::new(now);
         let cancelled =
-            self.with_queue(&cell, &mut scope, |queue, fx| queue.cancel_delayed(Seq(id), fx));
-        self.finish(&mut scope);
+            self.with_queue(&cell, &mut turn, |queue, fx| queue.cancel_delayed(Seq(id), fx));
+        self.finish(&mut turn);
         cancelled
     }
 
@@ -256,8 +256,8 @@ impl Node {
     }
 }
 
-fn connection_view(handle: &Handle) -> Option<ConnectionView> {
-    let shape = handle.shape()?;
+fn connection_view(handle: &ConnectionHandle) -> Option<ConnectionView> {
+    let shape = handle.details()?;
     let (counters, sent) = handle.counters();
     let info = &shape.connection;
     Some(ConnectionView {

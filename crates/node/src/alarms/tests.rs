@@ -60,6 +60,6 @@ fn alarm_of_a_process_that_vanished_does_not_return_with_its_successor() {
     world.hang(2, 60_000);
     world.run_for(15_000);
     // The machine was switched off, so its connection to node 0 never ended.
-    world.node(0).unwrap().share_alarm(world.id(2), Incarnation(99), world.time());
-    assert!(world.node(0).unwrap().alarms.raised.lock().others.is_empty());
+    world.node(0).unwrap().send_alarm_to(world.id(2), Incarnation(99), world.time());
+    assert!(world.node(0).unwrap().alarms.raised.lock().peers.is_empty());
 }

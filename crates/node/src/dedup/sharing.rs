@@ -13,7 +13,7 @@ use leveret_engine::exchange::deduplication::{Stamp, StampedKey};
 use leveret_engine::{Settled, Timestamp};
 use smallvec::SmallVec;
 
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::node::Node;
 use crate::timers::Timer;
 
@@ -175,7 +175,7 @@ impl Node {
 
     /// Sends the confirms and the fetches that are due.
     fn advance_sharing(&self, now: Timestamp) {
-        let mut scope = Scope::new(now);
+        let mut turn = Turn::new(now);
         let mut acks = Vec::new();
         {
             let mut sharing = self.dedup.sharing.lock();
@@ -187,8 +187,8 @@ impl Node {
             let due = deadline.into_iter().chain(self.send_fetches(&mut sharing, now)).min();
             self.timers.arm(Timer::Dedup, &self.dedup.armed, due);
         }
-        acks.into_iter().for_each(|settled| self.tell_publisher(settled, &mut scope));
-        self.finish(&mut scope);
+        acks.into_iter().for_each(|settled| self.confirm_publisher(settled, &mut turn));
+        self.finish(&mut turn);
     }
 
     /// Returns when the next request is due. Below level 1 requests wait for the level to rise.

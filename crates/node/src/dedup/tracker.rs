@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::exchanges::ExchangeCell;
 use crate::id_map::IdMap;
-use crate::letters::Letters;
+use crate::letters::LetterTracker;
 
 /// How many publishes are tracked at once, about 60 MB. Beyond it, a message whose key is not safe
 /// is routed without a claim, which may let a duplicate through.
@@ -185,9 +185,9 @@ impl Tracked {
             };
             let settled = Settled { channel, first_tag, n: 1, outcome };
             answers.push(settled);
-            if Letters::are_told(&settled) && self.is_retryable {
+            if LetterTracker::owns(&settled) && self.is_retryable {
                 finished.retries.push(settled);
-            } else if Letters::are_told(&settled) && !self.has_queues {
+            } else if LetterTracker::owns(&settled) && !self.has_queues {
                 finished.dropped.push((self.exchange.name.clone(), DropCause::Duplicate));
             }
         } else if self.is_refused {

@@ -157,11 +157,11 @@ fn unreadable_chunk_counts_its_messages() {
         client.publish(queue, &[body.as_str(); 16]);
     }
     broker.sync();
-    let (cell, mut scope) = (broker.node.queues.get(queue).unwrap(), Scope::new(broker.now));
+    let (cell, mut turn) = (broker.node.queues.get(queue).unwrap(), Turn::new(broker.now));
     let bytes = cell.queue.lock().memory();
-    broker.node.journal.want_paging(bytes);
+    broker.node.journal.request_paging(bytes);
     broker.sync();
-    broker.node.with_queue(&cell, &mut scope, |queue, fx| queue.load_ready(fx));
+    broker.node.with_queue(&cell, &mut turn, |queue, fx| queue.load_ready(fx));
     while let Some(load) = broker.node.next_load(std::task::Waker::noop()) {
         broker.node.loaded(load, None, broker.now);
     }

@@ -12,19 +12,19 @@ use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::queue::ops::encode::{WholeBlock, chunk_of};
 use leveret_store::{Batch, ChunkIndex, ChunkPut, Slot, StoreError};
 
-use super::recovery::{copy_head, incoming_head};
-use super::seal::{COPY, ENTRY_HEAD, end_entry, slot_of};
-use super::{Content, Journal, OP_BYTES, Place, wake};
+use super::recovery::{incoming_head, replica_head};
+use super::seal::{ENTRY_HEAD, REPLICA_ENTRY, end_entry, slot_of};
+use super::{Content, Journal, JournalState, OP_BYTES, wake};
 use crate::queues::QueueCell;
 
 /// What a copy wants kept.
-pub(crate) enum CopyWrite {
+pub(crate) enum ReplicaWrite {
     /// What belongs into the log.
-    Kept(Kept),
+    Log(Kept),
     /// A chunk of a copy that is on its way here.
-    Chunk { chunk: PartChunk, to: Destination },
+    Chunk { chunk: PartChunk, to: ChunkDestination },
     /// The copy that has come takes the place of the one before: its head, and the state of its queue.
-    Replace { head: Head, state: Arc<[u8]>, from: Destination },
+    Replace { head: Head, state: Arc<[u8]>, from: ChunkDestination },
     /// No more comes of the copy that was on its way: its chunks go.
     Abandon,
     /// The preceding writes repeat the whole log, so older records are no longer needed for it.
@@ -33,24 +33,24 @@ pub(crate) enum CopyWrite {
 
 /// Where the chunks of a copy that is on its way here are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Destination {
+pub(crate) enum ChunkDestination {
     /// In a slot of their own, which the `first` one opens.
-    Apart { first: bool },
+    NewSlot { first: bool },
     /// Beside those that the queue has.
-    Beside,
+    SameSlot,
 }
 
-impl CopyWrite {
-    pub(super) fn as_kept(&self) -> Option<&Kept> {
-        if let Self::Kept(kept) = self { Some(kept) } else { None }
+impl ReplicaWrite {
+    pub(super) fn as_log(&self) -> Option<&Kept> {
+        if let Self::Log(kept) = self { Some(kept) } else { None }
     }
 
     fn size(&self) -> usize {
         match self {
-            Self::Kept(Kept::Append { entries, .. }) => {
+            Self::Log(Kept::Append { entries, .. }) => {
                 entries.iter().map(|entry| entry.byte_len()).sum()
             }
-            Self::Kept(_) | Self::Abandon | Self::Relocated => OP_BYTES,
+            Self::Log(_) | Self::Abandon | Self::Relocated => OP_BYTES,
             Self::Chunk { chunk, .. } => chunk.data.len(),
             Self::Replace { state, .. } => state.len(),
         }
@@ -60,18 +60,18 @@ impl CopyWrite {
 impl Journal {
     /// Takes what a copy wants kept; the caller holds the queue's lock. `last` is the last entry of its log, `ticket` of
     /// its writes. Says in which group it is.
-    pub(crate) fn keep(
+    pub(crate) fn append_replica(
         &self,
         cell: &Arc<QueueCell>,
-        kept: Vec<CopyWrite>,
+        kept: Vec<ReplicaWrite>,
         (last, ticket): (OpIndex, Ticket),
     ) -> u64 {
-        let bytes: usize = kept.iter().map(CopyWrite::size).sum();
-        let replaced = kept.iter().any(|write| matches!(write, CopyWrite::Replace { .. }));
+        let bytes: usize = kept.iter().map(ReplicaWrite::size).sum();
+        let replaced = kept.iter().any(|write| matches!(write, ReplicaWrite::Replace { .. }));
         let (number, waker) = {
             let mut open = self.open.lock();
             let at = open.entry(cell, true);
-            if let Some(Content::Copy { writes, last: upto, ticket: newest }) =
+            if let Some(Content::Replica { writes, last: upto, ticket: newest }) =
                 open.entries.get_mut(at).map(|entry| &mut entry.content)
             {
                 writes.extend(kept);
@@ -88,47 +88,47 @@ impl Journal {
     }
 
     /// The copy of a queue on this node is given up: what is on disk of it may go.
-    pub(crate) fn give_up(&self, cell: &QueueCell) {
-        let place = &cell.place;
+    pub(crate) fn discard_replica(&self, cell: &QueueCell) {
+        let place = &cell.journal;
         let waker = {
             let mut open = self.open.lock();
-            place.given_up.fetch_add(1, Ordering::Relaxed);
+            place.n_discarded.fetch_add(1, Ordering::Relaxed);
             open.dropped.extend(place.slot());
             open.dropped.extend(place.take_incoming());
-            place.begin_again(None);
+            place.reset(None);
             open.waker.take()
         };
         wake(waker);
     }
 
     /// The store's owner is wanted: copies have to be read.
-    pub(crate) fn want(&self) {
-        self.wanted.store(true, Ordering::Release);
+    pub(crate) fn request_tasks(&self) {
+        self.tasks_wanted.store(true, Ordering::Release);
         let waker = self.open.lock().waker.take();
         wake(waker);
     }
 
     /// A group is wanted: a checkpoint that a mirror waits for can be made, or written.
-    pub(crate) fn want_checkpoints(&self) {
+    pub(crate) fn request_checkpoints(&self) {
         self.checkpoints_wanted.store(true, Ordering::Release);
         let waker = self.open.lock().waker.take();
         wake(waker);
     }
 
     /// Whether the store's owner was wanted.
-    pub(crate) fn take_wanted(&self) -> bool {
-        self.wanted.swap(false, Ordering::Acquire)
+    pub(crate) fn take_task_request(&self) -> bool {
+        self.tasks_wanted.swap(false, Ordering::Acquire)
     }
 
-    pub(super) fn is_wanted(&self) -> bool {
-        self.wanted.load(Ordering::Acquire)
+    pub(super) fn has_task_request(&self) -> bool {
+        self.tasks_wanted.load(Ordering::Acquire)
     }
 }
 
-impl Place {
+impl JournalState {
     /// Another copy is here from now on, in `slot`, or none.
-    fn begin_again(&self, slot: Option<Slot>) {
-        self.life.fetch_add(1, Ordering::Relaxed);
+    fn reset(&self, slot: Option<Slot>) {
+        self.generation.fetch_add(1, Ordering::Relaxed);
         self.slot.store(slot.map_or(0, |slot| slot.0 + 1), Ordering::Relaxed);
         self.retired.store(0, Ordering::Relaxed);
     }
@@ -151,29 +151,29 @@ pub(super) fn is_note(kept: &Kept) -> bool {
 pub(super) fn encode(
     batch: &mut Batch,
     cell: &QueueCell,
-    writes: Vec<CopyWrite>,
+    writes: Vec<ReplicaWrite>,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Vec<(Position, WholeBlock)>, StoreError> {
-    let place = &cell.place;
+    let place = &cell.journal;
     let mut kept = Vec::new();
     for write in writes {
         match write {
-            CopyWrite::Kept(more) => kept.push(more),
-            CopyWrite::Chunk { chunk, to } => {
+            ReplicaWrite::Log(more) => kept.push(more),
+            ReplicaWrite::Chunk { chunk, to } => {
                 let own = match (to, place.slot()) {
-                    (Destination::Beside, Some(own)) => own,
+                    (ChunkDestination::SameSlot, Some(own)) => own,
                     (to, _) => {
-                        let first = to == Destination::Apart { first: true };
+                        let first = to == ChunkDestination::NewSlot { first: true };
                         incoming(batch, place, first, slot)?
                     }
                 };
                 batch.chunks.push(put(own, chunk));
             }
-            CopyWrite::Relocated => {}
-            CopyWrite::Abandon => batch.dropped_slots.extend(place.take_incoming()),
-            CopyWrite::Replace { head, state, from } => {
+            ReplicaWrite::Relocated => {}
+            ReplicaWrite::Abandon => batch.dropped_slots.extend(place.take_incoming()),
+            ReplicaWrite::Replace { head, state, from } => {
                 let own = match (from, place.slot()) {
-                    (Destination::Beside, Some(own)) => {
+                    (ChunkDestination::SameSlot, Some(own)) => {
                         // Whatever stands in older records, the log goes on from here.
                         kept.push(Kept::Begins { life: head.life, base: head.base });
                         own
@@ -185,10 +185,10 @@ pub(super) fn encode(
                         replacement(batch, place, from, slot)?
                     }
                 };
-                let mut bytes = copy_head(cell.id, &head);
+                let mut bytes = replica_head(cell.id, &head);
                 bytes.extend_from_slice(&state);
                 batch.checkpoints.push((own, bytes));
-                place.begin_again(Some(own));
+                place.reset(Some(own));
             }
         }
     }
@@ -202,7 +202,7 @@ pub(super) fn encode(
     let record = &mut batch.record;
     let start = record.len();
     record.extend_from_slice(&[0; ENTRY_HEAD]);
-    record.push(COPY);
+    record.push(REPLICA_ENTRY);
     let ops = write_kept(&kept, record);
     let chunk = |(position, op): (Position, Range<usize>)| {
         let mut whole = chunk_of(record.get(op.clone())?)?;
@@ -217,12 +217,12 @@ pub(super) fn encode(
 /// The slot of the copy that has come; a new one if it has no chunks.
 fn replacement(
     batch: &mut Batch,
-    place: &Place,
-    from: Destination,
+    place: &JournalState,
+    from: ChunkDestination,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Slot, StoreError> {
     let own = place.take_incoming();
-    if let (Destination::Apart { first: false }, Some(own)) = (from, own) {
+    if let (ChunkDestination::NewSlot { first: false }, Some(own)) = (from, own) {
         return Ok(own);
     }
     batch.dropped_slots.extend(own);
@@ -232,7 +232,7 @@ fn replacement(
 /// The slot of the copy that is on its way; one that was begun before goes.
 fn incoming(
     batch: &mut Batch,
-    place: &Place,
+    place: &JournalState,
     first: bool,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Slot, StoreError> {

@@ -11,42 +11,42 @@ use leveret_engine::queue::ops::OpIndex;
 use leveret_store::Batch;
 use parking_lot::Mutex;
 
-use super::recovery::{copy_head, head_with};
-use super::retire::{Written, put};
+use super::recovery::{head_with, replica_head};
+use super::retire::{WrittenCheckpoint, put};
 use crate::node::Node;
 use crate::queues::QueueCell;
 
 /// What is held back. Only the store's owner touches it.
 #[derive(Default)]
-pub(super) struct Holding {
-    held: Mutex<Vec<Held>>,
+pub(super) struct PendingCheckpoints {
+    pending: Mutex<Vec<PendingCheckpoint>>,
 }
 
-struct Held {
+struct PendingCheckpoint {
     cell: Arc<QueueCell>,
     checkpoint: Checkpoint,
     /// The last op that it says something of.
     last: OpIndex,
     /// Which making of the queue it is of.
-    made: u64,
+    n_rebuilds: u64,
 }
 
 /// What is to happen to what is held.
-enum Now {
+enum Verdict {
     /// With this before its state; the ops up to there are not needed any more.
     Write(Vec<u8>, OpIndex),
     Wait,
     Forget,
 }
 
-impl Holding {
+impl PendingCheckpoints {
     /// Changes the checkpoint that is held back for a queue, if there is one.
     pub(super) fn change<R>(
         &self,
         cell: &QueueCell,
         change: impl FnOnce(Option<&mut Checkpoint>) -> R,
     ) -> R {
-        let mut held = self.held.lock();
+        let mut held = self.pending.lock();
         change(
             held.iter_mut().find(|held| held.cell.id == cell.id).map(|held| &mut held.checkpoint),
         )
@@ -56,79 +56,84 @@ impl Holding {
 impl Node {
     /// Makes a checkpoint of a queue, if there is one to make, and adds it to the batch, now or when it is committed. One
     /// that has none on disk yet, of which one is held, or that goes on in a later group, is left.
-    pub(crate) fn checkpoint(
+    pub(crate) fn add_checkpoint(
         &self,
         batch: &mut Batch,
-        written: &mut Vec<Written>,
+        written: &mut Vec<WrittenCheckpoint>,
         cell: &Arc<QueueCell>,
         make: impl FnOnce(&mut Queue) -> Option<Checkpoint>,
     ) {
-        let mut held = self.journal.holding.held.lock();
-        if cell.place.slot().is_none() || held.iter().any(|held| held.cell.id == cell.id) {
+        let mut held = self.journal.pending_checkpoints.pending.lock();
+        if cell.journal.slot().is_none() || held.iter().any(|held| held.cell.id == cell.id) {
             return;
         }
         let (checkpoint, last, made) = {
             let mut queue = cell.queue.lock();
             // What it says of later ops would be on disk before what these did to other queues.
-            if !cell.copy.may_checkpoint() || self.journal.has_later_ops(&cell.place) {
+            if !cell.replica.may_checkpoint() || self.journal.has_later_ops(&cell.journal) {
                 return;
             }
             let Some(checkpoint) = make(&mut queue) else { return };
-            (checkpoint, queue.last_op().unwrap_or_default(), cell.copy.made())
+            (checkpoint, queue.last_op().unwrap_or_default(), cell.replica.n_rebuilds())
         };
-        let it = Held { cell: Arc::clone(cell), checkpoint, last, made };
+        let it = PendingCheckpoint { cell: Arc::clone(cell), checkpoint, last, n_rebuilds: made };
         held.extend(release(self, it, batch, written));
     }
 
     /// Adds what was held back and is committed by now.
-    pub(super) fn release_held(&self, batch: &mut Batch, written: &mut Vec<Written>) {
-        let mut held = self.journal.holding.held.lock();
+    pub(super) fn release_pending(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
+        let mut held = self.journal.pending_checkpoints.pending.lock();
         let before = std::mem::take(&mut *held);
         held.extend(before.into_iter().filter_map(|it| release(self, it, batch, written)));
     }
 }
 
 /// Adds it to the batch if it is time; gives it back if it is not.
-fn release(node: &Node, it: Held, batch: &mut Batch, written: &mut Vec<Written>) -> Option<Held> {
-    match it.now(node) {
-        Now::Write(state, retires) => {
-            let Held { cell, mut checkpoint, .. } = it;
+fn release(
+    node: &Node,
+    it: PendingCheckpoint,
+    batch: &mut Batch,
+    written: &mut Vec<WrittenCheckpoint>,
+) -> Option<PendingCheckpoint> {
+    match it.verdict(node) {
+        Verdict::Write(state, retires) => {
+            let PendingCheckpoint { cell, mut checkpoint, .. } = it;
             checkpoint.retires = retires;
-            let slot = cell.place.slot()?;
+            let slot = cell.journal.slot()?;
             written.push(put(batch, slot, &cell, state, checkpoint));
             None
         }
-        Now::Wait => Some(it),
-        Now::Forget => None,
+        Verdict::Wait => Some(it),
+        Verdict::Forget => None,
     }
 }
 
-impl Held {
-    fn now(&self, node: &Node) -> Now {
-        let Self { cell, checkpoint, last, made } = self;
+impl PendingCheckpoint {
+    fn verdict(&self, node: &Node) -> Verdict {
+        let Self { cell, checkpoint, last, n_rebuilds: made } = self;
         let _queue = cell.queue.lock();
-        if cell.place.is_gone() || cell.copy.made() != *made {
-            return Now::Forget;
+        if cell.journal.is_deleted() || cell.replica.n_rebuilds() != *made {
+            return Verdict::Forget;
         }
-        let place = cell.copy.lock();
-        let Some(copy) = place.as_ref() else {
+        let place = cell.replica.lock();
+        let Some(driver) = place.as_ref() else {
             let producers = node.stored_positions(cell.id);
             // The positions are those of now, and must not reach the disk before their publishes.
-            if !producers.0.is_empty() && node.journal.has_later_ops(&cell.place) {
-                return Now::Wait;
+            if !producers.0.is_empty() && node.journal.has_later_ops(&cell.journal) {
+                return Verdict::Wait;
             }
-            return Now::Write(head_with(cell.id, &producers), checkpoint.retires);
+            return Verdict::Write(head_with(cell.id, &producers), checkpoint.retires);
         };
-        if copy.checkpoints_upto() < *last && !Bug::CheckpointsEarly.is_planted() {
-            return Now::Wait;
+        if driver.checkpoints_upto() < *last && !Bug::CheckpointsEarly.is_planted() {
+            return Verdict::Wait;
         }
-        let Some(head) = copy.head(checkpoint.retires) else { return Now::Wait };
+        let Some(head) = driver.head(checkpoint.retires) else { return Verdict::Wait };
         // Where the log begins later, records from before it still hold messages.
-        Now::Write(copy_head(cell.id, &head), checkpoint.retires.min(head.base.index))
+        Verdict::Write(replica_head(cell.id, &head), checkpoint.retires.min(head.base.index))
     }
 }
 
-impl super::Place {
+impl super::JournalState {
     /// Notes that a checkpoint has everything up to an op.
     pub(super) fn note_retired(&self, upto: OpIndex) {
         self.retired.fetch_max(upto.0, Ordering::Relaxed);

@@ -13,50 +13,50 @@ use leveret_store::ChunkKey;
 use parking_lot::Mutex;
 
 use super::retire::chunk_key;
-use crate::connections::Handle;
-use crate::effects::{ProxyWork, Scope};
+use crate::connections::ConnectionHandle;
+use crate::effects::{ProxyWork, Turn};
 use crate::id_map::IdMap;
 use crate::mailbox::Retry;
 use crate::node::Node;
 use crate::queues::QueueCell;
 
 /// A chunk to be read.
-pub struct Load {
+pub struct ChunkLoad {
     /// Its name in the store.
     pub key: ChunkKey,
     cell: Arc<QueueCell>,
     id: ChunkId,
 }
 
-impl Load {
+impl ChunkLoad {
     pub(crate) fn queue(&self) -> QueueId {
         self.cell.id
     }
 
     /// Whether a replicated queue needs the chunk and it is missing or cannot be decoded. Other replicas may still have it.
     fn is_unusable(&self, bytes: Option<&Bytes>) -> bool {
-        self.cell.copy.is_here()
+        self.cell.replica.is_present()
             && bytes.is_none_or(|bytes| check_chunk(bytes).is_err())
             && self.cell.queue.lock().awaits_chunk(self.id)
     }
 
     /// Whether it belongs to the copy that is here now.
     fn is_wanted(&self) -> bool {
-        self.cell.place.slot() == Some(self.key.slot)
+        self.cell.journal.slot() == Some(self.key.slot)
     }
 }
 
 /// What has been asked for and not been handed out. Bounded by the read-ahead of the queues.
 #[derive(Default)]
-pub(crate) struct Loads {
+pub(crate) struct LoadQueue {
     inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
 struct Inner {
-    wanted: VecDeque<Load>,
+    wanted: VecDeque<ChunkLoad>,
     /// Damaged ones of which nothing could be agreed on.
-    put_off: Vec<Load>,
+    put_off: Vec<ChunkLoad>,
     wakers: Vec<Waker>,
     /// Calls of `basic.get` that wait for their queue to have its head in memory, or to be allowed to hand it out.
     gets: IdMap<QueueId, Vec<WaitingGet>>,
@@ -64,17 +64,17 @@ struct Inner {
 
 enum WaitingGet {
     /// Of a client of this node.
-    Client { handle: Arc<Handle>, channel: ChannelKey, no_ack: bool, asked_at: OpIndex },
+    Client { handle: Arc<ConnectionHandle>, channel: ChannelKey, no_ack: bool, asked_at: OpIndex },
     /// Of another node, with the number of its question.
     Node { question: (NodeId, u64), asked_at: OpIndex },
 }
 
-impl Loads {
+impl LoadQueue {
     /// Notes a `basic.get` that found the head of its queue on disk. The caller holds the queue's lock.
-    pub(crate) fn wait(
+    pub(crate) fn wait_for_client(
         &self,
         cell: &QueueCell,
-        handle: &Arc<Handle>,
+        handle: &Arc<ConnectionHandle>,
         (channel, no_ack): (ChannelKey, bool),
         asked_at: OpIndex,
     ) {
@@ -120,29 +120,29 @@ impl Loads {
     }
 
     /// Takes a chunk back that was not read.
-    pub(crate) fn give_back(&self, load: Load) {
+    pub(crate) fn put_back(&self, load: ChunkLoad) {
         self.inner.lock().wanted.push_front(load);
     }
 
-    /// Keeps a chunk until [`Self::try_again`].
-    pub(crate) fn put_off(&self, load: Load) {
+    /// Keeps a chunk until [`Self::retry_postponed`].
+    pub(crate) fn postpone(&self, load: ChunkLoad) {
         self.inner.lock().put_off.push(load);
     }
 
     /// Asks for what was put off.
-    pub(crate) fn try_again(&self) {
+    pub(crate) fn retry_postponed(&self) {
         let put_off = std::mem::take(&mut self.inner.lock().put_off);
-        for Load { cell, id, .. } in put_off.into_iter().filter(Load::is_wanted) {
-            self.ask(&cell, &mut vec![id]);
+        for ChunkLoad { cell, id, .. } in put_off.into_iter().filter(ChunkLoad::is_wanted) {
+            self.request(&cell, &mut vec![id]);
         }
     }
 
     /// Asks for chunks of a queue.
-    pub(crate) fn ask(&self, cell: &Arc<QueueCell>, ids: &mut Vec<ChunkId>) {
-        let Some(slot) = cell.place.slot() else { return ids.clear() };
+    pub(crate) fn request(&self, cell: &Arc<QueueCell>, ids: &mut Vec<ChunkId>) {
+        let Some(slot) = cell.journal.slot() else { return ids.clear() };
         let wakers = {
             let mut inner = self.inner.lock();
-            let load = |id| Load { key: chunk_key(slot, id), cell: Arc::clone(cell), id };
+            let load = |id| ChunkLoad { key: chunk_key(slot, id), cell: Arc::clone(cell), id };
             inner.wanted.extend(ids.drain(..).map(load));
             std::mem::take(&mut inner.wakers)
         };
@@ -152,7 +152,7 @@ impl Loads {
 
 impl Node {
     /// The next chunk to be read; `None` if there is none: then `waker` is woken when there is.
-    pub fn next_load(&self, waker: &Waker) -> Option<Load> {
+    pub fn next_load(&self, waker: &Waker) -> Option<ChunkLoad> {
         let mut inner = self.journal.loads.inner.lock();
         let next = inner.wanted.pop_front();
         if next.is_none() && !inner.wakers.iter().any(|known| known.will_wake(waker)) {
@@ -163,28 +163,28 @@ impl Node {
 
     /// A chunk has been read; `None` if its bytes are damaged or gone. Says whether its messages are in memory now or
     /// nobody wanted them any more; otherwise those that the queue still had are lost.
-    pub fn loaded(&self, load: Load, bytes: Option<&Bytes>, now: Timestamp) -> bool {
+    pub fn loaded(&self, load: ChunkLoad, bytes: Option<&Bytes>, now: Timestamp) -> bool {
         if !load.is_wanted() {
             return true;
         }
         let key = load.key;
-        let load = if load.is_unusable(bytes) { self.mend(load, now) } else { Some(load) };
-        let Some(Load { cell, id, .. }) = load else {
+        let load =
+            if load.is_unusable(bytes) { self.repair_replica(load, now) } else { Some(load) };
+        let Some(ChunkLoad { cell, id, .. }) = load else {
             tracing::error!(chunk = %key, "a chunk is missing or cannot be decoded; an in-sync replica takes over");
             return true;
         };
-        let mut scope = Scope::new(now);
-        let sound =
-            self.with_queue(&cell, &mut scope, |queue, fx| queue.loaded(id, bytes, now, fx));
-        self.retry_gets(&cell, &mut scope);
-        self.finish(&mut scope);
+        let mut turn = Turn::new(now);
+        let sound = self.with_queue(&cell, &mut turn, |queue, fx| queue.loaded(id, bytes, now, fx));
+        self.retry_gets(&cell, &mut turn);
+        self.finish(&mut turn);
         sound
     }
 
     /// Tries calls of `basic.get` again that have waited for a queue.
-    pub(crate) fn retry_gets(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
+    pub(crate) fn retry_gets(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
         for ((node, request), asked_at) in self.journal.loads.retry_gets(cell) {
-            scope.defer(ProxyWork::RetryGet { cell: Arc::clone(cell), node, request, asked_at });
+            turn.defer(ProxyWork::RetryGet { cell: Arc::clone(cell), node, request, asked_at });
         }
     }
 }

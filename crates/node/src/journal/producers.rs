@@ -12,11 +12,11 @@ use leveret_engine::QueueId;
 use leveret_store::{Batch, Slot, StoreError};
 
 use super::seal::{ENTRY_HEAD, end_entry, slot_of};
-use super::{Journal, OP_BYTES, Open, wake};
+use super::{Journal, OP_BYTES, OpenGroup, wake};
 use crate::queues::QueueCell;
 
 /// The first byte of a record entry that holds producer positions. 0.1.0 cannot read it.
-pub(super) const PRODUCERS: u8 = 0xc1;
+pub(super) const PRODUCERS_ENTRY: u8 = 0xc1;
 
 impl Journal {
     /// Stores a position together with the queue's next ops. The caller holds the queue's lock until it has appended them.
@@ -42,7 +42,7 @@ impl Journal {
     }
 }
 
-impl Open {
+impl OpenGroup {
     /// Moves the staged positions of a queue into its entry, the one at index `at`.
     pub(super) fn take_staged(&mut self, queue: QueueId, at: usize) {
         let staged = self.staged.extract_if(.., |(of, ..)| *of == queue);
@@ -63,10 +63,10 @@ pub(super) fn encode(
     let own = slot_of(batch, cell, slot)?;
     let start = batch.record.len();
     batch.record.extend_from_slice(&[0; ENTRY_HEAD]);
-    batch.record.push(PRODUCERS);
+    batch.record.push(PRODUCERS_ENTRY);
     update.write(&mut batch.record);
     end_entry(&mut batch.record, start, own);
     // The record must stay until a checkpoint has the positions.
-    cell.place.count_note();
+    cell.journal.count_note();
     Ok(())
 }

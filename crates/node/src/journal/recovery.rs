@@ -12,23 +12,23 @@ use leveret_engine::queue::recovery::Recovery;
 use leveret_engine::{QueueId, Seq, SeqRange, Timestamp};
 use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
 
-use super::CopyWrite;
+use super::ReplicaWrite;
 use super::copies::is_note;
-use super::producers::PRODUCERS;
+use super::producers::PRODUCERS_ENTRY;
 use super::relocate::Relocation;
 use super::retire::Ops;
-use super::seal::{COPY, ENTRY_HEAD};
-use crate::effects::Scope;
+use super::seal::{ENTRY_HEAD, REPLICA_ENTRY};
+use crate::effects::Turn;
 use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::{QueueCell, kept};
-use crate::replicas::ops_of;
+use crate::replicas::decode_entry_ops;
 
 /// What stands before a queue's state in its checkpoint: a version and the queue.
 const HEAD: usize = 9;
 const VERSION: u8 = 1;
 /// The queue has other copies: what its log needs comes before its state.
-const VERSION_COPY: u8 = 2;
+const VERSION_REPLICA: u8 = 2;
 /// A copy that is on its way here; after a crash it is sent again.
 const VERSION_INCOMING: u8 = 3;
 /// An unreplicated queue whose producer positions come before its state. 0.1.0 cannot read it.
@@ -50,8 +50,8 @@ pub(super) fn head_with(queue: QueueId, producers: &Producers) -> Vec<u8> {
 }
 
 /// The start of the checkpoint of a copy.
-pub(super) fn copy_head(queue: QueueId, copy: &Head) -> Vec<u8> {
-    let mut head = head_of(VERSION_COPY, queue);
+pub(super) fn replica_head(queue: QueueId, copy: &Head) -> Vec<u8> {
+    let mut head = head_of(VERSION_REPLICA, queue);
     copy.write(&mut head);
     head
 }
@@ -74,7 +74,7 @@ fn split_head(bytes: &[u8]) -> Result<(u8, QueueId, &[u8]), String> {
     let (&[version, id @ ..], rest) =
         bytes.split_first_chunk::<HEAD>().ok_or("its header is cut short")?;
     match version {
-        VERSION | VERSION_COPY | VERSION_INCOMING | VERSION_PRODUCERS => {
+        VERSION | VERSION_REPLICA | VERSION_INCOMING | VERSION_PRODUCERS => {
             Ok((version, QueueId(u64::from_le_bytes(id)), rest))
         }
         _ => Err(format!("its header has the unknown version {version}")),
@@ -140,10 +140,10 @@ const ADVICE: &str =
     "No message was removed; start the version that wrote this data directory, or a later one";
 
 /// A queue as the store has it.
-pub(crate) struct FoundQueue {
+pub(crate) struct StoredQueue {
     pub(crate) cell: Arc<QueueCell>,
     recovery: Recovery,
-    copy: Option<FoundCopy>,
+    replica: Option<FoundCopy>,
     /// All entries that the records have of the log so far. If that ends, the checkpoint may be of a later time, know nothing
     /// of it, and need it all the same.
     entries: BTreeMap<OpIndex, Entry>,
@@ -156,13 +156,13 @@ pub(crate) struct FoundQueue {
 }
 
 /// A copy as the store has it, and the op up to which its queue has been made again.
-pub(crate) type CopyUpto = Option<(FoundCopy, OpIndex)>;
+pub(crate) type StoredReplica = Option<(FoundCopy, OpIndex)>;
 
-impl FoundQueue {
+impl StoredQueue {
     /// Decodes a checkpoint, given the `version` of its header and the `bytes` after the queue id.
     fn from_checkpoint(cell: Arc<QueueCell>, version: u8, bytes: &[u8]) -> Result<Self, String> {
         let (mut recovery, mut copy, mut state) = (Recovery::default(), None, bytes);
-        if version == VERSION_COPY {
+        if version == VERSION_REPLICA {
             let (head, rest) = Head::read(bytes).map_err(|error| error.to_string())?;
             recovery.keep_transient();
             (copy, state) = (Some(FoundCopy::with_head(head)), rest);
@@ -175,13 +175,16 @@ impl FoundQueue {
             recovery.checkpoint(state).map_err(|error| error.to_string())?;
         }
         let (entries, began, logged) = Default::default();
-        Ok(Self { cell, recovery, copy, entries, began, logged, producers })
+        Ok(Self { cell, recovery, replica: copy, entries, began, logged, producers })
     }
 
     /// What makes the queue again. Of a copy only what is known to be committed is in that, what its checkpoint includes; if
     /// this node is `alone`, all of its log.
-    pub(crate) fn finish(mut self, alone: bool) -> Result<(Recovery, CopyUpto), RecoveryError> {
-        let Some(copy) = self.copy.take() else { return Ok((self.recovery, None)) };
+    pub(crate) fn finish(
+        mut self,
+        alone: bool,
+    ) -> Result<(Recovery, StoredReplica), RecoveryError> {
+        let Some(copy) = self.replica.take() else { return Ok((self.recovery, None)) };
         let applied = match alone {
             true => OpIndex(u64::MAX),
             false => self.recovery.included().max(copy.base().index).max(self.began),
@@ -215,21 +218,21 @@ impl FoundQueue {
             Kept::Life(_) | Kept::Ends => {}
         }
         match kept {
-            Kept::Begins { life, base } if self.copy.is_none() => {
+            Kept::Begins { life, base } if self.replica.is_none() => {
                 self.began = base.index;
                 let producers = std::mem::take(&mut self.producers).0;
                 let sessions =
                     producers.iter().flat_map(|(id, numbers)| numbers.written(*id)).collect();
-                self.copy = Some(FoundCopy::with_head(Head { life, base, sessions }));
+                self.replica = Some(FoundCopy::with_head(Head { life, base, sessions }));
             }
             Kept::Ends => {
-                self.copy = None;
+                self.replica = None;
                 for (index, entry) in std::mem::take(&mut self.entries) {
                     self.replay_entry(index, &entry)?;
                 }
             }
             kept => {
-                if let Some(copy) = &mut self.copy {
+                if let Some(copy) = &mut self.replica {
                     copy.take(kept);
                 }
             }
@@ -245,15 +248,15 @@ impl FoundQueue {
         bytes: &[u8],
     ) -> Result<(OpIndex, Relocation), String> {
         let mut last = OpIndex::default();
-        if let Some(update) = bytes.strip_prefix(&[PRODUCERS]) {
+        if let Some(update) = bytes.strip_prefix(&[PRODUCERS_ENTRY]) {
             let Ok((update, [])) = Producers::read(update) else {
                 return Err("the producer positions are corrupt or have an unknown format".into());
             };
             self.producers.update(update);
-            self.cell.place.count_note();
+            self.cell.journal.count_note();
             return Ok((last, Relocation::Impossible));
         }
-        let Some(kept) = bytes.strip_prefix(&[COPY]) else {
+        let Some(kept) = bytes.strip_prefix(&[REPLICA_ENTRY]) else {
             for op in decode_ops_of(record, at..at + bytes.len()) {
                 let (index, op) = op.map_err(|error| error.to_string())?;
                 last = index;
@@ -268,7 +271,7 @@ impl FoundQueue {
                 last = last.max(OpIndex(first.0 + entries.len() as u64 - 1));
             }
             if is_note(&kept) {
-                self.cell.place.count_note();
+                self.cell.journal.count_note();
             }
             self.take(kept)?;
         }
@@ -280,20 +283,20 @@ fn decode_entry(
     index: OpIndex,
     entry: &Entry,
 ) -> Result<impl Iterator<Item = (OpIndex, Op)> + use<>, String> {
-    ops_of(entry)
+    decode_entry_ops(entry)
         .map(IntoIterator::into_iter)
         .map_err(|error| format!("entry {}: {error}", index.0))
 }
 
 /// The queues that a store has.
 #[derive(Default)]
-pub(crate) struct Stock {
-    pub(crate) queues: IdMap<Slot, FoundQueue>,
+pub(crate) struct StoreScan {
+    pub(crate) queues: IdMap<Slot, StoredQueue>,
     /// Slots that no queue claims, with the queue that their checkpoint names; none for an unfinished snapshot.
     unclaimed: Vec<(Slot, Option<QueueId>)>,
 }
 
-impl Stock {
+impl StoreScan {
     fn add_checkpoint(
         &mut self,
         slot: Slot,
@@ -304,7 +307,7 @@ impl Stock {
         let id = (version != VERSION_INCOMING).then_some(id);
         match id.and_then(|id| find(slot, id)) {
             Some(cell) => {
-                self.queues.insert(slot, FoundQueue::from_checkpoint(cell, version, rest)?);
+                self.queues.insert(slot, StoredQueue::from_checkpoint(cell, version, rest)?);
             }
             None => self.unclaimed.push((slot, id)),
         }
@@ -313,33 +316,33 @@ impl Stock {
 }
 
 /// Reads what a store has of the queues that `find` knows. Each record is told, with what it has of them.
-pub(crate) fn take_stock(
+pub(crate) fn scan_store(
     store: &dyn MessageStore,
     find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
     each_record: &mut dyn FnMut(Gcn, u64, Vec<Ops>),
-) -> Result<Stock, RecoveryError> {
-    let (mut stock, mut failed) = (Stock::default(), None);
+) -> Result<StoreScan, RecoveryError> {
+    let (mut scan, mut failed) = (StoreScan::default(), None);
     store.checkpoints(&mut |slot, bytes| {
-        if let Err(what) = stock.add_checkpoint(slot, bytes, find) {
+        if let Err(what) = scan.add_checkpoint(slot, bytes, find) {
             failed.get_or_insert(RecoveryError::Checkpoint { slot, what });
         }
     })?;
     if let Some(failed) = failed {
         return Err(failed);
     }
-    for (slot, one) in &mut stock.queues {
+    for (slot, one) in &mut scan.queues {
         store.chunk_indexes(*slot, &mut |key, index| {
             let (id, meta) = chunk(key, index);
             one.recovery.chunk(id, &meta);
         })?;
     }
-    store.records(&mut |gcn, record| match replay_record(gcn, record, &mut stock.queues) {
+    store.records(&mut |gcn, record| match replay_record(gcn, record, &mut scan.queues) {
         Ok(queues) => each_record(gcn, record.len() as u64, queues),
         Err(what) => {
             failed.get_or_insert(RecoveryError::Record { gcn, what });
         }
     })?;
-    failed.map_or(Ok(stock), Err)
+    failed.map_or(Ok(scan), Err)
 }
 
 impl Node {
@@ -371,51 +374,51 @@ impl Node {
         let mut delivered = delivered.map(IdMap::from_iter);
         let find = |slot, id| {
             let cell = self.queues.get(id).filter(|cell| cell.keep.is_some())?;
-            cell.place.set_slot(slot);
+            cell.journal.set_slot(slot);
             Some(cell)
         };
         let mut report = Recovered::default();
-        let stock = take_stock(store, &find, &mut |gcn, bytes, queues| {
+        let scan = scan_store(store, &find, &mut |gcn, bytes, queues| {
             report.records += 1;
             self.journal.window.lock().add(gcn, bytes, queues);
         })?;
-        for &(slot, id) in &stock.unclaimed {
+        for &(slot, id) in &scan.unclaimed {
             match id.filter(|id| self.topology.read().is_to_come(*id)) {
-                Some(id) => self.journal.set_aside_undeclared(slot, id),
+                Some(id) => self.journal.quarantine_undeclared(slot, id),
                 None => report.forgotten += 1,
             }
         }
-        self.journal.drop_slots(stock.unclaimed.iter().map(|(slot, _)| *slot).collect());
-        report.queues = stock.queues.len();
-        let mut scope = Scope::new(now);
-        for mut found in stock.queues.into_values() {
+        self.journal.drop_slots(scan.unclaimed.iter().map(|(slot, _)| *slot).collect());
+        report.queues = scan.queues.len();
+        let mut turn = Turn::new(now);
+        for mut found in scan.queues.into_values() {
             let (cell, producers) = (Arc::clone(&found.cell), std::mem::take(&mut found.producers));
             let of_queue =
                 delivered.as_mut().map(|all| all.remove(&found.cell.id).unwrap_or_default());
-            report.messages += self.come_back(found, of_queue, &mut scope)?;
+            report.messages += self.recover_queue(found, of_queue, &mut turn)?;
             self.restore_positions(&cell, producers);
         }
         // Only now: what has expired may be dead-lettered into any of the others.
-        self.finish(&mut scope);
+        self.finish(&mut turn);
         self.restore_histories(store, now);
-        self.learn_all(now);
+        self.follow_all(now);
         Ok(report)
     }
 
     /// Makes a queue again; says how many messages are in it.
-    fn come_back(
+    fn recover_queue(
         &self,
-        mut found: FoundQueue,
+        mut found: StoredQueue,
         delivered: Option<Vec<SeqRange>>,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) -> Result<u64, RecoveryError> {
-        let (cell, now) = (Arc::clone(&found.cell), scope.now);
-        let was_copy = found.copy.is_some();
+        let (cell, now) = (Arc::clone(&found.cell), turn.now);
+        let was_copy = found.replica.is_some();
         let logged = std::mem::take(&mut found.logged);
         let (mut recovery, copy) = found.finish(self.membership().is_none())?;
         if let Some(copy) = copy {
             // Another node may have led the queue since, and delivered.
-            return Ok(self.copy_found(&cell, recovery, copy, scope));
+            return Ok(self.restore_replica(&cell, recovery, copy, turn));
         }
         if let Some(delivered) = delivered {
             recovery.delivered(delivered);
@@ -423,9 +426,9 @@ impl Node {
         let log = kept(cell.keep, recovery.next_op());
         if was_copy {
             let end = (OpIndex(recovery.next_op().0 - 1), Ticket::default());
-            self.journal.keep(&cell, vec![CopyWrite::Kept(Kept::Ends)], end);
+            self.journal.append_replica(&cell, vec![ReplicaWrite::Log(Kept::Ends)], end);
         }
-        Ok(self.with_queue(&cell, scope, |queue, fx| {
+        Ok(self.with_queue(&cell, turn, |queue, fx| {
             queue.recover(recovery, log, now, fx);
             if !was_copy {
                 logged.iter().for_each(|(block, gcn)| queue.logged(block, gcn.0));
@@ -439,7 +442,7 @@ impl Node {
 fn replay_record(
     gcn: Gcn,
     record: &[u8],
-    queues: &mut IdMap<Slot, FoundQueue>,
+    queues: &mut IdMap<Slot, StoredQueue>,
 ) -> Result<Vec<Ops>, String> {
     let (mut all, mut read, mut left) = (Vec::new(), ReadRecord::new(record), record);
     while !left.is_empty() {
@@ -450,9 +453,9 @@ fn replay_record(
         let last = found.replay(&mut read, record.len() - rest.len() - ops.len(), ops);
         let (last, relocation) = last.map_err(|error| format!("slot {slot}: {error}"))?;
         found.logged.extend(read.take_whole().into_iter().map(|block| (block, gcn)));
-        let place = &found.cell.place;
-        let (life, notes) = (place.life(), place.notes());
-        all.push(Ops { cell: Arc::clone(&found.cell), life, last, notes, relocation });
+        let place = &found.cell.journal;
+        let (life, notes) = (place.generation(), place.notes());
+        all.push(Ops { cell: Arc::clone(&found.cell), generation: life, last, notes, relocation });
     }
     Ok(all)
 }

@@ -18,7 +18,7 @@ use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::queue::ops::encode::WholeBlock;
 use leveret_store::Gcn;
 
-use super::CopyWrite;
+use super::ReplicaWrite;
 use super::retire::{STEP, Window};
 use crate::id_map::IdMap;
 use crate::node::Node;
@@ -104,22 +104,23 @@ impl Node {
 
     fn relocate(&self, cell: &Arc<QueueCell>) {
         let _queue = cell.queue.lock();
-        let place = cell.copy.lock();
+        let place = cell.replica.lock();
         // The log may have ended since it was measured; a checkpoint then retires its records.
-        let Some((copy, replica)) = place.as_ref().and_then(|copy| Some((copy, copy.replica()?)))
+        let Some((driver, replica)) =
+            place.as_ref().and_then(|driver| Some((driver, driver.replica()?)))
         else {
             return;
         };
-        let (life, log) = (copy.life(), replica.log());
+        let (life, log) = (driver.identity(), replica.log());
         let (base, first) = (log.base(), OpIndex(log.base().index.0 + 1));
         let entries: Vec<_> = log.entries().map(|(_, entry)| entry.clone()).collect();
         let append = (!entries.is_empty()).then_some(Kept::Append { first, entries });
         let kept = [Kept::Begins { life, base }, Kept::Life(life), Kept::Truncate { first }];
-        let writes = kept.into_iter().chain(append).map(CopyWrite::Kept);
-        self.journal.keep(
+        let writes = kept.into_iter().chain(append).map(ReplicaWrite::Log);
+        self.journal.append_replica(
             cell,
-            writes.chain([CopyWrite::Relocated]).collect(),
-            copy.written_upto(),
+            writes.chain([ReplicaWrite::Relocated]).collect(),
+            driver.written_upto(),
         );
     }
 
@@ -132,14 +133,14 @@ impl Node {
         blocks: &[(Position, WholeBlock)],
         gcn: Gcn,
     ) -> bool {
-        self.journal.holding.change(cell, |held| {
+        self.journal.pending_checkpoints.change(cell, |held| {
             let mut queue = cell.queue.lock();
-            let mut place = cell.copy.lock();
-            let Some(copy) = place.as_mut().filter(|_| cell.place.life() == life) else {
+            let mut place = cell.replica.lock();
+            let Some(driver) = place.as_mut().filter(|_| cell.journal.generation() == life) else {
                 return false;
             };
-            copy.forget_records(&mut queue);
-            let Some(replica) = copy.replica() else { return false };
+            driver.forget_records(&mut queue);
+            let Some(replica) = driver.replica() else { return false };
             held.is_none_or(|held| refer_to_record(held, replica.log(), blocks, gcn))
         })
     }
@@ -148,7 +149,7 @@ impl Node {
 /// The size of a queue's log; `None` if it cannot be relocated.
 fn relocated_bytes(cell: &QueueCell) -> Option<u64> {
     let _queue = cell.queue.lock();
-    let bytes = cell.copy.lock().as_ref()?.replica()?.log().byte_len();
+    let bytes = cell.replica.lock().as_ref()?.replica()?.log().byte_len();
     (bytes <= RELOCATED_BYTES_MAX).then_some(bytes as u64)
 }
 

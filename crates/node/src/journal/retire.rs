@@ -37,7 +37,7 @@ pub(super) struct Window {
     /// How many bytes it may have.
     pub(super) limit: u64,
     /// How many it had after the last look at what is left of the oldest.
-    looked_at: u64,
+    checked_at: u64,
     /// Its size at the last search for logs to relocate, plus the logs that were found.
     pub(super) searched_at: u64,
     /// Whether the newest checkpoints left no chunk in a record: consumers keep up, or messages are too small for that.
@@ -50,7 +50,7 @@ impl Default for Window {
             records: VecDeque::new(),
             bytes: 0,
             limit: WINDOW_BYTES,
-            looked_at: 0,
+            checked_at: 0,
             searched_at: 0,
             leaves_none: true,
         }
@@ -69,7 +69,7 @@ pub(super) struct Record {
 pub(crate) struct Ops {
     pub(super) cell: Arc<QueueCell>,
     /// Which life of the queue's place they belong to.
-    pub(super) life: u64,
+    pub(super) generation: u64,
     /// The last one.
     pub(super) last: OpIndex,
     /// What was written until then that is no op.
@@ -80,12 +80,12 @@ pub(crate) struct Ops {
 impl Ops {
     /// Whether nothing needs them any more.
     pub(super) fn is_retired(&self) -> bool {
-        let place = &self.cell.place;
+        let place = &self.cell.journal;
         // Without a slot nothing was written: its messages were consumed before their group was sealed.
         place.slot().is_none()
             || self.relocation == Relocation::Done
-            || place.is_gone()
-            || place.life() != self.life
+            || place.is_deleted()
+            || place.generation() != self.generation
             || (place.retired() >= self.last && place.has_retired_notes(self.notes))
     }
 }
@@ -108,7 +108,7 @@ impl Record {
 }
 
 /// A checkpoint that is in a batch.
-pub(crate) struct Written {
+pub(crate) struct WrittenCheckpoint {
     pub(super) cell: Arc<QueueCell>,
     pub(super) number: u64,
 }
@@ -129,10 +129,10 @@ impl Window {
     fn oldest(&mut self) -> Vec<Ops> {
         let step = self.limit / STEP;
         let full = self.bytes > self.limit;
-        if !full && self.bytes < self.looked_at + step {
+        if !full && self.bytes < self.checked_at + step {
             return Vec::new();
         }
-        self.looked_at = self.bytes;
+        self.checked_at = self.bytes;
         let mut must = if full { (self.bytes - self.limit).max(step) } else { 0 };
         let (mut left, mut may) = (self.bytes, 2 * step);
         last_ops(self.records.iter().take_while(|record| {
@@ -162,7 +162,7 @@ impl Window {
             self.bytes -= record.bytes;
             self.records.pop_front();
         }
-        self.looked_at = self.looked_at.min(self.bytes);
+        self.checked_at = self.checked_at.min(self.bytes);
         if upto.is_some() {
             self.searched_at = self.searched_at.min(self.bytes);
         }
@@ -199,31 +199,33 @@ impl Node {
             used += queue.memory() - again.sum::<usize>();
             garbage += queue.garbage();
         }
-        if garbage > 0 && self.journal.looks.fetch_add(1, Ordering::Relaxed) >= SWEEP_LOOKS {
-            self.journal.looks.store(0, Ordering::Relaxed);
-            self.journal.sweep();
+        if garbage > 0
+            && self.journal.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS
+        {
+            self.journal.n_checks.store(0, Ordering::Relaxed);
+            self.journal.request_sweep();
         }
         let excess = used.saturating_sub(limit);
         let freed = self.journal.freed.swap(0, Ordering::Relaxed);
         // What is being written beside the groups is going to free some, however long it takes.
-        let goes_on = freed > 0 || self.journal.filing.load(Ordering::Acquire);
-        self.journal.crowded.store(goes_on && excess > limit / 2, Ordering::Relaxed);
+        let goes_on = freed > 0 || self.journal.writing_checkpoints.load(Ordering::Acquire);
+        self.journal.memory_pressure.store(goes_on && excess > limit / 2, Ordering::Relaxed);
         if excess > 0 {
             // A little more than needed, so that the next message does not ask again.
-            self.journal.want_paging(excess + limit / 8);
+            self.journal.request_paging(excess + limit / 8);
         }
     }
 
     /// Adds the checkpoints that it is time for, and retires what they make superfluous.
-    pub(super) fn checkpoints(
+    pub(super) fn add_due_checkpoints(
         &self,
         batch: &mut Batch,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
-    ) -> Result<Vec<Written>, StoreError> {
+    ) -> Result<Vec<WrittenCheckpoint>, StoreError> {
         let journal = &self.journal;
         let mut written = Vec::new();
         journal.checkpoints_wanted.store(false, Ordering::Release);
-        self.release_held(batch, &mut written);
+        self.release_pending(batch, &mut written);
         self.page_out(batch, &mut written, slot)?;
         if journal.sweep.swap(false, Ordering::Relaxed) {
             self.remove_garbage(batch, &mut written);
@@ -235,7 +237,7 @@ impl Node {
                 continue;
             }
             let (upto, cell) = (ops.last, &ops.cell);
-            self.checkpoint(batch, &mut written, cell, |queue| Some(queue.checkpoint(upto)));
+            self.add_checkpoint(batch, &mut written, cell, |queue| Some(queue.checkpoint(upto)));
         }
         batch.retire_upto = window.retire();
         self.relocate_pinned(&mut window);
@@ -247,9 +249,9 @@ impl Node {
     }
 
     /// Removes the chunks that queues do not need any more, although nothing else is written of them.
-    fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<Written>) {
+    fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         for cell in self.queues.all() {
-            self.checkpoint(batch, written, &cell, |queue| {
+            self.add_checkpoint(batch, written, &cell, |queue| {
                 (queue.garbage() > 0).then(|| queue.checkpoint(OpIndex(0)))
             });
         }
@@ -259,7 +261,7 @@ impl Node {
     fn page_out(
         &self,
         batch: &mut Batch,
-        written: &mut Vec<Written>,
+        written: &mut Vec<WrittenCheckpoint>,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
         let mut wanted = self.journal.take_paging();
@@ -276,14 +278,14 @@ impl Node {
             if wanted == 0 || memory < PAGED_MIN {
                 break;
             }
-            if cell.place.slot().is_none() {
+            if cell.journal.slot().is_none() {
                 let own = slot()?;
-                cell.place.set_slot(own);
+                cell.journal.set_slot(own);
                 // Even if nothing can leave: what is written of the queue later is found by this.
                 batch.checkpoints.push((own, super::recovery::head(cell.id)));
             }
             let mut freed = 0;
-            self.checkpoint(batch, written, &cell, |queue| {
+            self.add_checkpoint(batch, written, &cell, |queue| {
                 let paged = queue.page_out(wanted);
                 freed = paged.freed + paged.leaving;
                 paged.checkpoint
@@ -300,7 +302,7 @@ const PAGED_MAX: usize = 16 * 1024 * 1024;
 
 /// Looks at memory after which chunks that nothing needs are removed: seconds, since removing them one by one costs a
 /// checkpoint each time.
-const SWEEP_LOOKS: usize = 50;
+const SWEEP_EVERY_CHECKS: usize = 50;
 
 /// Bodies from this size count once however many queues have them. To look for smaller ones takes too long.
 const COUNTED_ONCE: usize = 64 * 1024;
@@ -315,7 +317,7 @@ pub(super) fn put(
     cell: &Arc<QueueCell>,
     mut state: Vec<u8>,
     checkpoint: Checkpoint,
-) -> Written {
+) -> WrittenCheckpoint {
     state.extend_from_slice(&checkpoint.state);
     batch.checkpoints.push((slot, state));
     batch.chunks.extend(checkpoint.chunks.into_iter().map(|chunk| ChunkPut {
@@ -336,8 +338,8 @@ pub(super) fn put(
         },
     }));
     batch.dropped_chunks.extend(checkpoint.dropped.into_iter().map(|id| chunk_key(slot, id)));
-    cell.place.note_retired(checkpoint.retires);
-    Written { cell: Arc::clone(cell), number: checkpoint.number }
+    cell.journal.note_retired(checkpoint.retires);
+    WrittenCheckpoint { cell: Arc::clone(cell), number: checkpoint.number }
 }
 
 fn in_record(InRecord { gcn, at, len, bodies }: InRecord) -> ChunkData {
@@ -355,14 +357,14 @@ pub(super) fn chunk_key(slot: Slot, id: leveret_engine::queue::checkpoint::Chunk
 
 impl Journal {
     /// Asks for so many bytes of memory to be freed with the next group.
-    pub(crate) fn want_paging(&self, bytes: usize) {
+    pub(crate) fn request_paging(&self, bytes: usize) {
         self.paging.store(bytes, Ordering::Relaxed);
         let waker = self.open.lock().waker.take();
         super::wake(waker);
     }
 
     /// Asks for what nothing needs to be removed with the next group.
-    fn sweep(&self) {
+    fn request_sweep(&self) {
         self.sweep.store(true, Ordering::Relaxed);
         let waker = self.open.lock().waker.take();
         super::wake(waker);

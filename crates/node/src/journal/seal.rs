@@ -12,45 +12,47 @@ use leveret_engine::queue::ops::{LoggedOp, OpIndex};
 use leveret_store::{Batch, Gcn, Slot, StoreError};
 
 use super::relocate::Relocation;
-use super::retire::{Ops, Written};
-use super::{Closed, Content, CopyWrite, Entry, Journal, Open, PATIENCE, Place, copies};
-use crate::effects::Scope;
+use super::retire::{Ops, WrittenCheckpoint};
+use super::{
+    ClosedGroup, Content, Entry, HOLD_WAIT, Journal, JournalState, OpenGroup, ReplicaWrite, copies,
+};
+use crate::effects::Turn;
 use crate::id_map::IdMap;
 use crate::node::Node;
 use crate::queues::QueueCell;
 
 /// A group that is closed, on its way to the disk.
-pub struct Sealed {
+pub struct SealedGroup {
     /// What is to be written. Empty if the disk need not hear of anything in the group.
     pub batch: Batch,
     /// The queues in the group.
-    queues: Vec<InGroup>,
+    queues: Vec<GroupMember>,
     /// Which group it is.
     number: u64,
     /// Checkpoints in the batch.
-    checkpoints: Vec<Written>,
+    checkpoints: Vec<WrittenCheckpoint>,
     /// Slots that are to be read out before it is written.
-    pub(super) set_aside: IdMap<Slot, Arc<QueueCell>>,
+    pub(super) quarantined: IdMap<Slot, Arc<QueueCell>>,
     record_bytes: u64,
     gcn: Gcn,
     /// Whether the ops may be written before the rest.
-    is_divisible: bool,
+    is_splittable: bool,
 }
 
 /// Bytes of chunks from which a group is divided: what less takes is little beside a sync.
-const APART_BYTES: usize = 1024 * 1024;
+const SPLIT_BYTES: usize = 1024 * 1024;
 
 /// The slots that go with a group, and those of them that are read out first.
-struct Leaving {
+struct DroppedSlots {
     dropped: Vec<Slot>,
-    set_aside: IdMap<Slot, Arc<QueueCell>>,
+    quarantined: IdMap<Slot, Arc<QueueCell>>,
 }
 
 /// A queue in a group.
-pub(super) struct InGroup {
+pub(super) struct GroupMember {
     pub(super) cell: Arc<QueueCell>,
     /// Which life of its place it is in.
-    pub(super) life: u64,
+    pub(super) generation: u64,
     /// The last of its ops.
     pub(super) last: OpIndex,
     /// What was written that is no op.
@@ -60,16 +62,22 @@ pub(super) struct InGroup {
     /// The blocks that the record has as chunks.
     whole: Vec<WholeBlock>,
     /// The same of a copy, with the entries that they are in.
-    copied: Vec<(Position, WholeBlock)>,
+    replica_blocks: Vec<(Position, WholeBlock)>,
     relocation: Relocation,
     /// Whether the group repeats the queue's whole replication log.
     has_whole_log: bool,
 }
 
-impl InGroup {
+impl GroupMember {
     fn ops(&self) -> Ops {
         let (cell, notes) = (Arc::clone(&self.cell), self.notes);
-        Ops { cell, life: self.life, last: self.last, notes, relocation: self.relocation }
+        Ops {
+            cell,
+            generation: self.generation,
+            last: self.last,
+            notes,
+            relocation: self.relocation,
+        }
     }
 }
 
@@ -78,7 +86,7 @@ impl Node {
     /// there is nothing to do; then `waker` is woken when there is. `slot` gives slots to queues that had nothing on
     /// disk yet.
     ///
-    /// Whoever calls saves [`Sealed::old_copies`], writes [`Sealed::batch`], calls [`Node::written`], syncs, and calls
+    /// Whoever calls saves [`SealedGroup::quarantined_replicas`], writes [`SealedGroup::batch`], calls [`Node::written`], syncs, and calls
     /// [`Node::synced`]. Groups are written in the order in which they were sealed.
     ///
     /// # Errors
@@ -87,7 +95,7 @@ impl Node {
         &self,
         waker: &Waker,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
-    ) -> Result<Option<Sealed>, StoreError> {
+    ) -> Result<Option<SealedGroup>, StoreError> {
         let journal = &self.journal;
         if !journal.is_sealable(waker) {
             return Ok(None);
@@ -99,27 +107,33 @@ impl Node {
         };
         let mut batch = Batch::default();
         // Checkpoints first: the ops that they include are in this group at the latest.
-        let checkpoints =
-            if journal.is_filing() { Vec::new() } else { self.checkpoints(&mut batch, slot)? };
-        let (Closed { number, entries, bytes }, Leaving { dropped, set_aside }) = journal.close();
+        let checkpoints = if journal.is_writing_checkpoints() {
+            Vec::new()
+        } else {
+            self.add_due_checkpoints(&mut batch, slot)?
+        };
+        let (
+            ClosedGroup { number, entries, bytes },
+            DroppedSlots { dropped, quarantined: set_aside },
+        ) = journal.close();
         // At once: growing step by step copies it several times. What is over already leaves some of it untouched.
         batch.record.reserve(bytes);
-        let mut sealed = Sealed {
+        let mut sealed = SealedGroup {
             batch,
             queues: Vec::with_capacity(entries.len()),
             number,
             checkpoints,
-            set_aside,
+            quarantined: set_aside,
             record_bytes: 0,
             gcn: Gcn(0),
-            is_divisible: false,
+            is_splittable: false,
         };
         let mut bodies = WrittenBodies::default();
         for entry in entries {
             sealed.add(entry, &mut bodies, slot)?;
         }
         // What a new slot is for has to be there with its first ops, and copies of queues write more than ops.
-        sealed.is_divisible = n_slots == 0 && self.membership().is_none();
+        sealed.is_splittable = n_slots == 0 && self.membership().is_none();
         sealed.batch.dropped_slots.extend(dropped);
         sealed.record_bytes = sealed.batch.record.len() as u64;
         if journal.window.lock().leaves_none {
@@ -130,29 +144,29 @@ impl Node {
 
     /// Takes the checkpoints out of a group if they bring much to write, so that its publishers need not wait for that. What
     /// is returned is to be written like a group when this one has been, and further ones may be written meanwhile: none of
-    /// them has checkpoints until [`Node::filed`] is called.
-    pub fn divide(&self, group: &mut Sealed) -> Option<Sealed> {
+    /// them has checkpoints until [`Node::checkpoints_synced`] is called.
+    pub fn split_checkpoints(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
         let bytes: usize = group.batch.chunks.iter().map(|chunk| chunk.data.len()).sum();
-        if !group.is_divisible || bytes < APART_BYTES {
+        if !group.is_splittable || bytes < SPLIT_BYTES {
             return None;
         }
-        self.journal.filing.store(true, Ordering::Release);
+        self.journal.writing_checkpoints.store(true, Ordering::Release);
         let ops = group.batch.take_record();
-        Some(Sealed {
+        Some(SealedGroup {
             batch: std::mem::replace(&mut group.batch, ops),
             queues: Vec::new(),
             number: group.number,
             checkpoints: std::mem::take(&mut group.checkpoints),
-            set_aside: IdMap::default(),
+            quarantined: IdMap::default(),
             record_bytes: 0,
             gcn: Gcn(0),
-            is_divisible: false,
+            is_splittable: false,
         })
     }
 
-    /// What [`Node::divide`] gave has been written and synced.
-    pub fn filed(&self) {
-        self.journal.filing.store(false, Ordering::Release);
+    /// What [`Node::split_checkpoints`] gave has been written and synced.
+    pub fn checkpoints_synced(&self) {
+        self.journal.writing_checkpoints.store(false, Ordering::Release);
         let waker = self.journal.open.lock().waker.take();
         super::wake(waker);
     }
@@ -174,16 +188,24 @@ impl Node {
         let mut open = self.journal.open.lock();
         let wants = open.syncing && open.is_due();
         if !wants {
-            open.second = Some(waker.clone());
+            open.second_writer = Some(waker.clone());
         }
         wants
     }
 
     /// The batch of a group has been written as number `gcn`.
-    pub fn written(&self, sealed: &mut Sealed, gcn: Gcn) {
+    pub fn written(&self, sealed: &mut SealedGroup, gcn: Gcn) {
         sealed.gcn = gcn;
         let mut relocated = HashSet::default();
-        for InGroup { cell, life, whole, copied, has_whole_log, .. } in &mut sealed.queues {
+        for GroupMember {
+            cell,
+            generation: life,
+            whole,
+            replica_blocks: copied,
+            has_whole_log,
+            ..
+        } in &mut sealed.queues
+        {
             if *has_whole_log && self.refer_to_relocated(cell, *life, copied, gcn) {
                 relocated.insert(cell.id);
             }
@@ -191,9 +213,9 @@ impl Node {
                 continue;
             }
             let mut queue = cell.queue.lock();
-            match cell.copy.lock().as_mut() {
+            match cell.replica.lock().as_mut() {
                 None => whole.iter().for_each(|block| queue.logged(block, gcn.0)),
-                Some(copy) if cell.place.life() == *life => {
+                Some(copy) if cell.journal.generation() == *life => {
                     copy.logged(&mut queue, std::mem::take(copied), gcn.0);
                 }
                 // It was replaced meanwhile.
@@ -206,7 +228,7 @@ impl Node {
         }
         self.replicas.group_written(sealed.number);
         if sealed.record_bytes > 0 {
-            let ops = sealed.queues.iter().map(InGroup::ops);
+            let ops = sealed.queues.iter().map(GroupMember::ops);
             let mut window = self.journal.window.lock();
             window.add(gcn, sealed.record_bytes, ops);
             window.supersede(relocated);
@@ -214,34 +236,32 @@ impl Node {
     }
 
     /// A group is on disk, or nothing of it had to be: publishers get their confirms.
-    pub fn synced(&self, sealed: Sealed, now: Timestamp) {
-        let mut scope = Scope::new(now);
-        for InGroup { cell, last, ticket, .. } in sealed.queues {
+    pub fn synced(&self, sealed: SealedGroup, now: Timestamp) {
+        let mut turn = Turn::new(now);
+        for GroupMember { cell, last, ticket, .. } in sealed.queues {
             match ticket {
-                None => {
-                    self.with_queue(&cell, &mut scope, |queue, fx| queue.durable(last, now, fx))
-                }
-                Some(ticket) => self.copy_written(&cell, ticket, &mut scope),
+                None => self.with_queue(&cell, &mut turn, |queue, fx| queue.durable(last, now, fx)),
+                Some(ticket) => self.replica_written(&cell, ticket, &mut turn),
             }
         }
-        self.allow_parts(sealed.record_bytes, now);
+        self.note_synced(sealed.record_bytes, now);
         let window = self.journal.window.lock().bytes_max();
         for done in sealed.checkpoints {
             done.cell.retire_log(window);
         }
-        self.finish(&mut scope);
+        self.finish(&mut turn);
     }
 }
 
-impl Sealed {
+impl SealedGroup {
     fn add(
         &mut self,
         entry: Entry,
         bodies: &mut WrittenBodies,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
     ) -> Result<(), StoreError> {
-        let Entry { cell, given_up, content, producers } = entry;
-        if cell.place.given_up.load(Ordering::Relaxed) != given_up {
+        let Entry { cell, n_discarded: given_up, content, producers } = entry;
+        if cell.journal.n_discarded.load(Ordering::Relaxed) != given_up {
             return Ok(());
         }
         let (mut copied, mut relocation, mut has_whole_log) =
@@ -249,7 +269,7 @@ impl Sealed {
         let (last, ticket, whole) = match content {
             Content::Ops(ops) => {
                 let last = ops.last().map(|logged| logged.index).unwrap_or_default();
-                let is_gone = cell.place.is_gone();
+                let is_gone = cell.journal.is_deleted();
                 if !is_gone && !producers.0.is_empty() {
                     super::producers::encode(&mut self.batch, &cell, &producers, slot)?;
                 }
@@ -257,12 +277,12 @@ impl Sealed {
                     if is_gone { Vec::new() } else { self.encode(&cell, &ops, bodies, slot)? };
                 (last, None, whole)
             }
-            Content::Copy { writes, last, ticket } => {
-                if cell.place.is_gone() {
+            Content::Replica { writes, last, ticket } => {
+                if cell.journal.is_deleted() {
                     return Ok(());
                 }
-                relocation = Relocation::of(writes.iter().filter_map(CopyWrite::as_kept));
-                has_whole_log = writes.iter().any(|write| matches!(write, CopyWrite::Relocated));
+                relocation = Relocation::of(writes.iter().filter_map(ReplicaWrite::as_log));
+                has_whole_log = writes.iter().any(|write| matches!(write, ReplicaWrite::Relocated));
                 copied = copies::encode(&mut self.batch, &cell, writes, slot)?;
                 (last, Some(ticket), Vec::new())
             }
@@ -270,15 +290,15 @@ impl Sealed {
         let alone = whole.iter().filter(|block| block.bodies.is_none());
         let chunks = alone.chain(copied.iter().map(|(_, block)| block));
         self.batch.record_parts.extend(chunks.map(|block| block.bytes.clone()));
-        let (life, notes) = (cell.place.life(), cell.place.notes());
-        self.queues.push(InGroup {
+        let (life, notes) = (cell.journal.generation(), cell.journal.notes());
+        self.queues.push(GroupMember {
             cell,
-            life,
+            generation: life,
             last,
             notes,
             ticket,
             whole,
-            copied,
+            replica_blocks: copied,
             relocation,
             has_whole_log,
         });
@@ -314,11 +334,11 @@ pub(super) fn slot_of(
     cell: &QueueCell,
     allocate: &mut dyn FnMut() -> Result<Slot, StoreError>,
 ) -> Result<Slot, StoreError> {
-    if let Some(own) = cell.place.slot() {
+    if let Some(own) = cell.journal.slot() {
         return Ok(own);
     }
     let own = allocate()?;
-    cell.place.set_slot(own);
+    cell.journal.set_slot(own);
     batch.checkpoints.push((own, super::recovery::head(cell.id)));
     Ok(own)
 }
@@ -336,15 +356,15 @@ pub(super) fn end_entry(record: &mut [u8], start: usize, slot: Slot) {
 pub(super) const ENTRY_HEAD: usize = 12;
 
 /// The first byte of an entry that is a copy's; ops begin with their version, which is lower.
-pub(super) const COPY: u8 = 0xc0;
+pub(super) const REPLICA_ENTRY: u8 = 0xc0;
 
 impl Journal {
     /// Whether there is something to seal; otherwise `waker` is left.
     fn is_sealable(&self, waker: &Waker) -> bool {
         let mut open = self.open.lock();
         let any = open.is_due()
-            || (!self.is_filing() && (!open.dropped.is_empty() || self.wants_group()));
-        if !any && self.is_wanted() {
+            || (!self.is_writing_checkpoints() && (!open.dropped.is_empty() || self.wants_group()));
+        if !any && self.has_task_request() {
             // For something else than a group.
             waker.wake_by_ref();
         } else if !any && !open.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
@@ -354,16 +374,16 @@ impl Journal {
     }
 
     /// Whether checkpoints are being written beside the groups.
-    fn is_filing(&self) -> bool {
-        self.filing.load(Ordering::Acquire)
+    fn is_writing_checkpoints(&self) -> bool {
+        self.writing_checkpoints.load(Ordering::Acquire)
     }
 
     /// Takes the oldest group, and the slots that are to be dropped with it. The open one is taken once nothing is on its way from
     /// queue to queue: that is a matter of the microseconds in which another thread puts dead letters into their queues.
-    fn close(&self) -> (Closed, Leaving) {
+    fn close(&self) -> (ClosedGroup, DroppedSlots) {
         let mut open = self.open.lock();
-        let is_held = |open: &mut Open| open.full.is_empty() && open.holds > 0;
-        if self.released.wait_while_for(&mut open, is_held, PATIENCE).timed_out() {
+        let is_held = |open: &mut OpenGroup| open.full.is_empty() && open.holds > 0;
+        if self.released.wait_while_for(&mut open, is_held, HOLD_WAIT).timed_out() {
             self.closing.store(true, Ordering::Relaxed);
             self.released.wait_while(&mut open, is_held);
             self.closing.store(false, Ordering::Relaxed);
@@ -372,17 +392,21 @@ impl Journal {
         let closed = open.full.pop_front().unwrap_or_else(|| open.close());
         self.waiting_bytes.fetch_sub(closed.bytes, Ordering::Relaxed);
         if !self.is_behind() {
-            for publisher in open.resting.drain(..) {
-                publisher.mailbox.end_rest();
+            for publisher in open.throttled.drain(..) {
+                publisher.mailbox.resume_reading();
             }
         }
         // After the checkpoints that may be on their way.
-        let dropped = if self.is_filing() { Vec::new() } else { std::mem::take(&mut open.dropped) };
-        (closed, Leaving { dropped, set_aside: std::mem::take(&mut open.set_aside) })
+        let dropped = if self.is_writing_checkpoints() {
+            Vec::new()
+        } else {
+            std::mem::take(&mut open.dropped)
+        };
+        (closed, DroppedSlots { dropped, quarantined: std::mem::take(&mut open.quarantined) })
     }
 
     /// Whether a queue has ops in a later group than the one that is sealed next.
-    pub(super) fn has_later_ops(&self, place: &Place) -> bool {
+    pub(super) fn has_later_ops(&self, place: &JournalState) -> bool {
         let open = self.open.lock();
         let next = open.full.front().map_or(open.number, |full| full.number);
         place.group.load(Ordering::Relaxed) > next + 1

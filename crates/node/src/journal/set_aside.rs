@@ -9,9 +9,9 @@ use leveret_engine::view::HandGot;
 use leveret_engine::{Effects, Queue, QueueId, Timestamp};
 use leveret_store::{MessageStore, ReadError, Slot, StoreError};
 
-use super::recovery::FoundQueue;
+use super::recovery::StoredQueue;
 use super::retire::chunk_key;
-use super::{Journal, RecoveryError, Sealed, take_stock};
+use super::{Journal, RecoveryError, SealedGroup, scan_store};
 use crate::peek::shown;
 use crate::queues::QueueCell;
 
@@ -19,7 +19,7 @@ use crate::queues::QueueCell;
 const BEFORE_ALL: Timestamp = Timestamp(0);
 
 /// The messages of a copy that is given up, in the order of their queue. Takes memory for a few chunks, however many there are.
-pub struct OldCopy<'a> {
+pub struct QuarantinedReplica<'a> {
     /// Where the store has it. No other copy ever has this slot.
     pub slot: Slot,
     store: &'a dyn MessageStore,
@@ -29,46 +29,49 @@ pub struct OldCopy<'a> {
 
 impl Journal {
     /// What is on disk of a queue is about to go, and is to be read out before. The caller holds the queue's lock.
-    pub(crate) fn set_aside(&self, cell: &Arc<QueueCell>) {
-        self.open.lock().set_aside.extend(cell.place.slot().map(|slot| (slot, Arc::clone(cell))));
+    pub(crate) fn quarantine(&self, cell: &Arc<QueueCell>) {
+        self.open
+            .lock()
+            .quarantined
+            .extend(cell.journal.slot().map(|slot| (slot, Arc::clone(cell))));
     }
 
     /// Sets aside the messages of a queue that the topology has never declared, before their slot is dropped. The topology is
     /// then older than the message store, as after a repair or a restore, and will give the id to another queue.
-    pub(super) fn set_aside_undeclared(&self, slot: Slot, id: QueueId) {
+    pub(super) fn quarantine_undeclared(&self, slot: Slot, id: QueueId) {
         tracing::warn!(queue = %id, %slot, "the message store has a queue that the metadata does not know; its messages are set aside");
         let name = format!("unknown-queue-{id}").into();
         let queue = Queue::new(id, "/".into(), name, QueueSettings::default(), BEFORE_ALL);
-        self.open.lock().set_aside.insert(slot, Arc::new(QueueCell::detached(queue)));
+        self.open.lock().quarantined.insert(slot, Arc::new(QueueCell::detached(queue)));
     }
 }
 
-impl Sealed {
+impl SealedGroup {
     /// The copies with messages that are to be put in a safe place before this group is written; as a rule none.
     ///
     /// # Errors
     /// When the store cannot be read.
-    pub fn old_copies<'a>(
+    pub fn quarantined_replicas<'a>(
         &self,
         store: &'a dyn MessageStore,
-    ) -> Result<Vec<OldCopy<'a>>, RecoveryError> {
-        if self.set_aside.is_empty() {
+    ) -> Result<Vec<QuarantinedReplica<'a>>, RecoveryError> {
+        if self.quarantined.is_empty() {
             return Ok(Vec::new());
         }
-        let find = |slot, _| self.set_aside.get(&slot).cloned();
-        let found = take_stock(store, &find, &mut |_, _, _| {})?.queues.into_iter();
-        let copies = found.map(|(slot, found)| OldCopy::new(store, slot, found));
+        let find = |slot, _| self.quarantined.get(&slot).cloned();
+        let found = scan_store(store, &find, &mut |_, _, _| {})?.queues.into_iter();
+        let copies = found.map(|(slot, found)| QuarantinedReplica::new(store, slot, found));
         let mut copies = copies.collect::<Result<Vec<_>, _>>()?;
         copies.retain(|copy| copy.queue.counts().ready > 0);
         Ok(copies)
     }
 }
 
-impl<'a> OldCopy<'a> {
+impl<'a> QuarantinedReplica<'a> {
     fn new(
         store: &'a dyn MessageStore,
         slot: Slot,
-        found: FoundQueue,
+        found: StoredQueue,
     ) -> Result<Self, RecoveryError> {
         let mut queue = {
             let live = found.cell.queue.lock();
@@ -90,7 +93,7 @@ impl<'a> OldCopy<'a> {
 }
 
 /// What is damaged is left out.
-impl Iterator for OldCopy<'_> {
+impl Iterator for QuarantinedReplica<'_> {
     type Item = Result<HandGot, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {

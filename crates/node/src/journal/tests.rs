@@ -23,8 +23,8 @@ use leveret_engine::{
 use leveret_protocol::{Event, Peer};
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 
-use super::{GROUP_BYTES, RecoveryError, Sealed};
-use crate::effects::Scope;
+use super::{GROUP_BYTES, RecoveryError, SealedGroup};
+use crate::effects::Turn;
 use crate::mailbox::Mail;
 use crate::node::{Node, NodeConfig};
 use crate::queues::QueueCell;
@@ -104,20 +104,20 @@ impl Bench {
     }
 
     fn take_in(&self, incoming: Incoming) {
-        let mut scope = Scope::new(NOW);
-        self.node.with_queue(&self.main, &mut scope, |queue, fx| queue.publish(incoming, NOW, fx));
-        self.node.finish(&mut scope);
+        let mut turn = Turn::new(NOW);
+        self.node.with_queue(&self.main, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
+        self.node.finish(&mut turn);
     }
 
     /// Publishes a message to both queues.
     fn publish_to_both(&self, body: &Bytes) {
-        let mut scope = Scope::new(NOW);
+        let mut turn = Turn::new(NOW);
         for cell in [&self.main, &self.dead] {
             let mut incoming = Incoming::default();
             incoming.block.push(&NewRecord { body: Body::Shared(body), ..record(b"", true) });
-            self.node.with_queue(cell, &mut scope, |queue, fx| queue.publish(incoming, NOW, fx));
+            self.node.with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
         }
-        self.node.finish(&mut scope);
+        self.node.finish(&mut turn);
     }
 
     /// Gets a message and settles it; its body.
@@ -126,15 +126,15 @@ impl Bench {
     }
 
     fn get_from(&self, cell: &Arc<QueueCell>, how: Settlement) -> Option<Vec<u8>> {
-        let mut scope = Scope::new(NOW);
-        let body = self.node.with_queue(cell, &mut scope, |queue, fx| {
+        let mut turn = Turn::new(NOW);
+        let body = self.node.with_queue(cell, &mut turn, |queue, fx| {
             let (delivery, _) = queue.get(NOW, fx)?;
             let body = delivery.block.record(delivery.first).body().bytes().to_vec();
             let range = SeqRange { first: delivery.first_seq, n: 1 };
             queue.settle(&[Settle { consumer: None, range, how }], NOW, fx);
             Some(body)
         });
-        self.node.finish(&mut scope);
+        self.node.finish(&mut turn);
         body
     }
 
@@ -155,11 +155,11 @@ impl Bench {
         batches
     }
 
-    fn seal(&self) -> Option<Sealed> {
+    fn seal(&self) -> Option<SealedGroup> {
         self.node.seal(Waker::noop(), &mut || self.store.allocate_slot()).unwrap()
     }
 
-    fn write(&self, mut group: Sealed) {
+    fn write(&self, mut group: SealedGroup) {
         let gcn = self.store.write(std::mem::take(&mut group.batch)).unwrap();
         self.node.written(&mut group, gcn);
         self.store.sync().unwrap();
@@ -308,15 +308,15 @@ fn a_turn_that_is_cut_short_with_a_dead_letter_on_its_way_holds_up_nobody() {
     let bench = Bench::new();
     bench.publish(numbers(0..1), true);
     bench.commit();
-    let mut scope = Scope::new(NOW);
-    bench.node.with_queue(&bench.main, &mut scope, |queue, fx| {
+    let mut turn = Turn::new(NOW);
+    bench.node.with_queue(&bench.main, &mut turn, |queue, fx| {
         let (delivery, _) = queue.get(NOW, fx).expect("it is there");
         let range = SeqRange { first: delivery.first_seq, n: 1 };
         queue.settle(&[Settle { consumer: None, range, how: Settlement::Reject }], NOW, fx);
     });
     assert_eq!(bench.node.journal.open.lock().holds, 1);
     // As a panic does.
-    drop(scope);
+    drop(turn);
     assert_eq!(bench.node.journal.open.lock().holds, 0);
     assert_eq!(bench.commit(), 1);
 }
@@ -421,7 +421,7 @@ fn chunks_that_are_written_beside_later_groups_lose_nothing() {
         (next..next + 8).for_each(&publish);
         next += 8;
         let mut group = bench.seal().expect("something was published");
-        let chunks = bench.node.divide(&mut group);
+        let chunks = bench.node.split_checkpoints(&mut group);
         bench.write(group);
         if let Some(chunks) = chunks {
             break chunks;
@@ -435,7 +435,7 @@ fn chunks_that_are_written_beside_later_groups_lose_nothing() {
         next += 1;
         assert_eq!(bench.get(Settlement::Ack).map(|body| body.len()), Some(256 * 1024));
         bench.node.limit_memory(1 << 20);
-        assert!(bench.node.journal.crowded.load(Ordering::Relaxed), "publishers rest");
+        assert!(bench.node.journal.memory_pressure.load(Ordering::Relaxed), "publishers rest");
         let group = bench.seal().expect("something was published");
         assert!(group.batch.is_record());
         bench.write(group);
@@ -445,7 +445,7 @@ fn chunks_that_are_written_beside_later_groups_lose_nothing() {
     assert_eq!(drained(&bench.crash()), expected, "without them");
     bench.write(chunks);
     assert_eq!(drained(&bench.crash()), expected, "with them");
-    bench.node.filed();
+    bench.node.checkpoints_synced();
     assert!(bench.commit() > 0, "what had to wait");
     assert_eq!(drained(&bench.crash()), expected);
 }
@@ -482,7 +482,7 @@ fn memory_is_freed_and_messages_come_back_from_disk() {
         }
         bench.commit();
         let before = bench.main.queue.lock().memory();
-        bench.node.journal.want_paging(before);
+        bench.node.journal.request_paging(before);
         bench.commit();
         let after = bench.main.queue.lock().memory();
         assert!(after < before / 4, "{before} bytes before, {after} after");
@@ -503,7 +503,7 @@ fn a_large_body_that_two_queues_have_is_written_once_and_each_can_lose_it() {
     bench.node.limit_memory(3 << 20);
     assert_eq!(bench.commit(), 0, "in memory they are once, too");
     let both = [&bench.main, &bench.dead];
-    bench.node.journal.want_paging(8 << 20);
+    bench.node.journal.request_paging(8 << 20);
     bench.commit();
     assert_eq!(both.map(|cell| cell.queue.lock().paged_out().0), [2, 2]);
     // The queue that has them in its own ops is done with the first.
@@ -533,7 +533,7 @@ fn what_the_log_has_is_not_written_again_after_a_restart() {
     bench.publish_to_both(&body);
     bench.commit();
     let after = bench.crash();
-    after.node.journal.want_paging(8 << 20);
+    after.node.journal.request_paging(8 << 20);
     let group = after.seal().expect("memory is to be freed");
     let (chunks, written) = (group.batch.chunks.len(), group.batch.bytes());
     assert!(chunks == 2 && written < 10_000, "{chunks} chunks, {written} bytes");
@@ -564,7 +564,7 @@ fn a_queue_of_which_nothing_can_leave_memory_keeps_what_comes_later() {
     };
     // It never takes what is assigned to it, so that has to stay.
     bench.main.queue.lock().consume(consumer, NOW, &mut Effects::default()).unwrap();
-    bench.node.journal.want_paging(1 << 20);
+    bench.node.journal.request_paging(1 << 20);
     bench.commit();
     bench.publish(numbers(0..1), true);
     bench.commit();

@@ -19,17 +19,17 @@ const WAITING_MAX: usize = 1_000;
 const OF_CHANGE_MAX: usize = 500;
 
 /// Notices that are known to be told, at most. A node that was away learns of them before it learns what happened.
-const TOLD_MAX: usize = 1_000;
+const SENT_MAX: usize = 1_000;
 
 /// What happened and has not been told.
 #[derive(Clone, Debug)]
-pub struct Untold {
+pub struct PendingClusterEvent {
     pub(crate) dated: Dated,
     /// In words.
     pub notice: ClusterNotice,
 }
 
-impl Untold {
+impl PendingClusterEvent {
     /// When it happened. It is the same whichever node tells it.
     pub fn at(&self) -> Timestamp {
         self.dated.at
@@ -39,13 +39,13 @@ impl Untold {
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     waiting: VecDeque<Waiting>,
-    told: BTreeSet<Dated>,
+    sent: BTreeSet<Dated>,
     pub(super) dropped: u64,
 }
 
 #[derive(Debug)]
 struct Waiting {
-    untold: Untold,
+    untold: PendingClusterEvent,
     /// Whether it is on the event exchange.
     published: bool,
     stage: Stage,
@@ -69,10 +69,10 @@ impl Outbox {
     }
 
     /// Keeps what one change has brought.
-    pub(super) fn keep(&mut self, notices: Vec<Untold>) {
+    pub(super) fn push(&mut self, notices: Vec<PendingClusterEvent>) {
         self.dropped += notices.len().saturating_sub(OF_CHANGE_MAX) as u64;
         for untold in notices.into_iter().take(OF_CHANGE_MAX) {
-            if self.told.contains(&untold.dated) {
+            if self.sent.contains(&untold.dated) {
                 continue;
             }
             if self.waiting.len() >= WAITING_MAX {
@@ -85,7 +85,7 @@ impl Outbox {
 
     /// Finds what this node is to tell now that `before` others would tell before it. Answers with what is to be published,
     /// which is said once.
-    pub(super) fn turn(&mut self, before: u64, now: Timestamp) -> Vec<Untold> {
+    pub(super) fn advance(&mut self, before: u64, now: Timestamp) -> Vec<PendingClusterEvent> {
         let mut publish = Vec::new();
         for one in &mut self.waiting {
             if one.stage == Stage::New {
@@ -102,7 +102,7 @@ impl Outbox {
     }
 
     /// What this node is to tell, for whoever does that.
-    pub(super) fn take(&mut self) -> Vec<Untold> {
+    pub(super) fn take(&mut self) -> Vec<PendingClusterEvent> {
         let due = self.waiting.iter_mut().filter(|one| one.stage == Stage::Due);
         due.map(|one| {
             one.stage = Stage::Taken;
@@ -118,25 +118,25 @@ impl Outbox {
     }
 
     /// This node has told something.
-    pub(super) fn settle(&mut self, told: &[Dated]) {
-        self.told.extend(told);
-        while self.told.len() > TOLD_MAX {
-            self.told.pop_first();
+    pub(super) fn mark_sent(&mut self, told: &[Dated]) {
+        self.sent.extend(told);
+        while self.sent.len() > SENT_MAX {
+            self.sent.pop_first();
         }
         self.waiting.retain(|one| !told.contains(&one.untold.dated));
     }
 
     /// Another node has. If it was before this one, the rest is left to it for as long as if it had happened now.
-    pub(super) fn settled_by_other(&mut self, told: &[Dated]) {
+    pub(super) fn mark_sent_by_peer(&mut self, told: &[Dated]) {
         let waited = self.waiting.len();
-        self.settle(told);
+        self.mark_sent(told);
         if self.waiting.len() < waited {
             self.waiting.iter_mut().for_each(|one| one.stage = Stage::New);
         }
     }
 
     /// What is known to be told.
-    pub(super) fn told(&self) -> Vec<Dated> {
-        self.told.iter().copied().collect()
+    pub(super) fn sent(&self) -> Vec<Dated> {
+        self.sent.iter().copied().collect()
     }
 }

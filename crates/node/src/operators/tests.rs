@@ -8,7 +8,7 @@ use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Table, Timestamp};
 use rand::Rng;
 
-use super::Untold;
+use super::PendingClusterEvent;
 use crate::testing::World;
 
 /// A webhook that all nodes post to.
@@ -27,16 +27,16 @@ impl Hook {
             world.run_for(50);
             for of in 0..world.len() {
                 let Some(node) = world.node(of) else { continue };
-                let taken = node.take_notices(Waker::noop()).notices;
-                for untold in taken.iter().filter(|one| node.is_untold(one)) {
-                    self.post(of, untold, || node.notified(untold));
+                let taken = node.take_cluster_events(Waker::noop()).notices;
+                for untold in taken.iter().filter(|one| node.is_event_pending(one)) {
+                    self.post(of, untold, || node.mark_event_sent(untold));
                 }
             }
             world.pump();
         }
     }
 
-    fn post(&mut self, by: usize, untold: &Untold, taken: impl FnOnce()) {
+    fn post(&mut self, by: usize, untold: &PendingClusterEvent, taken: impl FnOnce()) {
         if self.unreached_by != Some(by) {
             let notice = &untold.notice;
             self.told.push((by, notice.event, untold.at(), notice.detail.clone()));
@@ -53,7 +53,7 @@ impl Hook {
 /// Nodes, a queue that is mirrored on all of them and led by the first, and a webhook that was told of all that.
 fn cluster(n: usize, seed: u64) -> (World, QueueId, Hook) {
     let (mut world, mut hook) = (World::new(n, seed), Hook::default());
-    (0..n).for_each(|of| world.node(of).unwrap().expect_sender());
+    (0..n).for_each(|of| world.node(of).unwrap().expect_event_sender());
     world.set_policy("main", &[("ha-mode", ParameterValue::String("all".into()))]);
     let queue = world.declare(0, "main");
     world.run_until("in sync", |world| world.in_sync(queue).len() == n);
@@ -86,7 +86,7 @@ fn one_node_tells_and_when_it_dies_the_next_tells_that_and_what_was_left() {
 #[test]
 fn it_is_told_that_a_queue_has_no_majority_any_more() {
     let (mut world, mut hook) = (World::new(2, 3), Hook::default());
-    (0..2).for_each(|of| world.node(of).unwrap().expect_sender());
+    (0..2).for_each(|of| world.node(of).unwrap().expect_event_sender());
     let mut arguments = Table::new();
     arguments.insert("x-queue-type", "quorum");
     let queue = world.declare_as(0, "main", arguments);
@@ -115,7 +115,7 @@ fn a_node_that_does_not_reach_the_webhook_is_helped_out() {
 fn everything_is_told_that_a_node_knows_which_stays_up() {
     for seed in 100..130 {
         let (mut world, queue, mut hook) = cluster(5, seed);
-        let before = world.node(4).unwrap().notice_counts();
+        let before = world.node(4).unwrap().cluster_event_counts();
         let mut crashes = 0;
         for _ in 0..8 {
             let of = world.random.random_range(0..4);
@@ -126,7 +126,7 @@ fn everything_is_told_that_a_node_knows_which_stays_up() {
                 }
                 1 => {
                     world.start(of);
-                    world.node(of).unwrap().expect_sender();
+                    world.node(of).unwrap().expect_event_sender();
                 }
                 2 => world.flap(of, (of + 1) % 4),
                 _ => world.move_leader(queue, of),
@@ -135,7 +135,7 @@ fn everything_is_told_that_a_node_knows_which_stays_up() {
             hook.run_for(&mut world, ms);
         }
         hook.run_for(&mut world, 60_000);
-        let after = world.node(4).unwrap().notice_counts();
+        let after = world.node(4).unwrap().cluster_event_counts();
         let told: BTreeSet<_> =
             hook.told.iter().map(|(_, event, at, detail)| (event.name(), *at, detail)).collect();
         for ((event, before), (_, after)) in before.into_iter().zip(after) {

@@ -70,12 +70,12 @@ fn a_new_queue_is_led_where_it_was_declared_until_its_node_starts_again() {
     let queue = declare(&node, true);
     assert_eq!(node.leader_of(queue), Leads::Here);
     let again = ClusterCommand::Register { node: NodeId(1), store: StoreMark(1), durable: 0 };
-    node.decide(again, NOW, Box::new(|decided| assert!(decided.is_ok())));
+    node.propose_cluster_command(again, NOW, Box::new(|decided| assert!(decided.is_ok())));
     // What is led by a later start of this node is not led by this one.
     assert_eq!(node.leader_of(queue), Leads::Nobody);
     let fence =
         ClusterCommand::Fence { node: NodeId(1), incarnation: Incarnation(3), lease_over: true };
-    node.decide(fence, NOW, Box::new(|decided| assert!(decided.is_ok())));
+    node.propose_cluster_command(fence, NOW, Box::new(|decided| assert!(decided.is_ok())));
     let elsewhere = declare_elsewhere(&node);
     assert_eq!(node.leader_of(elsewhere), Leads::There(NodeId(2)));
 }

@@ -14,12 +14,12 @@ use leveret_engine::{
 };
 
 use super::consumer::weight;
-use super::home_of;
+use super::node_of_id;
 use super::settling::{requeued, settle_earlier, settle_of};
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::links::Sender;
 use crate::node::Node;
-use crate::ports::told_counts;
+use crate::ports::declare_counts;
 use crate::queues::QueueCell;
 use crate::topology::may_delete;
 
@@ -79,7 +79,7 @@ pub(super) fn queue_of(ask: &Ask) -> QueueId {
 
 impl Node {
     /// Takes what a node asks of the leader of a queue, which it knows in this epoch.
-    pub(crate) fn asked(&self, from: NodeId, epoch: Epoch, ask: Ask, now: Timestamp) {
+    pub(crate) fn handle_request(&self, from: NodeId, epoch: Epoch, ask: Ask, now: Timestamp) {
         let queue = queue_of(&ask);
         if is_answered(&ask) && epoch < self.epoch_of(queue) {
             // It asks again in each new epoch, and another leader may have done this long ago.
@@ -96,75 +96,75 @@ impl Node {
                 self.settle_elsewhere(from, queue, settles);
             }
             // It knows more than this node does, or less. In the first case it is told when this one knows, too; that may be now.
-            self.remote.serving.turn_away(queue, from);
-            return self.call_back(queue);
+            self.remote.producers.turn_away(queue, from);
+            return self.notify_waiting(queue);
         }
         if is_answered(&ask) && !self.remote.reaches(from) {
             // Its frames come here already, those of this node do not go there yet. It asks again when they do.
             return;
         }
-        let mut scope = Scope::new(now);
-        self.do_asked((from, epoch), ask, &mut scope);
-        self.finish(&mut scope);
+        let mut turn = Turn::new(now);
+        self.dispatch_request((from, epoch), ask, &mut turn);
+        self.finish(&mut turn);
     }
 
     fn cell(&self, queue: QueueId) -> Option<Arc<QueueCell>> {
         self.queues.get(queue)
     }
 
-    fn do_asked(&self, (from, epoch): (NodeId, Epoch), ask: Ask, scope: &mut Scope<'_>) {
+    fn dispatch_request(&self, (from, epoch): (NodeId, Epoch), ask: Ask, turn: &mut Turn<'_>) {
         let answer = |request, queue, told| {
-            self.tell_node(from, Tell::Answer { request, queue, told });
+            self.send_event(from, Tell::Answer { request, queue, told });
         };
-        let now = scope.now;
+        let now = turn.now;
         match ask {
             Ask::Publish { queue, session, after, first, block } => {
-                self.asked_publish(from, queue, session, (after, first), &block, scope);
+                self.handle_publish(from, queue, session, (after, first), &block, turn);
             }
             Ask::EndSession { queue, session } => {
-                self.end_session(queue, session, scope);
+                self.end_producer(queue, session, turn);
             }
-            Ask::Settle { queue, settles } => self.asked_settle(from, queue, settles, scope),
+            Ask::Settle { queue, settles } => self.handle_settle(from, queue, settles, turn),
             Ask::Consume { request, queue, consumer } => {
-                self.asked_consume((from, epoch), (request, queue), &consumer, None, scope);
+                self.handle_consume((from, epoch), (request, queue), &consumer, None, turn);
             }
             Ask::Resume { request, queue, consumer, held, was_active } => {
                 let resumed = Some(Resumed { held: &held, lost: &[], was_active });
-                self.asked_consume((from, epoch), (request, queue), &consumer, resumed, scope);
+                self.handle_consume((from, epoch), (request, queue), &consumer, resumed, turn);
             }
             Ask::Roster { queue, roster } => {
-                self.asked_roster((from, epoch), queue, &roster, scope)
+                self.handle_roster((from, epoch), queue, &roster, turn)
             }
             // Version 0.1.0 sends this to the old leader when it moves a consumer to the new one.
             Ask::Cancel { queue, .. } if epoch > self.epoch_of(queue) => {
                 if let Some(cell) = self.cell(queue) {
-                    self.suspend_consumers(&cell, from, epoch, scope);
+                    self.suspend_consumers(&cell, from, epoch, turn);
                 }
             }
             Ask::Cancel { queue, consumer, untaken, hand_over } => {
-                self.asked_cancel(from, (queue, consumer), &untaken, hand_over, scope);
+                self.handle_cancel(from, (queue, consumer), &untaken, hand_over, turn);
             }
             Ask::Finish { request, queue, consumer } => {
-                self.asked_finish(from, queue, consumer, scope);
+                self.handle_finish(from, queue, consumer, turn);
                 answer(request, queue, Told::Finished);
             }
             Ask::Room { consumer, bytes, .. } => {
-                if self.remote.subscribers.more_room(from, consumer, bytes) {
-                    self.serve_consumer(consumer, scope);
+                if self.remote.consumers.add_room(from, consumer, bytes) {
+                    self.serve_consumer(consumer, turn);
                 }
             }
-            Ask::Credit { consumer, limit, .. } => self.asked_credit(consumer, limit, scope),
-            Ask::HeldUp { consumer, .. } => self.asked_held_up(from, consumer),
+            Ask::Credit { consumer, limit, .. } => self.handle_credit(consumer, limit, turn),
+            Ask::HeldUp { consumer, .. } => self.handle_held_up(from, consumer),
             Ask::PutBack { consumer, untaken, .. } => {
-                self.asked_put_back(from, consumer, &untaken, scope)
+                self.handle_put_back(from, consumer, &untaken, turn)
             }
             Ask::Get { request, queue } => match self.cell(queue) {
-                Some(cell) => self.asked_get(from, request, (&cell, None), scope),
+                Some(cell) => self.handle_get(from, request, (&cell, None), turn),
                 None => answer(request, queue, Told::Got(None)),
             },
             Ask::Purge { request, queue } => {
                 let n = self.cell(queue).map_or(0, |cell| {
-                    let purge = || self.with_queue(&cell, scope, |queue, fx| queue.purge(fx));
+                    let purge = || self.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
                     self.remote.purges.once((queue, from), request, purge)
                 });
                 answer(request, queue, Told::Purged(n));
@@ -176,130 +176,124 @@ impl Node {
                 let (C::DeleteQueue { .. } | C::Bind(_) | C::Unbind(_)) = command.deed() else {
                     return tracing::error!(node = %from, "a change that is not one of a queue");
                 };
-                let before = self.remote.told_upto();
+                let before = self.remote.last_sent();
                 let came = self.propose(*command, now, Box::new(|_| {}));
                 let came = came.unwrap_or(Err(BrokerError::Internal("not applied at once".into())));
                 let told = Told::Applied(came);
-                self.tell_once_known(before, from, Tell::Answer { request, queue, told });
+                self.send_once_acked(before, from, Tell::Answer { request, queue, told });
             }
             Ask::StoodDown { queue, reign, had } => {
                 let Some(cell) = self.cell(queue) else { return };
-                self.with_queue(&cell, scope, |_, _| {
-                    if let Some(copy) = cell.copy.lock().as_mut() {
-                        copy.note_last_leader(reign, &had);
+                self.with_queue(&cell, turn, |_, _| {
+                    if let Some(copy) = cell.replica.lock().as_mut() {
+                        copy.note_previous_leader(reign, &had);
                     }
                 });
-                self.look_after(&cell, scope);
+                self.poll_replica(&cell, turn);
             }
             Ask::DeleteIf { request, queue, if_unused, if_empty } => {
-                self.asked_delete_if(
+                self.handle_delete_if(
                     from,
                     (request, queue),
                     DeleteOnly { if_unused, if_empty },
-                    scope,
+                    turn,
                 );
             }
-            Ask::Counts { request, queue } => self.asked_counts(from, (request, queue), scope),
+            Ask::Counts { request, queue } => self.handle_counts(from, (request, queue), turn),
         }
     }
 
-    fn asked_finish(
+    fn handle_finish(
         &self,
         from: NodeId,
         queue: QueueId,
         consumer: ConsumerId,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let now = scope.now;
+        let now = turn.now;
         if let Some(cell) = self.cell(queue) {
-            self.with_queue(&cell, scope, |queue, fx| {
+            self.with_queue(&cell, turn, |queue, fx| {
                 let mut last = Vec::new();
                 queue.take_last(consumer, now, &mut last, fx);
                 self.send_taken(from, queue, &last, now, fx);
-                self.remote.subscribers.leave(from, consumer);
+                self.remote.consumers.mark_cancelled(from, consumer);
                 queue.cancel(consumer, HandOver::AtOnce, now, fx);
             });
         }
     }
 
-    fn asked_counts(&self, from: NodeId, (request, queue): (u64, QueueId), scope: &mut Scope<'_>) {
-        let now = scope.now;
+    fn handle_counts(&self, from: NodeId, (request, queue): (u64, QueueId), turn: &mut Turn<'_>) {
+        let now = turn.now;
         // It may answer a declare. For a deleted queue the node hears nothing: it learns of the deletion, and declares a new one.
         let Some(cell) = self.cell(queue) else { return };
-        let counts = self.with_queue(&cell, scope, |queue, _| {
+        let counts = self.with_queue(&cell, turn, |queue, _| {
             queue.touch(now);
-            told_counts(queue)
+            declare_counts(queue)
         });
-        if cell.is_leaving() {
-            return self.remote.serving.turn_away(queue, from);
+        if cell.is_deleting() {
+            return self.remote.producers.turn_away(queue, from);
         }
         let counts = Some((counts.ready, counts.consumers));
         let tell = Tell::Answer { request, queue, told: Told::Counts(counts) };
         if queue.is_transient() {
             // It may answer a declare, and until then the queue may lose its name.
-            return self.tell_once_known(0, from, tell);
+            return self.send_once_acked(0, from, tell);
         }
-        self.tell_node(from, tell);
+        self.send_event(from, tell);
     }
 
     /// Decides a conditional delete under the queue's lock, and completes it even if the asking node fails.
-    fn asked_delete_if(
+    fn handle_delete_if(
         &self,
         from: NodeId,
         (request, queue): (u64, QueueId),
         only: DeleteOnly,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         // The node learns that the queue is deleted, which is its answer.
         let Some(cell) = self.cell(queue) else { return };
-        if cell.is_leaving() {
-            return self.remote.serving.turn_away(queue, from);
+        if cell.is_deleting() {
+            return self.remote.producers.turn_away(queue, from);
         }
-        let counts = self.with_queue(&cell, scope, |queue, fx| {
+        let counts = self.with_queue(&cell, turn, |queue, fx| {
             if may_delete(queue, only) {
                 fx.delete = Some(DeleteCause::Unused);
             }
             queue.counts()
         });
         let told = Told::Counts(Some((counts.ready, counts.consumers)));
-        self.tell_node(from, Tell::Answer { request, queue, told });
+        self.send_event(from, Tell::Answer { request, queue, told });
     }
 
-    fn asked_publish(
+    fn handle_publish(
         &self,
         from: NodeId,
         queue: QueueId,
         session: SessionId,
         numbers: (u64, u64),
         block: &[u8],
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         let Ok(block) = Block::unpack(block) else {
             tracing::error!(node = %from, "publishes with damaged messages");
             return;
         };
-        if home_of(session.channel) != from || numbers.0 >= numbers.1 {
+        if node_of_id(session.channel) != from || numbers.0 >= numbers.1 {
             tracing::error!(node = %from, "publishes of a session that is none of the node's");
             return;
         }
-        self.take_in(Some(from), queue, session, numbers, block, scope);
+        self.receive_publishes(Some(from), queue, session, numbers, block, turn);
     }
 
-    fn asked_settle(
-        &self,
-        from: NodeId,
-        queue: QueueId,
-        settles: Vec<Done>,
-        scope: &mut Scope<'_>,
-    ) {
-        let now = scope.now;
+    fn handle_settle(&self, from: NodeId, queue: QueueId, settles: Vec<Done>, turn: &mut Turn<'_>) {
+        let now = turn.now;
         let Some(cell) = self.cell(queue) else { return };
-        let any_earlier = self.with_queue(&cell, scope, |queue, fx| {
+        let any_earlier = self.with_queue(&cell, turn, |queue, fx| {
             if !queue.leads() {
                 self.settle_when_led(cell.id, settles);
                 return false;
             }
-            let sorted = self.remote.subscribers.sort(from, cell.id, &settles);
+            let sorted = self.remote.consumers.split_settles(from, cell.id, &settles);
             let present: Vec<_> = sorted.present.iter().map(settle_of).collect();
             if !present.is_empty() {
                 queue.settle(&present, now, fx);
@@ -309,21 +303,21 @@ impl Node {
             !earlier.is_empty()
         });
         if any_earlier {
-            self.look_after(&cell, scope);
+            self.poll_replica(&cell, turn);
         }
     }
 
-    fn asked_consume(
+    fn handle_consume(
         &self,
         (from, epoch): (NodeId, Epoch),
         (request, queue): (u64, QueueId),
         consumer: &Subscriber,
         resumed: Option<Resumed<'_>>,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         let answer = |taken| {
             let told = Told::Consuming(taken);
-            self.tell_node(from, Tell::Answer { request, queue, told });
+            self.send_event(from, Tell::Answer { request, queue, told });
         };
         let Some(cell) = self.cell(queue) else { return answer(Ok(None)) };
         let spec = match self.subscriber_spec(from, &cell, consumer) {
@@ -331,17 +325,17 @@ impl Node {
             Ok(None) => return answer(Ok(None)),
             Err(error) => return answer(Err(error)),
         };
-        let (id, now, subscribers) = (spec.id, scope.now, &self.remote.subscribers);
+        let (id, now, subscribers) = (spec.id, turn.now, &self.remote.consumers);
         // The frame may have overtaken the thread that applies the election.
         self.call_roll_if_elected(queue, now);
-        self.with_queue(&cell, scope, |queue, fx| {
-            if let Err(error) = cell.check_staying(queue) {
+        self.with_queue(&cell, turn, |queue, fx| {
+            if let Err(error) = cell.check_not_deleting(queue) {
                 return answer(Err(error));
             }
             let is_new = resumed.is_none() && subscribers.queue_of(id).is_none();
             if is_new && self.defers_consumers(cell.id) {
                 // Its node is called back when the existing consumers have resumed.
-                return self.remote.serving.turn_away(cell.id, from);
+                return self.remote.producers.turn_away(cell.id, from);
             }
             let resumed = resumed.unwrap_or_default();
             let held = if queue.is_stream() { &[] } else { resumed.held };
@@ -358,7 +352,7 @@ impl Node {
                 false => {
                     let adopted = queue.resume(spec, Resumed { lost: &lost, ..resumed }, now, fx);
                     adopted.map(|adopted| {
-                        adopted.iter().for_each(|range| _ = subscribers.sending(id, *range, 0));
+                        adopted.iter().for_each(|range| _ = subscribers.note_sent(id, *range, 0));
                         self.note_resumed(&cell, &adopted, resumed.was_active);
                     })
                 }
@@ -370,7 +364,7 @@ impl Node {
             answer(taken.map(|()| queue.next_offset_of(id)));
         });
         if resumed.is_some() {
-            self.look_after_resume(&cell, scope);
+            self.after_resume(&cell, turn);
         }
     }
 
@@ -382,7 +376,7 @@ impl Node {
         subscriber: &Subscriber,
     ) -> Result<Option<ConsumerSpec>, BrokerError> {
         let id = subscriber.id;
-        if home_of(id.0) != from || home_of(subscriber.channel.connection.0) != from {
+        if node_of_id(id.0) != from || node_of_id(subscriber.channel.connection.0) != from {
             return Err(BrokerError::Internal("a consumer that is none of the node's".into()));
         }
         let Some(meta) = self.queue_meta(cell.id) else { return Ok(None) };
@@ -407,36 +401,36 @@ impl Node {
         }))
     }
 
-    fn asked_cancel(
+    fn handle_cancel(
         &self,
         from: NodeId,
         (queue, consumer): (QueueId, ConsumerId),
         untaken: &[SeqRange],
         hand_over: HandOver,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         // Not sorted after it has left: then it may be forgotten.
-        let sorted = self.remote.subscribers.sort(from, queue, &requeued(consumer, untaken));
-        self.remote.subscribers.leave(from, consumer);
+        let sorted = self.remote.consumers.split_settles(from, queue, &requeued(consumer, untaken));
+        self.remote.consumers.mark_cancelled(from, consumer);
         let Some(cell) = self.cell(queue) else { return };
         let back: Vec<_> = sorted.present.iter().map(settle_of).collect();
-        let now = scope.now;
-        self.with_queue(&cell, scope, |queue, fx| {
+        let now = turn.now;
+        self.with_queue(&cell, turn, |queue, fx| {
             queue.settle(&back, now, fx);
             queue.cancel(consumer, hand_over, now, fx);
         });
     }
 
     /// Answers a `basic.get` of another node; later if the message has to be read from disk.
-    pub(crate) fn asked_get(
+    pub(crate) fn handle_get(
         &self,
         from: NodeId,
         request: u64,
         (cell, asked_at): (&Arc<QueueCell>, Option<OpIndex>),
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let now = scope.now;
-        let found = self.with_queue(cell, scope, |queue, fx| {
+        let now = turn.now;
+        let found = self.with_queue(cell, turn, |queue, fx| {
             let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
             let Poll::Ready(found) = cell.get(queue, upto, |queue| queue.get(now, fx)) else {
                 // Under the queue's lock: it cannot be there before this is noted.
@@ -448,24 +442,28 @@ impl Node {
         let Some(found) = found else { return };
         let queue = cell.id;
         let found = found.map(|(delivery, left)| {
-            self.remote.subscribers.got(from, queue, SeqRange { first: delivery.first_seq, n: 1 });
+            self.remote.consumers.note_get(
+                from,
+                queue,
+                SeqRange { first: delivery.first_seq, n: 1 },
+            );
             (messages(&delivery), left)
         });
         if found.is_some() && !self.remote.reaches(from) {
             // It went meanwhile, and would not give it back.
-            self.suspend_node(from, scope);
+            self.suspend_node(from, turn);
         }
-        self.tell_node(from, Tell::Answer { request, queue, told: Told::Got(found) });
+        self.send_event(from, Tell::Answer { request, queue, told: Told::Got(found) });
     }
 
     /// Takes for a consumer of another node what its queue has for it, and in between what there is for others on its channel.
-    pub(crate) fn serve_consumer(&self, consumer: ConsumerId, scope: &mut Scope<'_>) {
-        let Some(cell) = self.remote.subscribers.queue_of(consumer) else { return };
-        let node = home_of(consumer.0);
-        let (now, mut taken, mut more) = (scope.now, Vec::new(), true);
+    pub(crate) fn serve_consumer(&self, consumer: ConsumerId, turn: &mut Turn<'_>) {
+        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let node = node_of_id(consumer.0);
+        let (now, mut taken, mut more) = (turn.now, Vec::new(), true);
         while more {
-            more = self.with_queue(&cell, scope, |queue, fx| {
-                let Some(room) = self.remote.subscribers.room(consumer) else { return false };
+            more = self.with_queue(&cell, turn, |queue, fx| {
+                let Some(room) = self.remote.consumers.room(consumer) else { return false };
                 if !self.peers.links.admits(node, Sender::Deliveries(consumer)) {
                     return false;
                 }
@@ -493,7 +491,7 @@ impl Node {
             if self.note_sending(queue, delivery, now, fx) {
                 let (queue, consumer) = (queue.id(), delivery.consumer);
                 let messages = messages(delivery);
-                self.tell_node(node, Tell::Deliver { queue, consumer, messages });
+                self.send_event(node, Tell::Deliver { queue, consumer, messages });
             }
         }
     }
@@ -508,7 +506,7 @@ impl Node {
     ) -> bool {
         let Delivery { consumer, n, first_seq, .. } = *delivery;
         let range = SeqRange { first: first_seq, n };
-        match self.remote.subscribers.sending(consumer, range, weight(delivery)) {
+        match self.remote.consumers.note_sent(consumer, range, weight(delivery)) {
             None => {
                 let how = Settlement::Requeue;
                 queue.settle(&[Settle { consumer: Some(consumer), range, how }], now, fx);
@@ -522,9 +520,9 @@ impl Node {
     }
 
     /// A queue has cancelled a consumer of another node.
-    pub(crate) fn cancel_taker(&self, queue: QueueId, consumer: ConsumerId) {
-        if self.remote.subscribers.remove(consumer) {
-            self.tell_node(home_of(consumer.0), Tell::Cancelled { queue, consumer });
+    pub(crate) fn cancel_remote_consumer(&self, queue: QueueId, consumer: ConsumerId) {
+        if self.remote.consumers.remove(consumer) {
+            self.send_event(node_of_id(consumer.0), Tell::Cancelled { queue, consumer });
         }
     }
 }

@@ -12,17 +12,17 @@ use leveret_engine::{
 };
 use parking_lot::Mutex;
 
-use super::credit::Share;
+use super::credit::CreditShare;
 use super::subscribers::ROOM_BYTES;
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 
 /// A consumer of a client of this node.
-pub(crate) struct Consumer {
+pub(crate) struct ProxyConsumer {
     pub(crate) queue: QueueId,
     /// The name of the queue, for events: the last one is told when the queue is gone.
     pub(super) queue_name: Arc<str>,
     pub(crate) spec: ConsumerSpec,
-    pub(crate) handle: Arc<Handle>,
+    pub(crate) handle: Arc<ConnectionHandle>,
     inbox: Mutex<Inbox>,
 }
 
@@ -35,23 +35,23 @@ struct Inbox {
     /// Bytes that the client was handed and the leader has not been told of.
     passed: u64,
     /// What the client has and has not settled, as positions.
-    out: RangeSet,
+    unacked: RangeSet,
     /// Whose deliveries are taken: the node that the consumer has been made known to.
-    at: Option<NodeId>,
+    leader: Option<NodeId>,
     /// Whether its client has been told that it consumes.
-    told: bool,
+    announced: bool,
     /// Its part in the limit of its channel; none if its client does not acknowledge.
-    share: Option<Share>,
+    share: Option<CreditShare>,
     /// The offset of a stream that the client is to be handed next, once that is known.
     next: Option<u64>,
     /// Whether it has been served, which only the single active consumer of such a queue is.
     was_active: bool,
-    gone: bool,
+    cancelled: bool,
 }
 
 /// What was taken from the mailbox.
 #[derive(Default)]
-pub(crate) struct Taken {
+pub(crate) struct TakeOutcome {
     /// Whether there is more of what came at the same time.
     pub(crate) more: bool,
     /// Whether something waits for the limit of the channel from now on.
@@ -61,11 +61,11 @@ pub(crate) struct Taken {
     /// For how many bytes the leader has room again, if it is to be told.
     pub(crate) room: Option<u64>,
     /// The leader.
-    pub(crate) at: Option<NodeId>,
+    pub(crate) leader: Option<NodeId>,
 }
 
 /// What came of messages that have arrived.
-pub(crate) struct Arrived {
+pub(crate) struct Arrival {
     /// Whether there is something to take that was not there before: the connection is to be told.
     pub(crate) is_new: bool,
     /// What is not for this consumer any more and goes back.
@@ -116,12 +116,12 @@ impl Inbox {
     /// Gives up what the client was not handed.
     fn clear(&mut self) -> Vec<SeqRange> {
         self.held_up = 0;
-        self.share.iter_mut().for_each(Share::give_unspent_back);
+        self.share.iter_mut().for_each(CreditShare::give_unspent_back);
         self.deliveries.drain(..).map(|delivery| positions(&delivery)).collect()
     }
 
     /// How many messages at the front of a delivery of a stream are here already, or were.
-    fn again(&self, delivery: &Delivery) -> u32 {
+    fn n_duplicates(&self, delivery: &Delivery) -> u32 {
         let last = self.deliveries.back().map(|last| positions(last).end().index());
         let Some(next) = last.or(self.next).filter(|_| delivery.from_stream) else { return 0 };
         let again = next.saturating_sub(delivery.first_seq.index());
@@ -129,37 +129,37 @@ impl Inbox {
     }
 }
 
-impl Consumer {
+impl ProxyConsumer {
     pub(crate) fn new(
         (queue, queue_name): (QueueId, Arc<str>),
         spec: ConsumerSpec,
-        handle: Arc<Handle>,
+        handle: Arc<ConnectionHandle>,
     ) -> Self {
         let next = match spec.read.from {
             StreamOffset::At(offset) => Some(offset),
             _ => None,
         };
         let share = spec.channel_credit.clone().filter(|_| !spec.no_ack);
-        let share = share.map(|credit| Share::new(credit, spec.id, 0));
+        let share = share.map(|credit| CreditShare::new(credit, spec.id, 0));
         let inbox = Inbox { share, next, ..Inbox::default() };
         Self { queue, queue_name, spec, handle, inbox: Mutex::new(inbox) }
     }
 
     /// One that consumed from this node's own queue until now.
-    pub(crate) fn moved(
+    pub(crate) fn from_local(
         queue: (QueueId, Arc<str>),
         spec: ConsumerSpec,
-        handle: Arc<Handle>,
+        handle: Arc<ConnectionHandle>,
         was_active: bool,
     ) -> Self {
         let mut consumer = Self::new(queue, spec, handle);
         let inbox = consumer.inbox.get_mut();
-        (inbox.told, inbox.was_active) = (true, was_active);
+        (inbox.announced, inbox.was_active) = (true, was_active);
         consumer
     }
 
     /// Its leader has taken it, and says where in a stream it begins.
-    pub(crate) fn begins(&self, offset: Option<u64>) {
+    pub(crate) fn start_at(&self, offset: Option<u64>) {
         let mut inbox = self.inbox.lock();
         inbox.next = inbox.next.or(offset);
     }
@@ -198,24 +198,24 @@ impl Consumer {
     /// given up: it is delivered again.
     pub(crate) fn attach(&self, to: Option<NodeId>) {
         let mut inbox = self.inbox.lock();
-        inbox.at = to;
+        inbox.leader = to;
         inbox.clear();
         inbox.passed = 0;
     }
 
     /// The leader to which it has been made known.
     pub(crate) fn attached_to(&self) -> Option<NodeId> {
-        self.inbox.lock().at
+        self.inbox.lock().leader
     }
 
     /// Notes that its client knows that it consumes; says whether it did so before.
-    pub(crate) fn tell(&self) -> bool {
-        std::mem::replace(&mut self.inbox.lock().told, true)
+    pub(crate) fn mark_announced(&self) -> bool {
+        std::mem::replace(&mut self.inbox.lock().announced, true)
     }
 
     /// Whether its client knows that it consumes.
-    pub(crate) fn is_told(&self) -> bool {
-        self.inbox.lock().told
+    pub(crate) fn is_announced(&self) -> bool {
+        self.inbox.lock().announced
     }
 
     /// Whether it is to be cancelled when its queue has another leader.
@@ -225,29 +225,29 @@ impl Consumer {
     }
 
     /// Takes in what the leader `from` has sent.
-    pub(crate) fn arrived(&self, from: NodeId, mut delivery: Delivery) -> Arrived {
+    pub(crate) fn arrived(&self, from: NodeId, mut delivery: Delivery) -> Arrival {
         let mut inbox = self.inbox.lock();
         let all = positions(&delivery);
-        if inbox.gone || inbox.at != Some(from) {
-            return Arrived { is_new: false, back: Some(all) };
+        if inbox.cancelled || inbox.leader != Some(from) {
+            return Arrival { is_new: false, back: Some(all) };
         }
         // A stream begins where it was when the leader was asked, and it may have been asked twice.
-        let again = inbox.again(&delivery);
+        let again = inbox.n_duplicates(&delivery);
         let back = (again > 0).then_some(SeqRange { n: again, ..all });
         if again == delivery.n {
-            return Arrived { is_new: false, back };
+            return Arrival { is_new: false, back };
         }
         delivery.skip(again);
         inbox.deliveries.push_back(delivery);
         inbox.was_active = true;
-        Arrived { is_new: true, back }
+        Arrival { is_new: true, back }
     }
 
     /// Takes the oldest of what has come for the client, as far as the budget and the channel's credit go.
-    pub(crate) fn take(&self, budget: Budget, out: &mut Vec<Delivery>) -> Taken {
+    pub(crate) fn take(&self, budget: Budget, out: &mut Vec<Delivery>) -> TakeOutcome {
         let mut inbox = self.inbox.lock();
         let inbox = &mut *inbox;
-        let mut taken = Taken { at: inbox.at, ..Taken::default() };
+        let mut taken = TakeOutcome { leader: inbox.leader, ..TakeOutcome::default() };
         let Some(front) = inbox.deliveries.front_mut() else { return taken };
         let fits = front.n.min(budget.records);
         let fits = front.block.fill(front.first..front.first + fits, u64::from(budget.bytes));
@@ -273,7 +273,7 @@ impl Consumer {
         if self.spec.no_ack {
             taken.ack = Some(range);
         } else {
-            inbox.out.insert(row(range));
+            inbox.unacked.insert(row(range));
         }
         out.push(part);
         if inbox.passed >= ROOM_BYTES / 2 {
@@ -304,38 +304,38 @@ impl Consumer {
     pub(super) fn recall(&self, leader: NodeId) -> Option<(Vec<SeqRange>, u64)> {
         let mut inbox = self.inbox.lock();
         let bytes = inbox.deliveries.iter().map(weight).sum();
-        (inbox.held_up > 0 && inbox.at == Some(leader)).then(|| (inbox.clear(), bytes))
+        (inbox.held_up > 0 && inbox.leader == Some(leader)).then(|| (inbox.clear(), bytes))
     }
 
     /// Shares the credit of its channel from now on.
     pub(super) fn share(&self, credit: Arc<ChannelCredit>) {
         let mut inbox = self.inbox.lock();
         if inbox.share.is_none() && !self.spec.no_ack {
-            let out = u32::try_from(inbox.out.len()).unwrap_or(u32::MAX);
-            inbox.share = Some(Share::new(credit, self.spec.id, out));
+            let out = u32::try_from(inbox.unacked.len()).unwrap_or(u32::MAX);
+            inbox.share = Some(CreditShare::new(credit, self.spec.id, out));
         }
     }
 
     /// Its client has settled messages. Says whether nothing of it is left.
     pub(crate) fn settled(&self, range: SeqRange) -> bool {
         let mut inbox = self.inbox.lock();
-        inbox.out.remove(row(range));
+        inbox.unacked.remove(row(range));
         // A client may have a message twice, of two leaders: `out` has it once.
-        let n = if inbox.out.is_empty() { u32::MAX } else { range.n };
+        let n = if inbox.unacked.is_empty() { u32::MAX } else { range.n };
         inbox.share.iter_mut().for_each(|share| share.give_back(n));
-        inbox.gone && inbox.out.is_empty()
+        inbox.cancelled && inbox.unacked.is_empty()
     }
 
     /// What its client has and has not settled. It does not hear of these again, so they take none of the channel's credit.
-    pub(crate) fn give_up(&self) -> Vec<SeqRange> {
+    pub(crate) fn release_unacked(&self) -> Vec<SeqRange> {
         let mut inbox = self.inbox.lock();
         inbox.share.iter_mut().for_each(|share| share.give_back(u32::MAX));
-        ranges_of(&inbox.out)
+        ranges_of(&inbox.unacked)
     }
 
     /// The messages that its client holds unacknowledged.
     pub(super) fn held(&self) -> Vec<SeqRange> {
-        ranges_of(&self.inbox.lock().out)
+        ranges_of(&self.inbox.lock().unacked)
     }
 
     /// Whether a leader has served it.
@@ -345,20 +345,20 @@ impl Consumer {
 
     /// Detaches it from any node but `leader`, and returns the messages of that node that never
     /// reached the client.
-    pub(crate) fn turn_from(&self, leader: Option<NodeId>) -> Vec<SeqRange> {
+    pub(crate) fn detach_unless(&self, leader: Option<NodeId>) -> Vec<SeqRange> {
         let mut inbox = self.inbox.lock();
-        let at = inbox.at.take_if(|at| Some(*at) != leader);
+        let at = inbox.leader.take_if(|at| Some(*at) != leader);
         at.map(|_| inbox.clear()).unwrap_or_default()
     }
 
     /// It is cancelled. What never reached the client, and whether nothing of it is left.
-    pub(crate) fn leave(&self) -> (Vec<SeqRange>, bool) {
+    pub(crate) fn cancel(&self) -> (Vec<SeqRange>, bool) {
         let mut inbox = self.inbox.lock();
-        inbox.gone = true;
-        (inbox.clear(), inbox.out.is_empty())
+        inbox.cancelled = true;
+        (inbox.clear(), inbox.unacked.is_empty())
     }
 
-    pub(crate) fn is_gone(&self) -> bool {
-        self.inbox.lock().gone
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.inbox.lock().cancelled
     }
 }

@@ -17,14 +17,14 @@ use leveret_cluster::replication::NodeId;
 use leveret_cluster::replication::wire::proxy::{Ask, Tell};
 use leveret_engine::{ChannelCredit, ConsumerId, QueueId, SeqRange};
 
-use super::Consumer;
+use super::ProxyConsumer;
 use super::settling::requeued;
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::mailbox::{Ready, Source};
 use crate::node::Node;
 
 /// What one consumer has taken of its channel's credit, in messages.
-pub(super) struct Share {
+pub(super) struct CreditShare {
     pub(super) credit: Arc<ChannelCredit>,
     consumer: ConsumerId,
     /// For what its client has.
@@ -33,7 +33,7 @@ pub(super) struct Share {
     unspent: u32,
 }
 
-impl Share {
+impl CreditShare {
     /// That of a consumer whose client has `spent` messages already.
     pub(super) fn new(credit: Arc<ChannelCredit>, consumer: ConsumerId, spent: u32) -> Self {
         credit.take_beyond(spent);
@@ -69,80 +69,87 @@ impl Share {
 /// On the client's node.
 impl Node {
     /// A consumer shares the credit of its channel from now on.
-    pub(crate) fn share_far_credit(&self, consumer: &Consumer, credit: Arc<ChannelCredit>) {
+    pub(crate) fn share_credit(&self, consumer: &ProxyConsumer, credit: Arc<ChannelCredit>) {
         consumer.share(credit);
-        self.tell_credit(consumer);
+        self.send_credit(consumer);
     }
 
     /// The limit that a consumer shares with others of its channel may have room.
-    pub(crate) fn far_credit_changed(&self, consumer: &Arc<Consumer>, scope: &mut Scope<'_>) {
+    pub(crate) fn credit_changed(&self, consumer: &Arc<ProxyConsumer>, turn: &mut Turn<'_>) {
         for _ in 0..consumer.take_held_up() {
-            let source = Source::Far(Arc::clone(consumer));
-            scope.ready(&consumer.handle, Ready { source, consumer: consumer.spec.id });
+            let source = Source::Proxy(Arc::clone(consumer));
+            turn.ready(&consumer.handle, Ready { source, consumer: consumer.spec.id });
         }
-        self.tell_credit(consumer);
+        self.send_credit(consumer);
     }
 
-    fn tell_credit(&self, consumer: &Consumer) {
-        let Some(far) = self.remote.far(consumer.queue) else { return };
+    fn send_credit(&self, consumer: &ProxyConsumer) {
+        let Some(proxy) = self.remote.proxy(consumer.queue) else { return };
         // It must not overtake what is being put back, or the consumer would be left out for ever.
-        let _state = far.state.lock();
+        let _state = proxy.state.lock();
         if let Some((leader, limit)) = consumer.attached_to().zip(consumer.channel_limit()) {
-            self.ask(leader, Ask::Credit { queue: far.id, consumer: consumer.spec.id, limit });
+            self.send_request(
+                leader,
+                Ask::Credit { queue: proxy.id, consumer: consumer.spec.id, limit },
+            );
         }
     }
 
     /// Tells leaders again what is held up, since somebody else may wait by now. To be called now and then.
-    pub(crate) fn tell_held_up(&self) {
-        for far in self.remote.all_far() {
-            for consumer in far.state.lock().consumers.values().filter(|it| it.is_held_up()) {
+    pub(crate) fn resend_held_up(&self) {
+        for proxy in self.remote.all_proxies() {
+            for consumer in proxy.state.lock().consumers.values().filter(|it| it.is_held_up()) {
                 if let Some(leader) = consumer.attached_to() {
-                    self.ask(leader, Ask::HeldUp { queue: far.id, consumer: consumer.spec.id });
+                    self.send_request(
+                        leader,
+                        Ask::HeldUp { queue: proxy.id, consumer: consumer.spec.id },
+                    );
                 }
             }
         }
     }
 
     /// The leader wants back what is held up for a consumer.
-    pub(super) fn recalled(&self, leader: NodeId, queue: QueueId, consumer: ConsumerId) {
-        let Some(far) = self.remote.far(queue) else { return };
-        let state = far.state.lock();
+    pub(super) fn handle_recall(&self, leader: NodeId, queue: QueueId, consumer: ConsumerId) {
+        let Some(proxy) = self.remote.proxy(queue) else { return };
+        let state = proxy.state.lock();
         let held = state.consumers.get(&consumer).and_then(|known| known.recall(leader));
         if let Some((untaken, bytes)) = held {
-            self.ask(leader, Ask::PutBack { queue, consumer, untaken });
-            self.ask(leader, Ask::Room { queue, consumer, bytes });
+            self.send_request(leader, Ask::PutBack { queue, consumer, untaken });
+            self.send_request(leader, Ask::Room { queue, consumer, bytes });
         }
     }
 }
 
 /// On the leader's node.
 impl Node {
-    pub(super) fn asked_credit(&self, consumer: ConsumerId, limit: u32, scope: &mut Scope<'_>) {
-        let Some(cell) = self.remote.subscribers.queue_of(consumer) else { return };
-        let now = scope.now;
-        self.with_queue(&cell, scope, |queue, fx| {
+    pub(super) fn handle_credit(&self, consumer: ConsumerId, limit: u32, turn: &mut Turn<'_>) {
+        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let now = turn.now;
+        self.with_queue(&cell, turn, |queue, fx| {
             queue.far_credit_changed(consumer, limit, now, fx)
         });
     }
 
-    pub(super) fn asked_held_up(&self, from: NodeId, consumer: ConsumerId) {
-        let Some(cell) = self.remote.subscribers.queue_of(consumer) else { return };
+    pub(super) fn handle_held_up(&self, from: NodeId, consumer: ConsumerId) {
+        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
         if cell.queue.lock().is_wanted_elsewhere(consumer) {
-            self.tell_node(from, Tell::Recall { queue: cell.id, consumer });
+            self.send_event(from, Tell::Recall { queue: cell.id, consumer });
         }
     }
 
-    pub(super) fn asked_put_back(
+    pub(super) fn handle_put_back(
         &self,
         from: NodeId,
         consumer: ConsumerId,
         untaken: &[SeqRange],
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let Some(cell) = self.remote.subscribers.queue_of(consumer) else { return };
-        let now = scope.now;
-        self.with_queue(&cell, scope, |queue, fx| {
-            let sorted = self.remote.subscribers.sort(from, cell.id, &requeued(consumer, untaken));
+        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let now = turn.now;
+        self.with_queue(&cell, turn, |queue, fx| {
+            let sorted =
+                self.remote.consumers.split_settles(from, cell.id, &requeued(consumer, untaken));
             let ranges: Vec<_> = sorted.present.iter().map(|done| done.range).collect();
             queue.put_back(consumer, &ranges, now, fx);
         });

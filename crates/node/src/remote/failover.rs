@@ -27,8 +27,8 @@ use super::consumer::{ranges_of, row};
 use super::roll_call::{PeerState, SingleActive, Step};
 use super::settling::note_accounted;
 use super::subscribers::Released;
-use super::{Consumer, Far, State};
-use crate::effects::{ProxyWork, Scope};
+use super::{ProxyConsumer, ProxyState, QueueProxy};
+use crate::effects::{ProxyWork, Turn};
 use crate::node::Node;
 use crate::peers::Leads;
 use crate::queues::QueueCell;
@@ -50,19 +50,19 @@ impl Node {
 
     /// Starts a roll call if this node has become the leader of a queue that had another before.
     pub(crate) fn call_roll_if_elected(&self, queue: QueueId, now: Timestamp) {
-        let (leads, epoch) = self.reign_of(queue);
+        let (leads, epoch) = self.leader_and_epoch(queue);
         if leads != Leads::Here || !self.remote.roll_calls.lock().is_new_epoch(queue, epoch) {
             return;
         }
         let Some(cell) = self.queues.get(queue) else { return };
-        let mut scope = Scope::new(now);
+        let mut turn = Turn::new(now);
         // There are some if this node skipped another leader's epoch by installing a snapshot.
-        for node in self.remote.subscribers.nodes_before(queue, epoch) {
-            self.suspend_consumers(&cell, node, epoch, &mut scope);
+        for node in self.remote.consumers.nodes_before(queue, epoch) {
+            self.suspend_consumers(&cell, node, epoch, &mut turn);
         }
         self.observe_peers(now);
         let holds_deliveries = self.uses_rosters();
-        self.with_queue(&cell, &mut scope, |queue, _| {
+        self.with_queue(&cell, &mut turn, |queue, _| {
             if queue.is_stream() {
                 return;
             }
@@ -73,16 +73,16 @@ impl Node {
             let takeover = holds_deliveries.then_some(single_active);
             self.remote.roll_calls.lock().take_over((cell.id, epoch), takeover, now);
         });
-        self.review_roll_call(&cell, &mut scope);
-        self.finish(&mut scope);
+        self.review_roll_call(&cell, &mut turn);
+        self.finish(&mut turn);
     }
 
     /// Suspends all consumers of a node, since frames to or from it may have been lost.
-    pub(super) fn suspend_node(&self, node: NodeId, scope: &mut Scope<'_>) {
+    pub(super) fn suspend_node(&self, node: NodeId, turn: &mut Turn<'_>) {
         self.journal.loads.forget_gets_of(node);
-        for queue in self.remote.subscribers.queues_of(node) {
+        for queue in self.remote.consumers.queues_of(node) {
             if let Some(cell) = self.queues.get(queue) {
-                self.suspend_consumers(&cell, node, ANY_EPOCH, scope);
+                self.suspend_consumers(&cell, node, ANY_EPOCH, turn);
             }
         }
     }
@@ -92,17 +92,17 @@ impl Node {
         &self,
         node: NodeId,
         incarnation: Incarnation,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let now = scope.now;
+        let now = turn.now;
         if !self.remote.roll_calls.lock().connected(node, incarnation, now) {
             return;
         }
         self.remote.purges.forget_node(node);
-        self.suspend_node(node, scope);
-        for queue in self.remote.subscribers.queues_of(node) {
+        self.suspend_node(node, turn);
+        for queue in self.remote.consumers.queues_of(node) {
             let Some(cell) = self.queues.get(queue) else { continue };
-            self.with_queue(&cell, scope, |queue, fx| {
+            self.with_queue(&cell, turn, |queue, fx| {
                 self.drop_unlisted(queue, node, &Roster::default(), now, fx);
             });
         }
@@ -114,11 +114,11 @@ impl Node {
         cell: &Arc<QueueCell>,
         node: NodeId,
         epoch: Epoch,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let now = scope.now;
-        self.with_queue(cell, scope, |queue, fx| {
-            let suspended = self.remote.subscribers.suspend(cell.id, node, epoch);
+        let now = turn.now;
+        self.with_queue(cell, turn, |queue, fx| {
+            let suspended = self.remote.consumers.suspend(cell.id, node, epoch);
             if queue.is_stream() {
                 // A reader owns no messages, and resumes by its offset.
                 self.drop_unlisted(queue, node, &Roster::default(), now, fx);
@@ -127,7 +127,7 @@ impl Node {
             suspended.into_iter().for_each(|consumer| queue.suspend(consumer, now, fx));
             self.remote.roll_calls.lock().expect(cell.id, node, now);
         });
-        self.advance_roll_call(cell, scope);
+        self.advance_roll_call(cell, turn);
     }
 
     /// Requeues the lost messages of a node and cancels its suspended consumers, except those
@@ -140,7 +140,7 @@ impl Node {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Vec<ConsumerId> {
-        let subscribers = &self.remote.subscribers;
+        let subscribers = &self.remote.consumers;
         let is_listed = |id| roster.running.contains(&id) || roster.starting.contains(&id);
         requeue_released(
             queue,
@@ -151,28 +151,28 @@ impl Node {
         let mut left = subscribers.suspended(queue.id(), node);
         left.retain(|id| !is_listed(*id));
         for &consumer in &left {
-            subscribers.leave(node, consumer);
+            subscribers.mark_cancelled(node, consumer);
             queue.cancel(consumer, HandOver::AtOnce, now, fx);
         }
         left
     }
 
     /// Takes the roster that a node sent in `epoch`.
-    pub(super) fn asked_roster(
+    pub(super) fn handle_roster(
         &self,
         (from, epoch): (NodeId, Epoch),
         queue: QueueId,
         roster: &Roster,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         // A roster of another epoch says nothing of this one; the roll call is repeated.
         let cell = self.queues.get(queue).filter(|_| epoch == self.epoch_of(queue));
-        let (Some(cell), now) = (cell, scope.now) else { return };
+        let (Some(cell), now) = (cell, turn.now) else { return };
         // The frame may have overtaken the thread that applies the election.
         self.call_roll_if_elected(queue, now);
-        self.with_queue(&cell, scope, |queue, fx| {
+        self.with_queue(&cell, turn, |queue, fx| {
             self.drop_unlisted(queue, from, roster, now, fx);
-            let subscribers = &self.remote.subscribers;
+            let subscribers = &self.remote.consumers;
             if roster.running.iter().all(|id| subscribers.is_attached(*id))
                 && subscribers.suspended(cell.id, from).is_empty()
             {
@@ -180,13 +180,13 @@ impl Node {
             } else {
                 // If its consumers are still missing when their messages are released, it is
                 // asked to resume them.
-                self.remote.serving.turn_away(cell.id, from);
+                self.remote.producers.turn_away(cell.id, from);
             }
             if roster.consumer_left {
                 queue.note_consumer_left(fx);
             }
         });
-        self.advance_roll_call(&cell, scope);
+        self.advance_roll_call(&cell, turn);
     }
 
     /// Acts on a Raft command that says that a node's process has ended.
@@ -205,12 +205,12 @@ impl Node {
         self.observe_peers(now);
         let queues = self.remote.roll_calls.lock().queues();
         for queue in queues {
-            let mut scope = Scope::new(now);
+            let mut turn = Turn::new(now);
             match self.queues.get(queue) {
-                Some(cell) => self.review_roll_call(&cell, &mut scope),
+                Some(cell) => self.review_roll_call(&cell, &mut turn),
                 None => self.remote.roll_calls.lock().forget(queue),
             }
-            self.finish(&mut scope);
+            self.finish(&mut turn);
         }
     }
 
@@ -234,35 +234,35 @@ impl Node {
         }
     }
 
-    fn review_roll_call(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
-        let (id, epoch, now) = (cell.id, self.epoch_of(cell.id), scope.now);
+    fn review_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        let (id, epoch, now) = (cell.id, self.epoch_of(cell.id), turn.now);
         let peers_answer = self.uses_rosters();
-        self.with_queue(cell, scope, |queue, fx| {
+        self.with_queue(cell, turn, |queue, fx| {
             let steps = self.remote.roll_calls.lock().steps(id, peers_answer, now);
             for (node, step) in steps {
                 match step {
-                    Step::Ask => self.tell_node(node, Tell::RollCall { queue: id, epoch }),
+                    Step::Ask => self.send_event(node, Tell::RollCall { queue: id, epoch }),
                     Step::Release => {
-                        let released = self.remote.subscribers.release((id, node), &[], |_| false);
+                        let released = self.remote.consumers.release((id, node), &[], |_| false);
                         requeue_released(queue, released, now, fx);
-                        self.call_back(id);
+                        self.notify_waiting(id);
                     }
                     Step::GiveUp => {
                         for consumer in self.drop_unlisted(queue, node, &Roster::default(), now, fx)
                         {
-                            self.tell_node(node, Tell::Cancelled { queue: id, consumer });
+                            self.send_event(node, Tell::Cancelled { queue: id, consumer });
                         }
                     }
                 }
             }
         });
-        self.advance_roll_call(cell, scope);
+        self.advance_roll_call(cell, turn);
     }
 
     /// Brings the queue in line with its roll call, and admits the consumers that had to wait.
-    fn advance_roll_call(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
-        let now = scope.now;
-        let has_gathered = self.with_queue(cell, scope, |queue, fx| {
+    fn advance_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        let has_gathered = self.with_queue(cell, turn, |queue, fx| {
             let mut calls = self.remote.roll_calls.lock();
             let was_gathering = calls.is_gathering(cell.id);
             let wait = calls.advance(cell.id, now);
@@ -272,31 +272,31 @@ impl Node {
             has_gathered
         });
         if has_gathered {
-            scope.defer(ProxyWork::AdmitConsumers(cell.id));
+            turn.defer(ProxyWork::AdmitConsumers(cell.id));
         }
     }
 
     /// Admits the new consumers of a queue that waited for its roll call: local ones first.
-    pub(crate) fn admit_consumers(&self, queue: QueueId, scope: &mut Scope<'_>) {
-        let _held = self.hold_consumers();
-        self.ask_leader(queue, self.remote.requests.new_consumers(queue), scope);
-        self.call_back(queue);
+    pub(crate) fn admit_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
+        let _held = self.lock_consumers();
+        self.send_open(queue, self.remote.requests.new_consumers(queue), turn);
+        self.notify_waiting(queue);
     }
 
     /// Adds a consumer of a local client to a queue that this node now leads. The caller holds the
-    /// queue's lock and calls [`Self::look_after_resume`] afterwards.
-    pub(super) fn consume_here(
+    /// queue's lock and calls [`Self::after_resume`] afterwards.
+    pub(super) fn consume_locally(
         &self,
         (cell, queue): (&QueueCell, &mut Queue),
-        consumer: &Consumer,
+        consumer: &ProxyConsumer,
         now: Timestamp,
         fx: &mut Effects,
     ) -> Result<(), BrokerError> {
         let spec = consumer.local_spec();
-        let Some(far) = self.remote.far(cell.id).filter(|_| consumer.is_told()) else {
+        let Some(proxy) = self.remote.proxy(cell.id).filter(|_| consumer.is_announced()) else {
             return queue.consume(spec, now, fx);
         };
-        let (mut state, was_active) = (far.state.lock(), consumer.was_active());
+        let (mut state, was_active) = (proxy.state.lock(), consumer.was_active());
         // The client may have settled some of its messages since the leader changed.
         let held = state.still_held(&consumer.held());
         let resumed = Resumed { held: &held, lost: &[], was_active };
@@ -308,9 +308,9 @@ impl Node {
     }
 
     /// Starts deliveries that waited for a consumer that has now resumed.
-    pub(super) fn look_after_resume(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
-        self.advance_roll_call(cell, scope);
-        self.look_after(cell, scope);
+    pub(super) fn after_resume(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        self.advance_roll_call(cell, turn);
+        self.poll_replica(cell, turn);
     }
 
     /// A consumer has resumed, so a new leader need not wait for its messages to be settled.
@@ -332,33 +332,33 @@ fn requeue_released(queue: &mut Queue, released: Released, now: Timestamp, fx: &
 /// The side of the consumers' node.
 impl Node {
     /// Sends the roster of a queue to its leader, behind the requests that resume its consumers.
-    pub(super) fn send_roster(&self, far: &Far, leader: NodeId, epoch: Epoch) {
+    pub(super) fn send_roster(&self, proxy: &QueueProxy, leader: NodeId, epoch: Epoch) {
         // Locked while it is sent, so that no consumer starts or ends in between.
-        let mut state = far.state.lock();
-        let ask = Ask::Roster { queue: far.id, roster: state.roster() };
+        let mut state = proxy.state.lock();
+        let ask = Ask::Roster { queue: proxy.id, roster: state.roster() };
         self.send_frame(leader, Frame::Ask(epoch, ask));
     }
 
     /// Answers a roll call. While consumers have yet to move to that leader, the move answers it.
-    pub(super) fn roll_called(&self, from: NodeId, queue: QueueId, epoch: Epoch) {
-        let _held = self.hold_consumers();
+    pub(super) fn answer_roll_call(&self, from: NodeId, queue: QueueId, epoch: Epoch) {
+        let _held = self.lock_consumers();
         let cell = self.queues.get(queue);
         if cell.is_some_and(|cell| cell.queue.lock().consumers().next().is_some()) {
             return;
         }
-        let Some(far) = self.remote.far(queue) else {
+        let Some(proxy) = self.remote.proxy(queue) else {
             let ask = Ask::Roster { queue, roster: Roster::default() };
             return self.send_frame(from, Frame::Ask(epoch, ask));
         };
         // Otherwise acks that the leader has not seen may still wait here.
-        let is_followed = far.state.lock().followed == Some((Leads::There(from), epoch));
-        if is_followed || far.state.lock().followed.is_none() {
-            self.send_roster(&far, from, epoch);
+        let is_followed = proxy.state.lock().followed == Some((Leads::There(from), epoch));
+        if is_followed || proxy.state.lock().followed.is_none() {
+            self.send_roster(&proxy, from, epoch);
         }
     }
 }
 
-impl State {
+impl ProxyState {
     fn roster(&mut self) -> Roster {
         let consumer_left = std::mem::take(&mut self.consumer_left);
         let mut roster =
@@ -366,7 +366,7 @@ impl State {
         let mut consumers: Vec<_> = self.consumers.values().collect();
         consumers.sort_by_key(|consumer| consumer.spec.id);
         for consumer in consumers {
-            match (consumer.is_gone(), consumer.is_told()) {
+            match (consumer.is_cancelled(), consumer.is_announced()) {
                 (true, _) => roster.held.extend(consumer.held()),
                 (false, true) => roster.running.push(consumer.spec.id),
                 (false, false) => roster.starting.push(consumer.spec.id),

@@ -9,39 +9,39 @@ use leveret_engine::seq::RangeSet;
 use leveret_engine::{QueueId, Timestamp};
 
 use super::consumer::row;
-use super::requests::{Question, Wanted};
+use super::requests::{PendingRequest, RequestKind};
 use super::settling::{requeued, settle_earlier, settle_of};
-use super::{Consumer, Far, home_of};
-use crate::effects::Scope;
+use super::{ProxyConsumer, QueueProxy, node_of_id};
+use crate::effects::Turn;
 use crate::node::Node;
 use crate::peers::Leads;
 
 impl Node {
     /// Records of queues have changed, and the copies here do not know yet: of a queue that is led elsewhere from now on
     /// the consumers are led away.
-    pub(crate) fn leaders_change(&self, changes: &Changes, now: Timestamp) {
+    pub(crate) fn before_leader_change(&self, changes: &Changes, now: Timestamp) {
         for queue in &changes.touched {
             if self.leads(*queue) {
                 self.call_roll_if_elected(*queue, now);
                 continue;
             }
-            let mut scope = Scope::new(now);
-            self.move_consumers(*queue, &mut scope);
-            self.remote.serving.stand_down(*queue);
+            let mut turn = Turn::new(now);
+            self.move_consumers(*queue, &mut turn);
+            self.remote.producers.stand_down(*queue);
             for node in self.remote.forget_consumers(*queue) {
-                self.remote.serving.turn_away(*queue, node);
+                self.remote.producers.turn_away(*queue, node);
             }
-            if !self.has_only_copy(*queue) {
-                self.remote.serving.forget_sessions(*queue);
+            if !self.has_only_replica(*queue) {
+                self.remote.producers.forget_producers(*queue);
             }
-            self.finish(&mut scope);
+            self.finish(&mut turn);
         }
     }
 
     /// Whether everything of a queue is here, and only here: nobody else can lead it.
-    fn has_only_copy(&self, queue: QueueId) -> bool {
+    fn has_only_replica(&self, queue: QueueId) -> bool {
         let Some(me) = self.membership() else { return true };
-        self.queues.get(queue).is_some_and(|cell| !cell.copy.is_here())
+        self.queues.get(queue).is_some_and(|cell| !cell.replica.is_present())
             && self.with_metadata(|metadata| {
                 let record = metadata.queue(queue);
                 record.is_some_and(|it| it.replicas.len() == 1 && it.is_in_sync(me.node))
@@ -50,7 +50,7 @@ impl Node {
 
     /// Records of queues have changed, and the copies here know: whoever works with them goes on with their present
     /// leaders.
-    pub(crate) fn leaders_changed(&self, changes: &Changes, now: Timestamp) {
+    pub(crate) fn after_leader_change(&self, changes: &Changes, now: Timestamp) {
         for queue in &changes.touched {
             self.follow_leader(*queue, now);
         }
@@ -59,39 +59,39 @@ impl Node {
     /// The record of a queue has changed: if it is led in another reign than before, whoever works with it goes on with its
     /// present leader.
     fn follow_leader(&self, queue: QueueId, now: Timestamp) {
-        let reign = Some(self.reign_of(queue));
-        let far = self.remote.far(queue).filter(|far| {
-            let state = far.state.lock();
-            state.followed != reign || state.deaf
+        let reign = Some(self.leader_and_epoch(queue));
+        let proxy = self.remote.proxy(queue).filter(|proxy| {
+            let state = proxy.state.lock();
+            state.followed != reign || state.awaits_leader
         });
-        self.go_on_with(far.as_deref(), queue, now);
+        self.resume_with(proxy.as_deref(), queue, now);
     }
 
     /// Whoever works with a queue goes on with its present leader.
-    pub(crate) fn go_on(&self, queue: QueueId, now: Timestamp) {
-        self.go_on_with(self.remote.far(queue).as_deref(), queue, now);
+    pub(crate) fn resume_queue(&self, queue: QueueId, now: Timestamp) {
+        self.resume_with(self.remote.proxy(queue).as_deref(), queue, now);
     }
 
-    fn go_on_with(&self, far: Option<&Far>, queue: QueueId, now: Timestamp) {
-        let mut scope = Scope::new(now);
-        if let Some(far) = far {
-            self.begin_again(far, &mut scope);
+    fn resume_with(&self, proxy: Option<&QueueProxy>, queue: QueueId, now: Timestamp) {
+        let mut turn = Turn::new(now);
+        if let Some(proxy) = proxy {
+            self.resync(proxy, &mut turn);
         }
-        self.call_back(queue);
-        self.finish(&mut scope);
+        self.notify_waiting(queue);
+        self.finish(&mut turn);
     }
 
     /// Tells those who asked for a queue too early that this node leads it, if it does.
-    pub(super) fn call_back(&self, queue: QueueId) {
+    pub(super) fn notify_waiting(&self, queue: QueueId) {
         if self.leads(queue) {
-            for node in self.remote.serving.call_back(queue) {
-                self.tell_node(node, Tell::Leads { queue });
+            for node in self.remote.producers.call_back(queue) {
+                self.send_event(node, Tell::Leads { queue });
             }
         }
     }
 
     /// Who leads a queue, and in which epoch.
-    pub(super) fn reign_of(&self, queue: QueueId) -> (Leads, Epoch) {
+    pub(super) fn leader_and_epoch(&self, queue: QueueId) -> (Leads, Epoch) {
         let epoch = self.epoch_of(queue);
         (self.leader_of(queue), epoch)
     }
@@ -102,12 +102,12 @@ impl Node {
     }
 
     /// Consumers of this node's clients whose queue is led elsewhere from now on.
-    fn move_consumers(&self, queue: QueueId, scope: &mut Scope<'_>) {
+    fn move_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
         let Some(cell) = self.queues.get(queue) else { return };
-        let _held = self.hold_consumers();
-        let (name, active, specs, taken) = self.with_queue(&cell, scope, |queue, _| {
-            let mut taken = self.remote.without_out(queue.id(), queue.taken());
-            let left = cell.copy.lock().as_mut().map(|copy| copy.take_left());
+        let _held = self.lock_consumers();
+        let (name, active, specs, taken) = self.with_queue(&cell, turn, |queue, _| {
+            let mut taken = self.remote.locally_unacked(queue.id(), queue.taken());
+            let left = cell.replica.lock().as_mut().map(|copy| copy.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.consumers().find(|view| view.active).map(|view| view.spec.id);
             (Arc::clone(queue.name()), active, queue.dismiss(), taken)
@@ -116,16 +116,16 @@ impl Node {
         let moved: Vec<_> = own
             .filter_map(|spec| {
                 let handle = self.connections.get(spec.channel.connection)?;
-                handle.note_far(queue);
+                handle.note_proxied(queue);
                 let (named, was_active) = ((queue, Arc::clone(&name)), active == Some(spec.id));
-                Some(Arc::new(Consumer::moved(named, spec, handle, was_active)))
+                Some(Arc::new(ProxyConsumer::from_local(named, spec, handle, was_active)))
             })
             .collect();
         if !moved.is_empty() || !taken.is_empty() {
-            let far = self.remote.far_or_new(queue);
+            let proxy = self.remote.proxy_or_new(queue);
             let known = moved.into_iter().map(|consumer| (consumer.spec.id, consumer));
-            let mut state = far.state.lock();
-            state.leads = Some(Leads::Here);
+            let mut state = proxy.state.lock();
+            state.leader = Some(Leads::Here);
             // Whoever comes meanwhile must not make it look as if they had followed.
             state.followed = Some((Leads::Here, Epoch::default()));
             state.consumers.extend(known);
@@ -135,29 +135,29 @@ impl Node {
 
     /// A queue has another leader, the same one in another reign, or the connection to it is new: publishes that are not
     /// settled, consumers and questions go to it, in this order.
-    pub(super) fn begin_again(&self, far: &Far, scope: &mut Scope<'_>) {
-        if self.is_deleted(far.id) {
+    pub(super) fn resync(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
+        if self.is_deleted(proxy.id) {
             // Its leader may not know yet, and is to find its consumers when it does.
-            return self.end_if_deleted(far, scope);
+            return self.end_if_deleted(proxy, turn);
         }
-        let _held = self.hold_consumers();
-        let (leads, epoch) = self.reign_of(far.id);
+        let _held = self.lock_consumers();
+        let (leads, epoch) = self.leader_and_epoch(proxy.id);
         let mut cancelled = Vec::new();
         let (consumers, late, ended) = {
-            let mut state = far.state.lock();
+            let mut state = proxy.state.lock();
             let state = &mut *state;
-            let before = state.leads.replace(leads);
-            (state.followed, state.deaf) = (Some((leads, epoch)), false);
-            let mut publishers: Vec<_> = state.publishers.iter_mut().collect();
+            let before = state.leader.replace(leads);
+            (state.followed, state.awaits_leader) = (Some((leads, epoch)), false);
+            let mut publishers: Vec<_> = state.producers.iter_mut().collect();
             publishers.sort_by_key(|(connection, _)| **connection);
             for (connection, publisher) in publishers {
-                publisher.begin_again();
+                publisher.rewind();
                 if publisher.has_more() && !state.waiting.contains(connection) {
                     state.waiting.push_back(*connection);
                 }
             }
             if leads == Leads::Here {
-                let out = state.consumers.values().flat_map(|consumer| consumer.give_up());
+                let out = state.consumers.values().flat_map(|consumer| consumer.release_unacked());
                 out.for_each(|range| state.earlier.insert(row(range)));
             }
             let moved = before.is_some_and(|before| before != leads);
@@ -165,79 +165,84 @@ impl Node {
             for consumer in state.consumers.values() {
                 // The old leader is not told: it would take that for a cancel.
                 // The next leader waits for all that clients have.
-                state.late.extend(requeued(consumer.spec.id, &consumer.turn_from(leader)));
+                state.late.extend(requeued(consumer.spec.id, &consumer.detach_unless(leader)));
             }
             let mut consumers: Vec<_> = state.consumers.values().cloned().collect();
             consumers.sort_by_key(|consumer| consumer.spec.id);
-            consumers.retain(|consumer| !consumer.is_gone());
+            consumers.retain(|consumer| !consumer.is_cancelled());
             // One that its client does not know of yet is answered as any question.
-            let leaves = |consumer: &Arc<Consumer>| {
-                consumer.is_told()
+            let leaves = |consumer: &Arc<ProxyConsumer>| {
+                consumer.is_announced()
                     && (leads == Leads::Nobody || (moved && consumer.leaves_on_failover()))
             };
             for consumer in consumers.extract_if(.., |consumer| leaves(consumer)) {
                 state.drop_consumer(consumer.spec.id);
-                consumer.leave();
+                consumer.cancel();
                 cancelled.push(consumer);
             }
             if leads == Leads::Here {
                 // A new consumer stays until its request is answered, which may be deferred.
-                state.consumers.retain(|_, consumer| !consumer.is_told());
+                state.consumers.retain(|_, consumer| !consumer.is_announced());
             }
             let late = if leads == Leads::Nobody { Vec::new() } else { state.take_late() };
             (consumers, late, std::mem::take(&mut state.ended))
         };
-        self.settle_late(far.id, leads, late, scope);
-        self.hand_over(far, scope);
-        self.end_sessions_late(far.id, ended, scope);
+        self.settle_late(proxy.id, leads, late, turn);
+        self.send_waiting(proxy, turn);
+        self.end_producers_late(proxy.id, ended, turn);
         // Not those that are asked only now.
-        let open = self.remote.requests.of_queue(far.id);
-        self.attach(far.id, leads, consumers, scope);
-        self.ask_leader(far.id, open, scope);
-        self.report_consumers(far, (leads, epoch), scope);
+        let open = self.remote.requests.of_queue(proxy.id);
+        self.attach(proxy.id, leads, consumers, turn);
+        self.send_open(proxy.id, open, turn);
+        self.report_consumers(proxy, (leads, epoch), turn);
         for consumer in cancelled {
-            self.tell_cancelled(&consumer, scope);
+            self.notify_cancelled(&consumer, turn);
         }
     }
 
     /// Tells the leader of a queue that all consumers of this node have been announced.
-    fn report_consumers(&self, far: &Far, (leads, epoch): (Leads, Epoch), scope: &mut Scope<'_>) {
+    fn report_consumers(
+        &self,
+        proxy: &QueueProxy,
+        (leads, epoch): (Leads, Epoch),
+        turn: &mut Turn<'_>,
+    ) {
         if let Leads::There(leader) = leads {
             if self.uses_rosters() && self.remote.is_linked(leader) {
-                self.send_roster(far, leader, epoch);
+                self.send_roster(proxy, leader, epoch);
             }
             return;
         }
-        let consumer_left = std::mem::take(&mut far.state.lock().consumer_left);
+        let consumer_left = std::mem::take(&mut proxy.state.lock().consumer_left);
         if consumer_left
             && leads == Leads::Here
-            && let Some(cell) = self.queues.get(far.id)
+            && let Some(cell) = self.queues.get(proxy.id)
         {
-            self.with_queue(&cell, scope, |queue, fx| queue.note_consumer_left(fx));
+            self.with_queue(&cell, turn, |queue, fx| queue.note_consumer_left(fx));
         }
     }
 
-    fn settle_late(&self, queue: QueueId, leads: Leads, late: Vec<Done>, scope: &mut Scope<'_>) {
+    fn settle_late(&self, queue: QueueId, leads: Leads, late: Vec<Done>, turn: &mut Turn<'_>) {
         if late.is_empty() {
             return;
         }
         match (leads, self.queues.get(queue)) {
             (Leads::There(leader), _) if self.remote.is_linked(leader) => {
-                self.ask(leader, Ask::Settle { queue, settles: late });
+                self.send_request(leader, Ask::Settle { queue, settles: late });
             }
             (Leads::Here, Some(cell)) => {
-                self.with_queue(&cell, scope, |queue, fx| {
+                self.with_queue(&cell, turn, |queue, fx| {
                     if !queue.leads() {
                         return self.settle_when_led(cell.id, late);
                     }
                     let late: Vec<_> = late.iter().map(settle_of).collect();
                     settle_earlier(queue, &cell, &late, fx);
                 });
-                self.look_after(&cell, scope);
+                self.poll_replica(&cell, turn);
             }
             _ => {
-                if let Some(far) = self.remote.far(queue) {
-                    far.state.lock().keep(late);
+                if let Some(proxy) = self.remote.proxy(queue) {
+                    proxy.state.lock().buffer_settles(late);
                 }
             }
         }
@@ -248,8 +253,8 @@ impl Node {
         &self,
         queue: QueueId,
         leads: Leads,
-        consumers: Vec<Arc<Consumer>>,
-        scope: &mut Scope<'_>,
+        consumers: Vec<Arc<ProxyConsumer>>,
+        turn: &mut Turn<'_>,
     ) {
         let asked = self.remote.requests.consumers(queue);
         for consumer in consumers {
@@ -261,20 +266,20 @@ impl Node {
             match leads {
                 Leads::There(_) => {
                     let (channel, handle) = (consumer.spec.channel, Arc::clone(&consumer.handle));
-                    let wanted = Wanted::Consuming { consumer, channel };
-                    self.question(Question { queue, handle, wanted }, scope.now);
+                    let kind = RequestKind::Consume { consumer, channel };
+                    self.request(PendingRequest { queue, handle, kind }, turn.now);
                 }
                 Leads::Here => {
-                    let now = scope.now;
+                    let now = turn.now;
                     let is_taken = self.queues.get(queue).is_some_and(|cell| {
-                        let taken = self.with_queue(&cell, scope, |queue, fx| {
-                            self.consume_here((&cell, queue), &consumer, now, fx)
+                        let taken = self.with_queue(&cell, turn, |queue, fx| {
+                            self.consume_locally((&cell, queue), &consumer, now, fx)
                         });
-                        self.look_after_resume(&cell, scope);
+                        self.after_resume(&cell, turn);
                         taken.is_ok()
                     });
                     if !is_taken || self.is_deleted(queue) {
-                        self.tell_cancelled(&consumer, scope);
+                        self.notify_cancelled(&consumer, turn);
                     }
                 }
                 Leads::Nobody => {}
@@ -283,105 +288,105 @@ impl Node {
     }
 
     /// A queue was deleted.
-    pub(crate) fn far_queue_gone(&self, queue: QueueId, scope: &mut Scope<'_>) {
+    pub(crate) fn queue_deleted(&self, queue: QueueId, turn: &mut Turn<'_>) {
         if self.membership().is_none() {
             return;
         }
-        self.remote.serving.forget_queue(queue);
+        self.remote.producers.forget_queue(queue);
         self.remote.forget_consumers(queue);
-        if let Some(far) = self.remote.far(queue) {
-            self.end_if_deleted(&far, scope);
+        if let Some(proxy) = self.remote.proxy(queue) {
+            self.end_if_deleted(&proxy, turn);
         }
     }
 
     /// Answers, confirms and cancels whatever waits for a queue, if that is deleted. Also for whoever has added to what waits:
     /// the queue may have gone since it was looked up.
-    pub(super) fn end_if_deleted(&self, far: &Far, scope: &mut Scope<'_>) {
-        if !self.is_deleted(far.id) {
+    pub(super) fn end_if_deleted(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
+        if !self.is_deleted(proxy.id) {
             return;
         }
-        self.answer_gone(far.id, scope);
-        self.remote.far.write().remove(&far.id);
+        self.answer_all_deleted(proxy.id, turn);
+        self.remote.proxies.write().remove(&proxy.id);
         let mut told = Vec::new();
         let consumers = {
-            let mut state = far.state.lock();
-            state.publishers.values_mut().for_each(|it| it.settle_all(far.id, &mut told));
-            state.publishers.values().for_each(|it| self.remote.numbers.retire(far.id, it));
+            let mut state = proxy.state.lock();
+            state.producers.values_mut().for_each(|it| it.confirm_all(proxy.id, &mut told));
+            state.producers.values().for_each(|it| self.remote.numbers.retire(proxy.id, it));
             std::mem::take(&mut state.consumers)
         };
-        self.tell_publishers(told, scope);
-        consumers.values().for_each(|consumer| self.cancel_with_queue(consumer, scope));
+        self.confirm_publishers(told, turn);
+        consumers.values().for_each(|consumer| self.cancel_with_queue(consumer, turn));
     }
 
     /// A node is connected, as this start of it.
     pub(crate) fn link_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
-        let mut scope = Scope::new(now);
-        self.drop_previous_process(node, incarnation, &mut scope);
+        let mut turn = Turn::new(now);
+        self.drop_previous_process(node, incarnation, &mut turn);
         let was = self.remote.linked.write().insert(node, incarnation);
         if was.is_some() {
-            self.suspend_node(node, &mut scope);
+            self.suspend_node(node, &mut turn);
         }
-        self.know_anew(node);
-        self.share_all(node, incarnation, now);
+        self.reset_peer(node);
+        self.send_all_to(node, incarnation, now);
         let earlier = |session: SessionId| {
-            home_of(session.channel) == node && session.incarnation < incarnation
+            node_of_id(session.channel) == node && session.incarnation < incarnation
         };
-        self.remote.serving.end_sessions(earlier);
-        self.end_logged_sessions(earlier, &mut scope);
-        self.begin_again_with(node, &mut scope);
-        self.finish(&mut scope);
+        self.remote.producers.end_producers(earlier);
+        self.end_logged_producers(earlier, &mut turn);
+        self.resync_with(node, &mut turn);
+        self.finish(&mut turn);
     }
 
     /// A node does not come back: its sessions will not publish any more.
-    pub(crate) fn forget_sessions_of(&self, node: NodeId, now: Timestamp) {
-        let mut scope = Scope::new(now);
-        let its = |session: SessionId| home_of(session.channel) == node;
-        self.remote.serving.end_sessions(its);
-        self.end_logged_sessions(its, &mut scope);
-        self.finish(&mut scope);
+    pub(crate) fn forget_producers_of(&self, node: NodeId, now: Timestamp) {
+        let mut turn = Turn::new(now);
+        let its = |session: SessionId| node_of_id(session.channel) == node;
+        self.remote.producers.end_producers(its);
+        self.end_logged_producers(its, &mut turn);
+        self.finish(&mut turn);
     }
 
     /// A node has connected with this one: what it has told before may be lost, and it may have given back what clients here
     /// had of its queues.
-    pub(super) fn link_back(&self, node: NodeId, now: Timestamp) {
+    pub(super) fn link_heard(&self, node: NodeId, now: Timestamp) {
         self.remote.heard.write().insert(node);
-        self.answer_held();
-        let mut scope = Scope::new(now);
-        self.begin_again_with(node, &mut scope);
-        self.finish(&mut scope);
+        self.release_waiters();
+        let mut turn = Turn::new(now);
+        self.resync_with(node, &mut turn);
+        self.finish(&mut turn);
     }
 
     /// Nothing comes from a node any more. It may have cancelled and settled what is not known here: its consumers are
     /// suspended until it resumes them.
     pub(crate) fn link_silent(&self, node: NodeId, now: Timestamp) {
         self.remote.heard.write().remove(&node);
-        self.forget_known(node);
-        let mut scope = Scope::new(now);
-        self.suspend_node(node, &mut scope);
-        self.finish(&mut scope);
+        self.forget_peer(node);
+        let mut turn = Turn::new(now);
+        self.suspend_node(node, &mut turn);
+        self.finish(&mut turn);
     }
 
     /// Whoever works with queues that a node leads goes on, if it can be asked.
-    fn begin_again_with(&self, node: NodeId, scope: &mut Scope<'_>) {
+    fn resync_with(&self, node: NodeId, turn: &mut Turn<'_>) {
         if !self.remote.is_linked(node) {
             return;
         }
-        for far in self.remote.all_far() {
-            if self.leader_of(far.id) == Leads::There(node) {
-                self.begin_again(&far, scope);
+        for proxy in self.remote.all_proxies() {
+            if self.leader_of(proxy.id) == Leads::There(node) {
+                self.resync(&proxy, turn);
             }
         }
-        self.review_roll_calls(scope.now);
+        self.review_roll_calls(turn.now);
     }
 
     /// The connection to a node has ended.
     pub(crate) fn link_down(&self, node: NodeId, now: Timestamp) {
         self.remote.linked.write().remove(&node);
-        self.answer_held();
-        let mut scope = Scope::new(now);
-        self.suspend_node(node, &mut scope);
-        for far in self.remote.all_far() {
-            let mut state = far.state.lock();
+        self.release_waiters();
+        let mut turn = Turn::new(now);
+        self.suspend_node(node, &mut turn);
+        for proxy in self.remote.all_proxies() {
+            let mut state = proxy.state.lock();
             state.consumers.values().for_each(|consumer| {
                 if consumer.attached_to() == Some(node) {
                     consumer.attach(None);
@@ -391,6 +396,6 @@ impl Node {
                 state.waiting.clear();
             }
         }
-        self.finish(&mut scope);
+        self.finish(&mut turn);
     }
 }

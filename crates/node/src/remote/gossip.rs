@@ -55,7 +55,7 @@ impl Transients {
     }
 
     /// Whether that set is in effect, too.
-    fn has_met(&self, process: Incarnation) -> bool {
+    fn is_synced_with(&self, process: Incarnation) -> bool {
         let at = self.gossip.peers.get(&process).and_then(|peer| peer.state_at);
         self.has_state_of(process)
             && (!self.registry.is_any_blocked() || at <= Some(self.registry.position()))
@@ -79,7 +79,7 @@ impl Node {
             self.handle_routing((from, incarnation), body, now);
         }
         if opens_link {
-            self.link_back(from, now);
+            self.link_heard(from, now);
         }
     }
 
@@ -104,7 +104,7 @@ impl Node {
                 let counts = {
                     let state = self.remote.transients.lock();
                     self.membership().is_some_and(|me| me.incarnation == origin)
-                        && state.has_met(peer.1)
+                        && state.is_synced_with(peer.1)
                         && state.registry.last_batch(peer.1) >= own
                 };
                 // One that does not count yet is repeated with the peer's next lease.
@@ -114,23 +114,23 @@ impl Node {
             }
             Body::Doomed { queue, epoch } => {
                 if !self.leads(queue) {
-                    self.doom(Deletion { queue, epoch });
+                    self.mark_deleting(Deletion { queue, epoch });
                 }
             }
         }
     }
 
     fn merge_delta(&self, peer: (NodeId, Incarnation), delta: Delta, now: Timestamp) {
-        self.change_transients(now, |turn| {
-            let Some(new) = turn.state.registry.merge_delta(peer.1, delta) else {
-                if !std::mem::replace(&mut turn.state.peer(peer.1).is_asked, true) {
-                    self.send_status(turn.state, peer.0, true);
+        self.change_transients(now, |update| {
+            let Some(new) = update.state.registry.merge_delta(peer.1, delta) else {
+                if !std::mem::replace(&mut update.state.peer(peer.1).is_asked, true) {
+                    self.send_status(update.state, peer.0, true);
                 }
                 return;
             };
-            turn.reconcile();
-            turn.state.registry.note_merged(turn.topology, &new);
-            self.send_ack(turn.state, peer);
+            update.reconcile();
+            update.state.registry.note_merged(update.topology, &new);
+            self.send_ack(update.state, peer);
         });
     }
 
@@ -141,16 +141,16 @@ impl Node {
         counts_at: Option<LogPosition>,
         now: Timestamp,
     ) {
-        self.change_transients(now, |turn| {
-            set.seen.keys().for_each(|process| turn.state.expected.note_heard(*process));
-            let new = turn.state.registry.merge_full(set);
-            turn.reconcile();
-            turn.state.registry.note_merged(turn.topology, &new);
-            let known = turn.state.peer(peer.1);
+        self.change_transients(now, |update| {
+            set.seen.keys().for_each(|process| update.state.expected.note_heard(*process));
+            let new = update.state.registry.merge_full(set);
+            update.reconcile();
+            update.state.registry.note_merged(update.topology, &new);
+            let known = update.state.peer(peer.1);
             known.state_at = known.state_at.max(counts_at);
-            self.update_expected(turn.state);
-            self.introduce(turn.state);
-            self.send_ack(turn.state, peer);
+            self.update_expected(update.state);
+            self.introduce(update.state);
+            self.send_ack(update.state, peer);
         });
     }
 

@@ -17,16 +17,16 @@ use leveret_protocol::{Answer, Declared, Event};
 use parking_lot::Mutex;
 
 use super::Remote;
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 use crate::mailbox::Retry;
 use crate::node::Node;
 
 /// Who knows how much of what is not durable.
 #[derive(Default)]
-pub(super) struct Spread {
+pub(super) struct PeerAcks {
     inner: Mutex<Inner>,
     /// Changed under the lock, and read without it whenever a client is.
-    has_met: AtomicBool,
+    is_synced: AtomicBool,
 }
 
 #[derive(Default)]
@@ -41,24 +41,24 @@ struct Inner {
     expected: Option<Vec<NodeId>>,
     /// Whether acknowledgements need no direct connection, as from feature level 1 on.
     is_relayed: bool,
-    held: Vec<Held>,
+    held: Vec<Waiter>,
 }
 
 /// An answer that waits for others to know.
-struct Held {
+struct Waiter {
     upto: u64,
-    answer: HeldAnswer,
+    answer: Reply,
 }
 
-enum HeldAnswer {
+enum Reply {
     Client {
-        handle: Arc<Handle>,
+        handle: Arc<ConnectionHandle>,
         channel: ChannelKey,
         answer: Answer,
     },
     /// It holds only if the queue has kept its name.
     Declared {
-        handle: Arc<Handle>,
+        handle: Arc<ConnectionHandle>,
         channel: ChannelKey,
         declare: Arc<QueueDeclare>,
         declared: Declared,
@@ -68,30 +68,30 @@ enum HeldAnswer {
         node: NodeId,
         tell: Tell,
     },
-    /// For a caller of [`Node::propose_known`].
+    /// For a caller of [`Node::propose_acked`].
     Outcome(Done, Proposed),
 }
 
 impl Remote {
     /// The number of what the others were told last.
-    pub(crate) fn told_upto(&self) -> u64 {
-        self.spread.inner.lock().last
+    pub(crate) fn last_sent(&self) -> u64 {
+        self.acks.inner.lock().last
     }
 
     /// The number of what they are told next.
-    pub(super) fn tell_next(&self) -> u64 {
-        let mut known = self.spread.inner.lock();
+    pub(super) fn next_number(&self) -> u64 {
+        let mut known = self.acks.inner.lock();
         known.last += 1;
         known.last
     }
 
     /// What others have to know of what they were told after `before`, if they do not.
-    fn unknown_since(&self, known: &Inner, before: u64) -> Option<u64> {
-        (known.last > before && !self.is_known(known, known.last)).then_some(known.last)
+    fn unacked_since(&self, known: &Inner, before: u64) -> Option<u64> {
+        (known.last > before && !self.is_acked(known, known.last)).then_some(known.last)
     }
 
     /// Whether every node knows it that may be serving clients.
-    fn is_known(&self, known: &Inner, upto: u64) -> bool {
+    fn is_acked(&self, known: &Inner, upto: u64) -> bool {
         let Some(expected) = &known.expected else { return false };
         let knows = |node: &NodeId| known.others.get(node).is_some_and(|has| *has >= upto);
         if known.is_relayed {
@@ -105,21 +105,21 @@ impl Remote {
 
     /// Sets the nodes to wait for; `None` while this node is fenced.
     pub(super) fn set_expected(&self, nodes: Option<Vec<NodeId>>) {
-        let mut known = self.spread.inner.lock();
-        self.spread.has_met.fetch_and(nodes.is_some(), Ordering::AcqRel);
+        let mut known = self.acks.inner.lock();
+        self.acks.is_synced.fetch_and(nodes.is_some(), Ordering::AcqRel);
         known.expected = nodes;
     }
 
     /// This node serves no client until every peer has acknowledged it anew.
     pub(super) fn forget_acks(&self) {
-        let mut known = self.spread.inner.lock();
-        self.spread.has_met.store(false, Ordering::Release);
+        let mut known = self.acks.inner.lock();
+        self.acks.is_synced.store(false, Ordering::Release);
         known.others.clear();
     }
 
     /// From now on only the acknowledgements of feature level 1 count.
     pub(super) fn begin_relayed_acks(&self) {
-        let mut known = self.spread.inner.lock();
+        let mut known = self.acks.inner.lock();
         known.is_relayed = true;
         known.others.clear();
         known.of_others.clear();
@@ -129,29 +129,29 @@ impl Remote {
 impl Node {
     /// Whether this node and the others have told each other what they have, since it started or was fenced.
     #[inline]
-    pub fn has_met_others(&self) -> bool {
-        self.remote.spread.has_met.load(Ordering::Acquire)
+    pub fn is_synced_with_peers(&self) -> bool {
+        self.remote.acks.is_synced.load(Ordering::Acquire)
     }
 
     /// Gives an answer back if all nodes know what they were told after `before`; otherwise the client has it once they do.
-    pub(crate) fn once_known(
+    pub(crate) fn answer_once_acked(
         &self,
         before: u64,
-        (handle, channel): (&Arc<Handle>, ChannelKey),
+        (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
         answer: Answer,
     ) -> Option<Answer> {
-        let mut known = self.remote.spread.inner.lock();
-        let Some(upto) = self.remote.unknown_since(&known, before) else { return Some(answer) };
-        let answer = HeldAnswer::Client { handle: Arc::clone(handle), channel, answer };
-        known.held.push(Held { upto, answer });
+        let mut known = self.remote.acks.inner.lock();
+        let Some(upto) = self.remote.unacked_since(&known, before) else { return Some(answer) };
+        let answer = Reply::Client { handle: Arc::clone(handle), channel, answer };
+        known.held.push(Waiter { upto, answer });
         None
     }
 
     /// The same for a declare of a queue that is led here. Another node may have given the name of one that is not durable away at
     /// the same time; it tells of that before it says that it knows this one, so then it is clear who has it.
-    pub(crate) fn once_named(
+    pub(crate) fn answer_once_named(
         &self,
-        (handle, channel): (&Arc<Handle>, ChannelKey),
+        (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
         declare: &Arc<QueueDeclare>,
         declared: Declared,
     ) -> Option<Answer> {
@@ -159,47 +159,47 @@ impl Node {
             return Some(Answer::Declared(Ok(declared)));
         }
         let (handle, declare) = (Arc::clone(handle), Arc::clone(declare));
-        let answer = HeldAnswer::Declared { handle, channel, declare, declared };
-        let upto = self.remote.told_upto();
-        self.remote.spread.inner.lock().held.push(Held { upto, answer });
-        self.answer_held();
+        let answer = Reply::Declared { handle, channel, declare, declared };
+        let upto = self.remote.last_sent();
+        self.remote.acks.inner.lock().held.push(Waiter { upto, answer });
+        self.release_waiters();
         None
     }
 
     /// Tells a node something once all nodes know what they were told after `before`.
-    pub(super) fn tell_once_known(&self, before: u64, node: NodeId, tell: Tell) {
-        let mut known = self.remote.spread.inner.lock();
-        if let Some(upto) = self.remote.unknown_since(&known, before) {
-            return known.held.push(Held { upto, answer: HeldAnswer::Node { node, tell } });
+    pub(super) fn send_once_acked(&self, before: u64, node: NodeId, tell: Tell) {
+        let mut known = self.remote.acks.inner.lock();
+        if let Some(upto) = self.remote.unacked_since(&known, before) {
+            return known.held.push(Waiter { upto, answer: Reply::Node { node, tell } });
         }
         drop(known);
-        self.tell_node(node, tell);
+        self.send_event(node, tell);
     }
 
     /// Like [`Node::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
     /// `done` is called exactly once, possibly before this returns.
-    pub fn propose_known(&self, command: Command, now: Timestamp, done: Done) {
-        let (node, before) = (self.weak(), self.remote.told_upto());
+    pub fn propose_acked(&self, command: Command, now: Timestamp, done: Done) {
+        let (node, before) = (self.weak(), self.remote.last_sent());
         let waits = !self.topology.read().is_durable_change(&command);
         let then = move |outcome| match node.upgrade().filter(|_| waits) {
-            Some(node) => node.report_once_known(before, done, outcome),
+            Some(node) => node.report_once_acked(before, done, outcome),
             None => done(outcome),
         };
         self.propose_then(command, now, Box::new(then));
     }
 
-    fn report_once_known(&self, before: u64, done: Done, outcome: Proposed) {
-        let mut known = self.remote.spread.inner.lock();
-        if let Some(upto) = self.remote.unknown_since(&known, before) {
-            return known.held.push(Held { upto, answer: HeldAnswer::Outcome(done, outcome) });
+    fn report_once_acked(&self, before: u64, done: Done, outcome: Proposed) {
+        let mut known = self.remote.acks.inner.lock();
+        if let Some(upto) = self.remote.unacked_since(&known, before) {
+            return known.held.push(Waiter { upto, answer: Reply::Outcome(done, outcome) });
         }
         drop(known);
         done(outcome);
     }
 
     /// A node at feature level 0 says how far it knows what this one has told.
-    pub(crate) fn other_knows(&self, node: NodeId, upto: u64) {
-        if !self.remote.spread.inner.lock().is_relayed {
+    pub(crate) fn receive_legacy_ack(&self, node: NodeId, upto: u64) {
+        if !self.remote.acks.inner.lock().is_relayed {
             self.acknowledged(node, upto);
         }
     }
@@ -207,32 +207,32 @@ impl Node {
     /// A node routes by the changes of this one up to a number.
     pub(super) fn acknowledged(&self, node: NodeId, upto: u64) {
         {
-            let mut known = self.remote.spread.inner.lock();
+            let mut known = self.remote.acks.inner.lock();
             let has = known.others.entry(node).or_default();
             *has = upto.max(*has);
         }
-        self.answer_held();
+        self.release_waiters();
     }
 
     /// Answers those who need not wait any more.
-    pub(crate) fn answer_held(&self) {
-        let mut known = self.remote.spread.inner.lock();
+    pub(crate) fn release_waiters(&self) {
+        let mut known = self.remote.acks.inner.lock();
         let held = std::mem::take(&mut known.held);
         let (ready, rest): (Vec<_>, Vec<_>) =
-            held.into_iter().partition(|held| self.remote.is_known(&known, held.upto));
+            held.into_iter().partition(|held| self.remote.is_acked(&known, held.upto));
         known.held = rest;
-        let meets = self.remote.is_known(&known, 0)
-            && !self.remote.spread.has_met.swap(true, Ordering::AcqRel);
+        let meets = self.remote.is_acked(&known, 0)
+            && !self.remote.acks.is_synced.swap(true, Ordering::AcqRel);
         drop(known);
         if meets {
-            self.read_clients();
+            self.resume_clients();
         }
         for held in ready {
             match held.answer {
-                HeldAnswer::Client { handle, channel, answer } => {
+                Reply::Client { handle, channel, answer } => {
                     handle.mailbox.post(Event::Answer { channel, answer });
                 }
-                HeldAnswer::Declared { handle, channel, declare, declared } => {
+                Reply::Declared { handle, channel, declare, declared } => {
                     if self.has_lost_name(&declared.queue) {
                         handle.mailbox.retry(Retry::Declare { channel, declare });
                     } else {
@@ -240,21 +240,21 @@ impl Node {
                         handle.mailbox.post(Event::Answer { channel, answer });
                     }
                 }
-                HeldAnswer::Node { node, tell } => self.tell_node(node, tell),
-                HeldAnswer::Outcome(done, outcome) => done(outcome),
+                Reply::Node { node, tell } => self.send_event(node, tell),
+                Reply::Outcome(done, outcome) => done(outcome),
             }
         }
     }
 
     /// This node knows what another one has told, and says so.
-    pub(super) fn note_known(&self, of: NodeId, upto: u64) {
-        self.remote.spread.inner.lock().of_others.insert(of, upto);
+    pub(super) fn send_legacy_ack(&self, of: NodeId, upto: u64) {
+        self.remote.acks.inner.lock().of_others.insert(of, upto);
         self.send_frame(of, Frame::Knows { upto });
     }
 
     /// Frames reach a node from now on, perhaps another start of it: it has not said anything, and may not have heard anything.
-    pub(super) fn know_anew(&self, node: NodeId) {
-        let mut known = self.remote.spread.inner.lock();
+    pub(super) fn reset_peer(&self, node: NodeId) {
+        let mut known = self.remote.acks.inner.lock();
         known.others.remove(&node);
         if let Some(upto) = known.of_others.get(&node).copied() {
             self.send_frame(node, Frame::Knows { upto });
@@ -262,8 +262,8 @@ impl Node {
     }
 
     /// Nothing comes from a node any more, and its next start counts anew.
-    pub(super) fn forget_known(&self, node: NodeId) {
-        self.remote.spread.inner.lock().of_others.remove(&node);
-        self.answer_held();
+    pub(super) fn forget_peer(&self, node: NodeId) {
+        self.remote.acks.inner.lock().of_others.remove(&node);
+        self.release_waiters();
     }
 }

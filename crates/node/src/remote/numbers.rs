@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::QueueId;
 
-use super::publisher::Publisher;
+use super::publisher::Producer;
 
 /// A number above all that dropped sessions with non-durable queues have used.
 #[derive(Default)]
@@ -15,14 +15,14 @@ pub(super) struct PublishNumbers(AtomicU64);
 
 impl PublishNumbers {
     /// A session is dropped without its leader being told.
-    pub(super) fn retire(&self, queue: QueueId, publisher: &Publisher) {
+    pub(super) fn retire(&self, queue: QueueId, publisher: &Producer) {
         if queue.is_transient() {
             self.0.fetch_max(publisher.next, Ordering::Relaxed);
         }
     }
 
     /// Sets the first number of a new session.
-    pub(super) fn begin(&self, queue: QueueId, mut publisher: Publisher) -> Publisher {
+    pub(super) fn begin(&self, queue: QueueId, mut publisher: Producer) -> Producer {
         if queue.is_transient() {
             publisher.next = publisher.next.max(self.0.load(Ordering::Relaxed));
         }

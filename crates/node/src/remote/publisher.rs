@@ -13,17 +13,17 @@ use leveret_engine::{
 };
 use smallvec::SmallVec;
 
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 
 /// Bytes of messages that one connection may have under way to other nodes, or to queues with several copies. Beyond
 /// it the connection is not read until some are settled: as much as a fast network and a fast disk have under way.
-pub(crate) const UNSETTLED_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// What an entry takes besides its messages.
 const ENTRY_BYTES: usize = 128;
 
 /// How a queue names the publisher of a session when it answers. No channel of a client has the number 0.
-pub(crate) fn key_of(session: SessionId) -> ChannelKey {
+pub(crate) fn producer_channel(session: SessionId) -> ChannelKey {
     ChannelKey {
         connection: ConnectionId(session.channel),
         number: 0,
@@ -32,7 +32,7 @@ pub(crate) fn key_of(session: SessionId) -> ChannelKey {
 }
 
 /// The session that a queue has named, if it is one.
-pub(crate) fn session_of(channel: ChannelKey) -> Option<SessionId> {
+pub(crate) fn producer_of(channel: ChannelKey) -> Option<SessionId> {
     (channel.number == 0 && channel.incarnation > 0).then(|| SessionId {
         incarnation: Incarnation(u64::from(channel.incarnation)),
         channel: channel.connection.0,
@@ -40,33 +40,33 @@ pub(crate) fn session_of(channel: ChannelKey) -> Option<SessionId> {
 }
 
 /// The publishes of one session to one queue.
-pub(crate) struct Publisher {
-    pub(crate) session: SessionId,
+pub(crate) struct Producer {
+    pub(crate) id: SessionId,
     /// The connection; `None` is the node itself.
-    handle: Option<Arc<Handle>>,
+    handle: Option<Arc<ConnectionHandle>>,
     /// The number of the next.
     pub(super) next: u64,
     /// The numbers that are not settled.
     open: RangeSet,
     /// Oldest first; each has something that is not settled, or one before it has.
-    sent: VecDeque<Sent>,
+    sent: VecDeque<PendingBlock>,
     bytes: usize,
     /// How many of them were handed to the present leader.
-    handed: usize,
+    n_sent: usize,
     /// Whether there will be no more.
     pub(crate) ended: bool,
     /// Refused messages without a confirm, until [`Self::take_dropped`] collects them.
     n_dropped: u64,
 }
 
-struct Sent {
+struct PendingBlock {
     first: u64,
     block: Arc<Block>,
     confirms: SmallVec<[ConfirmRun; 2]>,
     bytes: usize,
 }
 
-impl Sent {
+impl PendingBlock {
     fn end(&self) -> u64 {
         self.first + u64::from(self.block.len())
     }
@@ -74,7 +74,7 @@ impl Sent {
 
 /// Messages for the leader.
 #[derive(Clone)]
-pub(crate) struct Outgoing {
+pub(crate) struct PublishRun {
     pub(crate) session: SessionId,
     /// All behind this one and before `first` are settled.
     pub(crate) after: u64,
@@ -85,16 +85,16 @@ pub(crate) struct Outgoing {
     pub(crate) records: std::ops::Range<u32>,
 }
 
-impl Publisher {
-    pub(crate) fn new(session: SessionId, handle: Option<Arc<Handle>>) -> Self {
+impl Producer {
+    pub(crate) fn new(session: SessionId, handle: Option<Arc<ConnectionHandle>>) -> Self {
         Self {
-            session,
+            id: session,
             handle,
             next: 1,
             open: RangeSet::new(),
             sent: VecDeque::new(),
             bytes: 0,
-            handed: 0,
+            n_sent: 0,
             ended: false,
             n_dropped: 0,
         }
@@ -109,10 +109,10 @@ impl Publisher {
         self.open.insert(first..self.next);
         self.bytes += bytes;
         if let Some(handle) = &self.handle {
-            handle.unsettled.add(bytes);
+            handle.unconfirmed.add(bytes);
         }
         let Incoming { block, confirms } = incoming;
-        self.sent.push_back(Sent { first, block: Arc::new(block), confirms, bytes });
+        self.sent.push_back(PendingBlock { first, block: Arc::new(block), confirms, bytes });
     }
 
     /// The bytes of the messages that are not settled.
@@ -121,18 +121,18 @@ impl Publisher {
     }
 
     /// The next messages that the leader has not been sent: one run, or several where some between them are settled.
-    pub(crate) fn hand_over(&mut self) -> SmallVec<[Outgoing; 1]> {
+    pub(crate) fn take_unsent(&mut self) -> SmallVec<[PublishRun; 1]> {
         let mut runs = SmallVec::new();
         while runs.is_empty() {
-            let Some(sent) = self.sent.get(self.handed) else { break };
-            self.handed += 1;
+            let Some(sent) = self.sent.get(self.n_sent) else { break };
+            self.n_sent += 1;
             let mut at = sent.first;
             while at < sent.end() {
                 let (end, open) = self.open.stretch(at..sent.end());
                 if open {
                     let record = |number: u64| (number - sent.first) as u32;
-                    runs.push(Outgoing {
-                        session: self.session,
+                    runs.push(PublishRun {
+                        session: self.id,
                         after: self.open_before(at),
                         first: at,
                         block: Arc::clone(&sent.block),
@@ -153,17 +153,17 @@ impl Publisher {
 
     /// Whether the leader has not been sent everything.
     pub(crate) fn has_more(&self) -> bool {
-        self.handed < self.sent.len()
+        self.n_sent < self.sent.len()
     }
 
     /// Somebody else leads, or something was lost on the way: everything that is not settled goes out again.
-    pub(crate) fn begin_again(&mut self) {
-        self.handed = 0;
+    pub(crate) fn rewind(&mut self) {
+        self.n_sent = 0;
     }
 
     /// Takes an answer; what clients and letters are to know of it goes to `told`. What is settled already is not told
     /// again.
-    pub(crate) fn settle(
+    pub(crate) fn confirm(
         &mut self,
         first: u64,
         n: u32,
@@ -176,14 +176,14 @@ impl Publisher {
             let (stop, open) = self.open.stretch(at..end);
             if open {
                 self.open.remove(at..stop);
-                self.tell(at..stop, outcome, told);
+                self.report(at..stop, outcome, told);
             }
             at = stop;
         }
-        self.forget_settled();
+        self.forget_confirmed();
     }
 
-    fn tell(
+    fn report(
         &mut self,
         numbers: std::ops::Range<u64>,
         outcome: SettleOutcome,
@@ -207,16 +207,16 @@ impl Publisher {
 
     /// How many unsettled messages have not been handed to the present leader.
     pub(crate) fn n_unsent(&self) -> u64 {
-        let first = self.sent.get(self.handed).map_or(self.next, |sent| sent.first);
+        let first = self.sent.get(self.n_sent).map_or(self.next, |sent| sent.first);
         self.open.iter().map(|range| range.end.saturating_sub(range.start.max(first))).sum()
     }
 
-    fn forget_settled(&mut self) {
+    fn forget_confirmed(&mut self) {
         let first_open = self.open.first().map_or(self.next, |range| range.start);
         let mut freed = 0;
         while let Some(sent) = self.sent.pop_front_if(|sent| sent.end() <= first_open) {
             freed += sent.bytes;
-            self.handed = self.handed.saturating_sub(1);
+            self.n_sent = self.n_sent.saturating_sub(1);
         }
         self.free(freed);
     }
@@ -224,9 +224,9 @@ impl Publisher {
     fn free(&mut self, bytes: usize) {
         self.bytes -= bytes;
         if let Some(handle) = self.handle.as_ref().filter(|_| bytes > 0)
-            && handle.unsettled.take(bytes)
+            && handle.unconfirmed.release(bytes)
         {
-            handle.mailbox.end_rest();
+            handle.mailbox.resume_reading();
         }
     }
 
@@ -241,7 +241,7 @@ impl Publisher {
     }
 
     /// Nobody takes what a client has published. What the node itself has under way is limited, and waits.
-    pub(crate) fn refuse_all(&mut self, told: &mut Vec<Settled>) {
+    pub(crate) fn nack_all(&mut self, told: &mut Vec<Settled>) {
         if self.handle.is_some() {
             self.answer_all(SettleOutcome::Rejected, told);
         }
@@ -249,9 +249,9 @@ impl Publisher {
 
     /// The queue is gone: that is how its deletion answers what was outstanding.
     // rabbitmq: publisher confirms
-    pub(crate) fn settle_all(&mut self, queue: QueueId, told: &mut Vec<Settled>) {
+    pub(crate) fn confirm_all(&mut self, queue: QueueId, told: &mut Vec<Settled>) {
         if let Some(handle) = &self.handle {
-            handle.forget_far(queue);
+            handle.forget_proxied(queue);
         }
         self.answer_all(SettleOutcome::Accepted, told);
     }
@@ -259,9 +259,9 @@ impl Publisher {
     fn answer_all(&mut self, outcome: SettleOutcome, told: &mut Vec<Settled>) {
         while let Some(range) = self.open.first() {
             self.open.remove(range.clone());
-            self.tell(range, outcome, told);
+            self.report(range, outcome, told);
         }
-        self.forget_settled();
+        self.forget_confirmed();
     }
 }
 
@@ -291,14 +291,14 @@ mod tests {
         Incoming { block, confirms: SmallVec::from_iter([run]) }
     }
 
-    fn push(publisher: &mut Publisher, n: u32, first_tag: u64) {
+    fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
         publisher.push(incoming(n, first_tag));
     }
 
-    fn handed(publisher: &mut Publisher) -> Vec<(u64, u64, u32)> {
+    fn handed(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {
         let mut all = Vec::new();
         while publisher.has_more() {
-            let runs = publisher.hand_over();
+            let runs = publisher.take_unsent();
             all.extend(
                 runs.iter().map(|run| (run.after, run.first, run.records.end - run.records.start)),
             );
@@ -308,39 +308,39 @@ mod tests {
 
     #[test]
     fn what_is_not_settled_goes_to_the_next_leader_in_order_and_is_answered_once() {
-        let mut publisher = Publisher::new(SESSION, None);
+        let mut publisher = Producer::new(SESSION, None);
         push(&mut publisher, 3, 11);
         push(&mut publisher, 4, 14);
         assert_eq!(handed(&mut publisher), [(0, 1, 3), (3, 4, 4)]);
         assert!(!publisher.has_more());
         let mut told = Vec::new();
-        publisher.settle(2, 4, SettleOutcome::Accepted, &mut told);
-        publisher.settle(3, 1, SettleOutcome::Accepted, &mut told);
+        publisher.confirm(2, 4, SettleOutcome::Accepted, &mut told);
+        publisher.confirm(3, 1, SettleOutcome::Accepted, &mut told);
         let tags =
             |told: &[Settled]| told.iter().map(|told| (told.first_tag, told.n)).collect::<Vec<_>>();
         assert_eq!(tags(&told), [(12, 2), (14, 2)]);
-        publisher.begin_again();
+        publisher.rewind();
         assert_eq!(handed(&mut publisher), [(0, 1, 1), (1, 6, 2)]);
         told.clear();
-        publisher.settle(1, 7, SettleOutcome::Accepted, &mut told);
+        publisher.confirm(1, 7, SettleOutcome::Accepted, &mut told);
         assert_eq!(tags(&told), [(11, 1), (16, 2)]);
         assert!(publisher.is_done() && publisher.bytes == 0);
     }
 
     #[test]
     fn what_was_settled_before_is_left_out_at_the_front() {
-        let mut publisher = Publisher::new(SESSION, None);
+        let mut publisher = Producer::new(SESSION, None);
         push(&mut publisher, 2, 1);
         assert_eq!(handed(&mut publisher).len(), 1);
-        publisher.settle(1, 2, SettleOutcome::Rejected, &mut Vec::new());
+        publisher.confirm(1, 2, SettleOutcome::Rejected, &mut Vec::new());
         push(&mut publisher, 1, 3);
-        publisher.begin_again();
+        publisher.rewind();
         assert_eq!(handed(&mut publisher), [(0, 3, 1)]);
     }
 
     #[test]
     fn the_name_of_a_session_is_read_back() {
-        assert_eq!(session_of(key_of(SESSION)), Some(SESSION));
-        assert_eq!(session_of(CHANNEL), None);
+        assert_eq!(producer_of(producer_channel(SESSION)), Some(SESSION));
+        assert_eq!(producer_of(CHANNEL), None);
     }
 }

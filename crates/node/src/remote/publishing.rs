@@ -14,11 +14,11 @@ use leveret_engine::{
 };
 use smallvec::SmallVec;
 
-use super::publisher::{Outgoing, Publisher, key_of};
-use super::serving::{Admitted, Missing};
-use super::{Far, State, home_of, session_connection};
-use crate::connections::Handle;
-use crate::effects::{ProxyWork, Scope};
+use super::publisher::{Producer, PublishRun, producer_channel};
+use super::serving::{Admitted, Gap};
+use super::{ProxyState, QueueProxy, node_of_id, producer_connection};
+use crate::connections::ConnectionHandle;
+use crate::effects::{ProxyWork, Turn};
 use crate::links::Sender;
 use crate::node::Node;
 use crate::peers::Leads;
@@ -29,26 +29,26 @@ use crate::queues::QueueCell;
 const ENDED_MAX: usize = 4096;
 
 /// What is to be done with publishes that wait.
-enum Step {
+enum NextSend {
     /// Nothing now.
     Done,
     /// To another node; they are sent already.
     Sent,
     /// To the queue here.
-    Here(SmallVec<[Outgoing; 1]>),
+    Here(SmallVec<[PublishRun; 1]>),
 }
 
 /// What became of publishes that reached this node.
-enum Taken {
+enum Receipt {
     /// Its queue has them. What became of those that it knows: the first, how many, and what.
     In(Vec<(u64, u32, SettleOutcome)>),
     /// Some before them were lost on the way.
     Missing,
     /// Its copy of the queue does not lead, or not yet: they come again when that is settled.
-    Deaf,
+    NotLeader,
 }
 
-impl State {
+impl ProxyState {
     /// A session has ended, and the leader cannot be told now.
     pub(super) fn note_ended(&mut self, session: SessionId) {
         if self.ended.len() < ENDED_MAX {
@@ -59,71 +59,71 @@ impl State {
 
 impl Node {
     /// Publishes to a queue, wherever it is led; `publisher` is none for what no client sent.
-    pub(crate) fn hand_in(
+    pub(crate) fn publish(
         &self,
         cell: &Arc<QueueCell>,
-        publisher: Option<&Arc<Handle>>,
+        publisher: Option<&Arc<ConnectionHandle>>,
         incoming: Incoming,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        if self.is_far(cell, publisher) {
-            return self.publish_far(cell.id, publisher, incoming, scope);
+        if self.uses_proxy(cell, publisher) {
+            return self.publish_proxied(cell.id, publisher, incoming, turn);
         }
-        let now = scope.now;
-        self.with_queue(cell, scope, |queue, fx| queue.publish(incoming, now, fx));
+        let now = turn.now;
+        self.with_queue(cell, turn, |queue, fx| queue.publish(incoming, now, fx));
     }
 
     /// Hands publishes to the leader of a queue, now or when there is one.
-    pub(crate) fn publish_far(
+    pub(crate) fn publish_proxied(
         &self,
         queue: QueueId,
-        publisher: Option<&Arc<Handle>>,
+        publisher: Option<&Arc<ConnectionHandle>>,
         incoming: Incoming,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         let Some(me) = self.membership() else { return };
-        let connection = session_connection(me, publisher);
-        let far = self.far_to_ask(queue);
+        let connection = producer_connection(me, publisher);
+        let proxy = self.proxy_for_request(queue);
         {
-            let mut state = far.state.lock();
+            let mut state = proxy.state.lock();
             let state = &mut *state;
             let session = SessionId { incarnation: me.incarnation, channel: connection.0 };
-            let known = state.publishers.entry(connection).or_insert_with(|| {
+            let known = state.producers.entry(connection).or_insert_with(|| {
                 if let Some(handle) = publisher {
-                    handle.note_far(queue);
+                    handle.note_proxied(queue);
                 }
-                self.remote.numbers.begin(queue, Publisher::new(session, publisher.cloned()))
+                self.remote.numbers.begin(queue, Producer::new(session, publisher.cloned()))
             });
             known.push(incoming);
             if !state.waiting.contains(&connection) {
                 state.waiting.push_back(connection);
             }
         }
-        self.hand_over(&far, scope);
-        self.end_if_deleted(&far, scope);
+        self.send_waiting(&proxy, turn);
+        self.end_if_deleted(&proxy, turn);
     }
 
     /// The bytes that this node itself has published to a queue and its leader has not confirmed.
     pub(crate) fn own_backlog(&self, queue: QueueId) -> usize {
-        let found = self.membership().and_then(|me| Some((me, self.remote.far(queue)?)));
-        let Some((me, far)) = found else { return 0 };
-        far.state.lock().publishers.get(&session_connection(me, None)).map_or(0, Publisher::bytes)
+        let found = self.membership().and_then(|me| Some((me, self.remote.proxy(queue)?)));
+        let Some((me, proxy)) = found else { return 0 };
+        proxy.state.lock().producers.get(&producer_connection(me, None)).map_or(0, Producer::bytes)
     }
 
     /// Hands over what waits for the leader of a queue, in its order.
-    pub(super) fn hand_over(&self, far: &Far, scope: &mut Scope<'_>) {
+    pub(super) fn send_waiting(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
         let mut mine = false;
         loop {
-            match self.next_step(far, mine) {
-                Step::Done => return,
-                Step::Sent => {}
-                Step::Here(runs) => {
+            match self.next_step(proxy, mine) {
+                NextSend::Done => return,
+                NextSend::Sent => {}
+                NextSend::Here(runs) => {
                     mine = true;
                     for run in runs {
                         let mut block = Block::new();
                         block.append_from(&run.block, run.records);
                         let numbers = (run.after, run.first);
-                        self.take_in(None, far.id, run.session, numbers, block, scope);
+                        self.receive_publishes(None, proxy.id, run.session, numbers, block, turn);
                     }
                 }
             }
@@ -131,52 +131,52 @@ impl Node {
     }
 
     /// `mine`: the caller is the one who hands over to the queue here.
-    fn next_step(&self, far: &Far, mine: bool) -> Step {
-        let mut state = far.state.lock();
+    fn next_step(&self, proxy: &QueueProxy, mine: bool) -> NextSend {
+        let mut state = proxy.state.lock();
         let state = &mut *state;
         if state.sending && !mine {
-            return Step::Done;
+            return NextSend::Done;
         }
         state.sending = false;
-        let leads = self.leader_of(far.id);
+        let leads = self.leader_of(proxy.id);
         let there = match leads {
             Leads::Here => None,
             Leads::There(node) if self.remote.is_linked(node) => Some(node),
-            _ => return Step::Done,
+            _ => return NextSend::Done,
         };
-        let Some(connection) = state.waiting.front().copied() else { return Step::Done };
-        let Some(publisher) = state.publishers.get_mut(&connection) else {
+        let Some(connection) = state.waiting.front().copied() else { return NextSend::Done };
+        let Some(publisher) = state.producers.get_mut(&connection) else {
             state.waiting.pop_front();
-            return Step::Sent;
+            return NextSend::Sent;
         };
-        if there.is_some_and(|node| !self.peers.links.admits(node, Sender::Publishes(far.id))) {
+        if there.is_some_and(|node| !self.peers.links.admits(node, Sender::Publishes(proxy.id))) {
             // Another connection goes first when the link has room.
             state.waiting.rotate_left(1);
-            return Step::Done;
+            return NextSend::Done;
         }
-        let runs = publisher.hand_over();
+        let runs = publisher.take_unsent();
         if !publisher.has_more() {
             state.waiting.pop_front();
         }
         let Some(node) = there else {
             state.sending = true;
-            return Step::Here(runs);
+            return NextSend::Here(runs);
         };
-        self.send_runs(node, far.id, runs);
-        Step::Sent
+        self.send_runs(node, proxy.id, runs);
+        NextSend::Sent
     }
 
-    fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[Outgoing; 1]>) {
-        for Outgoing { session, after, first, block, records } in runs {
+    fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {
+        for PublishRun { session, after, first, block, records } in runs {
             let block = block.pack(records).into();
-            self.ask(leader, Ask::Publish { queue, session, after, first, block });
+            self.send_request(leader, Ask::Publish { queue, session, after, first, block });
         }
     }
 
     /// The link to the leader of a queue has room again.
-    pub(crate) fn resume_publishes(&self, queue: QueueId, scope: &mut Scope<'_>) {
-        if let Some(far) = self.remote.far(queue) {
-            self.hand_over(&far, scope);
+    pub(crate) fn resume_publishes(&self, queue: QueueId, turn: &mut Turn<'_>) {
+        if let Some(proxy) = self.remote.proxy(queue) {
+            self.send_waiting(&proxy, turn);
         }
     }
 
@@ -185,217 +185,219 @@ impl Node {
     pub(super) fn flush_publishes(
         &self,
         (leader, queue): (NodeId, QueueId),
-        state: &mut State,
+        state: &mut ProxyState,
         connection: ConnectionId,
     ) {
-        let Some(publisher) = state.publishers.get_mut(&connection) else { return };
+        let Some(publisher) = state.producers.get_mut(&connection) else { return };
         while publisher.has_more() {
-            self.send_runs(leader, queue, publisher.hand_over());
+            self.send_runs(leader, queue, publisher.take_unsent());
         }
     }
 
     /// Takes in publishes as the leader: from a node, or `None` from this one.
-    pub(super) fn take_in(
+    pub(super) fn receive_publishes(
         &self,
         from: Option<NodeId>,
         queue: QueueId,
         session: SessionId,
         (after, first): (u64, u64),
         mut block: Block,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let (n, now) = (block.len(), scope.now);
+        let (n, now) = (block.len(), turn.now);
         let Some(cell) = self.queues.get(queue) else {
             let outcome = SettleOutcome::Accepted;
-            return self.answer_session((queue, session), (first, n), outcome, scope);
+            return self.send_confirm((queue, session), (first, n), outcome, turn);
         };
         let key = (queue, session);
-        let taken = self.with_queue(&cell, scope, |queue, fx| {
+        let taken = self.with_queue(&cell, turn, |queue, fx| {
             if !queue.leads() {
                 // Under the queue's lock: it cannot begin to lead before this is noted.
-                self.note_deaf(from, queue.id());
-                return Taken::Deaf;
+                self.note_not_leader(from, queue.id());
+                return Receipt::NotLeader;
             }
-            let known = self.known_publishes(&cell, session);
-            match self.remote.serving.admit(key, (after, first, n), known) {
+            let known = self.logged_producer_state(&cell, session);
+            match self.remote.producers.admit(key, (after, first, n), known) {
                 Ok(Admitted { fresh, answers }) => {
                     for numbers in fresh {
                         let part = part_of(&mut block, first, &numbers);
                         publish_numbered(queue, &cell, (session, numbers.start), part, now, fx);
                     }
                     self.store_position(&cell, session, fx);
-                    Taken::In(answers)
+                    Receipt::In(answers)
                 }
-                Err(Missing) => Taken::Missing,
+                Err(Gap) => Receipt::Missing,
             }
         });
         match (taken, from) {
-            (Taken::In(answers), _) => {
+            (Receipt::In(answers), _) => {
                 for (first, n, outcome) in answers {
-                    self.answer_session(key, (first, n), outcome, scope);
+                    self.send_confirm(key, (first, n), outcome, turn);
                 }
             }
-            (Taken::Missing, Some(node)) => self.tell_node(node, Tell::Missing { queue, session }),
-            (Taken::Deaf, _) | (Taken::Missing, None) => {}
+            (Receipt::Missing, Some(node)) => {
+                self.send_event(node, Tell::Missing { queue, session })
+            }
+            (Receipt::NotLeader, _) | (Receipt::Missing, None) => {}
         }
     }
 
     /// Whoever publishes is to begin again when the queue here leads.
-    fn note_deaf(&self, from: Option<NodeId>, queue: QueueId) {
-        match (from, self.remote.far(queue)) {
-            (Some(node), _) => self.remote.serving.turn_away(queue, node),
-            (None, Some(far)) => far.state.lock().deaf = true,
+    fn note_not_leader(&self, from: Option<NodeId>, queue: QueueId) {
+        match (from, self.remote.proxy(queue)) {
+            (Some(node), _) => self.remote.producers.turn_away(queue, node),
+            (None, Some(proxy)) => proxy.state.lock().awaits_leader = true,
             (None, None) => {}
         }
     }
 
     /// A queue that this node leads has answered publishes of a session.
-    pub(crate) fn session_settled(
+    pub(crate) fn queue_confirmed(
         &self,
         queue: QueueId,
         session: SessionId,
         settled: &Settled,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         let Settled { first_tag, n, outcome, .. } = *settled;
         let key = (queue, session);
-        let fresh = self.remote.serving.settled(key, (first_tag, n), outcome);
+        let fresh = self.remote.producers.confirm(key, (first_tag, n), outcome);
         if !self.leads(queue) {
             // What it says is for its next leader to say.
             return;
         }
         for numbers in fresh {
-            self.answer_session(key, numbers, outcome, scope);
+            self.send_confirm(key, numbers, outcome, turn);
         }
     }
 
     /// Tells the node of a session what became of its publishes.
-    fn answer_session(
+    fn send_confirm(
         &self,
         (queue, session): (QueueId, SessionId),
         (first, n): (u64, u32),
         outcome: SettleOutcome,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let home = home_of(session.channel);
+        let home = node_of_id(session.channel);
         if self.membership().is_some_and(|me| me.node == home) {
-            return self.publishes_settled(queue, session, (first, n), outcome, scope);
+            return self.receive_confirm(queue, session, (first, n), outcome, turn);
         }
         let taken = outcome == SettleOutcome::Accepted;
-        self.tell_node(home, Tell::Settled { queue, session, first, n, taken });
+        self.send_event(home, Tell::Settled { queue, session, first, n, taken });
     }
 
     /// The leader has answered publishes of a client of this node.
-    pub(super) fn publishes_settled(
+    pub(super) fn receive_confirm(
         &self,
         queue: QueueId,
         session: SessionId,
         (first, n): (u64, u32),
         outcome: SettleOutcome,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let Some(far) = self.remote.far(queue) else { return };
+        let Some(proxy) = self.remote.proxy(queue) else { return };
         let mut told = Vec::new();
         let (ended, n_dropped) = {
-            let mut state = far.state.lock();
+            let mut state = proxy.state.lock();
             let connection = ConnectionId(session.channel);
-            let publisher = state.publishers.get_mut(&connection);
-            let Some(publisher) = publisher.filter(|known| known.session == session) else {
+            let publisher = state.producers.get_mut(&connection);
+            let Some(publisher) = publisher.filter(|known| known.id == session) else {
                 return;
             };
-            publisher.settle(first, n, outcome, &mut told);
+            publisher.confirm(first, n, outcome, &mut told);
             let (ended, n_dropped) = (publisher.is_over(), publisher.take_dropped());
             if ended {
-                state.publishers.remove(&connection);
+                state.producers.remove(&connection);
             }
             (ended, n_dropped)
         };
         let is_dead_lettered =
             || self.queue_meta(queue).is_some_and(|meta| meta.settings.dead_letters_refused());
         if n_dropped > 0 && !is_dead_lettered() {
-            self.record_drop_in(queue, DropCause::Refused, n_dropped, scope);
+            self.record_drop_in(queue, DropCause::Refused, n_dropped, turn);
         }
-        self.tell_publishers(told, scope);
+        self.confirm_publishers(told, turn);
         if ended {
-            scope.defer(ProxyWork::EndProducer(queue, session));
+            turn.defer(ProxyWork::EndProducer(queue, session));
         }
     }
 
     /// Records the publishes that a deleted queue never received. Its leader records the others.
-    pub(crate) fn record_unsent_publishes(&self, queue: &QueueMeta, scope: &mut Scope<'_>) {
-        let Some(far) = self.remote.far(queue.id) else { return };
-        let n = far.state.lock().publishers.values().map(Publisher::n_unsent).sum();
-        scope.record_drop(&queue.vhost, &queue.name, DropCause::QueueDeleted, n);
+    pub(crate) fn record_unsent_publishes(&self, queue: &QueueMeta, turn: &mut Turn<'_>) {
+        let Some(proxy) = self.remote.proxy(queue.id) else { return };
+        let n = proxy.state.lock().producers.values().map(Producer::n_unsent).sum();
+        turn.record_drop(&queue.vhost, &queue.name, DropCause::QueueDeleted, n);
     }
 
     /// Everything that a session has published to a queue is settled, and there will be no more.
-    pub(crate) fn end_session_at_leader(
+    pub(crate) fn end_producer_at_leader(
         &self,
         queue: QueueId,
         session: SessionId,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         match self.leader_of(queue) {
-            Leads::Here => self.end_session(queue, session, scope),
+            Leads::Here => self.end_producer(queue, session, turn),
             Leads::There(leader) if self.remote.is_linked(leader) => {
-                self.ask(leader, Ask::EndSession { queue, session });
+                self.send_request(leader, Ask::EndSession { queue, session });
             }
             _ => {
-                self.remote.far_or_new(queue).state.lock().note_ended(session);
+                self.remote.proxy_or_new(queue).state.lock().note_ended(session);
             }
         }
     }
 
     /// Tells the present leader of a queue which sessions have ended.
-    pub(super) fn end_sessions_late(
+    pub(super) fn end_producers_late(
         &self,
         queue: QueueId,
         ended: Vec<SessionId>,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
         for session in ended {
-            self.end_session_at_leader(queue, session, scope);
+            self.end_producer_at_leader(queue, session, turn);
         }
     }
 
     /// A session will not publish to a queue any more that this node leads: nothing of it is remembered.
-    pub(super) fn end_session(&self, queue: QueueId, session: SessionId, scope: &mut Scope<'_>) {
+    pub(super) fn end_producer(&self, queue: QueueId, session: SessionId, turn: &mut Turn<'_>) {
         self.forget_position(queue, session);
         if let Some(cell) = self.queues.get(queue) {
-            self.end_logged_session(&cell, session, scope);
+            self.end_logged_producer(&cell, session, turn);
         }
     }
 
     /// Tells clients of this node, and letters, what became of their publishes.
-    pub(super) fn tell_publishers(&self, told: Vec<Settled>, scope: &mut Scope<'_>) {
+    pub(super) fn confirm_publishers(&self, told: Vec<Settled>, turn: &mut Turn<'_>) {
         for settled in told {
-            self.tell_publisher(settled, scope);
+            self.confirm_publisher(settled, turn);
         }
     }
 
     /// A connection of this node is gone: what it has published is still to arrive, and then its sessions end.
-    pub(crate) fn leave_far(&self, handle: &Handle, now: Timestamp) {
+    pub(crate) fn end_producers_of(&self, handle: &ConnectionHandle, now: Timestamp) {
         if self.membership().is_none() {
             return;
         }
-        let mut scope = Scope::new(now);
-        for queue in handle.take_far() {
-            let Some(far) = self.remote.far(queue) else { continue };
+        let mut turn = Turn::new(now);
+        for queue in handle.take_proxied() {
+            let Some(proxy) = self.remote.proxy(queue) else { continue };
             let done = {
-                let mut state = far.state.lock();
-                let Some(publisher) = state.publishers.get_mut(&handle.id) else { continue };
+                let mut state = proxy.state.lock();
+                let Some(publisher) = state.producers.get_mut(&handle.id) else { continue };
                 publisher.ended = true;
-                let done = publisher.is_done().then_some(publisher.session);
+                let done = publisher.is_done().then_some(publisher.id);
                 if done.is_some() {
-                    state.publishers.remove(&handle.id);
+                    state.producers.remove(&handle.id);
                 }
                 done
             };
             if let Some(session) = done {
-                self.end_session_at_leader(queue, session, &mut scope);
+                self.end_producer_at_leader(queue, session, &mut turn);
             }
         }
-        self.finish(&mut scope);
+        self.finish(&mut turn);
     }
 }
 
@@ -455,12 +457,12 @@ fn publish_run(
     now: Timestamp,
     fx: &mut Effects,
 ) {
-    let (n, channel) = (block.len(), key_of(session));
+    let (n, channel) = (block.len(), producer_channel(session));
     let confirm = ConfirmRun { first_record: 0, n, channel, first_tag: first };
     let incoming = Incoming { block, confirms: SmallVec::from_iter([confirm]) };
     let (ops, settled) = (fx.ops.len(), fx.settled.len());
     queue.publish(incoming, now, fx);
-    let mut copy = cell.copy.lock();
+    let mut copy = cell.replica.lock();
     let Some(copy) = copy.as_mut() else { return };
     let refused = |number: u64| {
         let mut answers = fx.settled[settled..].iter();

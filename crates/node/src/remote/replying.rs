@@ -8,7 +8,7 @@ use leveret_cluster::replication::wire::proxy::Tell;
 use leveret_engine::{Block, ChannelKey};
 use leveret_protocol::Event;
 
-use crate::connections::Handle;
+use crate::connections::ConnectionHandle;
 use crate::node::Node;
 use crate::replies::Replies;
 
@@ -21,14 +21,19 @@ impl Node {
 
     /// The node on which a reply address is, if that is another one that this node reaches. Whether the address is still there,
     /// it knows alone.
-    pub(crate) fn far_reply_node(&self, token: &str) -> Option<NodeId> {
+    pub(crate) fn remote_reply_node(&self, token: &str) -> Option<NodeId> {
         let me = self.membership()?;
         Replies::node_of(token).filter(|node| *node != me.node && self.remote.reaches(*node))
     }
 
     /// Sends a reply to the node of its address; false if there is none.
-    pub(crate) fn reply_far(&self, token: &str, block: &Block, publisher: &Arc<Handle>) -> bool {
-        let Some(node) = self.far_reply_node(token) else { return false };
+    pub(crate) fn reply_remote(
+        &self,
+        token: &str,
+        block: &Block,
+        publisher: &Arc<ConnectionHandle>,
+    ) -> bool {
+        let Some(node) = self.remote_reply_node(token) else { return false };
         let block = block.pack(0..block.len()).into();
         let reply = Frame::Tell(Tell::Reply { token: Arc::from(token), block });
         self.peers.links.send_reply(node, reply, publisher);
@@ -36,7 +41,7 @@ impl Node {
     }
 
     /// A reply has come from another node.
-    pub(super) fn replied(&self, from: NodeId, token: &str, block: &[u8]) {
+    pub(super) fn receive_reply(&self, from: NodeId, token: &str, block: &[u8]) {
         let Some(channel) = self.replies.find(token) else { return };
         match Block::unpack(block) {
             Ok(block) => {

@@ -12,22 +12,22 @@ use leveret_engine::{QueueId, SettleOutcome};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use super::home_of;
+use super::node_of_id;
 use crate::id_map::IdMap;
 
 /// What this node does for others.
 #[derive(Default)]
-pub(crate) struct Serving {
-    sessions: Mutex<BTreeMap<(QueueId, SessionId), Session>>,
+pub(crate) struct ProducerTable {
+    progress: Mutex<BTreeMap<(QueueId, SessionId), ProducerProgress>>,
     /// Who is to be told when this node leads a queue.
     turned_away: Mutex<IdMap<QueueId, SmallVec<[NodeId; 2]>>>,
 }
 
 /// The publishes of a session to one queue, since this node leads it.
 #[derive(Default)]
-struct Session {
+struct ProducerProgress {
     /// The reign in which this was noted.
-    reign: Reign,
+    epoch: Epoch,
     /// The last one that was taken in.
     last: u64,
     /// Those before it that are not here: an earlier leader refused them, or they were settled long ago.
@@ -40,9 +40,6 @@ struct Session {
     is_stored: bool,
 }
 
-/// The epoch in which this node leads a queue; 0 while there is no other copy.
-pub(crate) type Reign = Epoch;
-
 /// What to do with publishes that may have come before.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Admitted {
@@ -54,7 +51,7 @@ pub(crate) struct Admitted {
 }
 
 /// What is known of a publish.
-enum State {
+enum PublishState {
     /// It is new.
     Fresh,
     /// The queue has it and has not answered.
@@ -65,12 +62,12 @@ enum State {
     Refused,
 }
 
-impl Session {
+impl ProducerProgress {
     /// This node has begun to lead once more, or leads a queue with several copies from now on: what the log has counts.
-    fn follow(&mut self, log: Option<(Reign, Known)>) {
+    fn follow(&mut self, log: Option<(Epoch, Known)>) {
         let Some((reign, Known { logged, committed })) = log else { return };
-        let before = std::mem::replace(&mut self.reign, reign);
-        if before == reign || (before == Reign::default() && self.last > 0) {
+        let before = std::mem::replace(&mut self.epoch, reign);
+        if before == reign || (before == Epoch::default() && self.last > 0) {
             return;
         }
         let mut open = RangeSet::new();
@@ -84,23 +81,23 @@ impl Session {
             at = final_until;
         }
         let (last, missing) = (logged.last(), logged.missing().clone());
-        *self = Self { reign, last, missing, open, ..Self::default() };
+        *self = Self { epoch: reign, last, missing, open, ..Self::default() };
     }
 
     /// The longest stretch from the start of a range of which the same is known.
-    fn stretch(&self, range: Range<u64>) -> (u64, State) {
+    fn stretch(&self, range: Range<u64>) -> (u64, PublishState) {
         if range.start > self.last {
-            return (range.end, State::Fresh);
+            return (range.end, PublishState::Fresh);
         }
         let within = range.start..range.end.min(self.last + 1);
         let (missing_until, missing) = self.missing.stretch(within.clone());
         let (open_until, open) = self.open.stretch(within.clone());
         let (refused_until, refused) = self.refused.stretch(within);
         let state = match (missing, open, refused) {
-            (true, ..) => State::Fresh,
-            (_, true, _) => State::Open,
-            (.., true) => State::Refused,
-            _ => State::Taken,
+            (true, ..) => PublishState::Fresh,
+            (_, true, _) => PublishState::Open,
+            (.., true) => PublishState::Refused,
+            _ => PublishState::Taken,
         };
         (missing_until.min(open_until).min(refused_until), state)
     }
@@ -108,9 +105,9 @@ impl Session {
 
 /// Publishes before these were lost on the way.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Missing;
+pub(crate) struct Gap;
 
-impl Serving {
+impl ProducerTable {
     /// Takes in `n` publishes from number `first` on; all behind `after` and before `first` are settled. `log` is in which
     /// reign that is and what the log of the queue's copies has of the session; none while there is no other copy. The
     /// caller holds the queue's lock.
@@ -118,13 +115,13 @@ impl Serving {
         &self,
         (queue, session): (QueueId, SessionId),
         (after, first, n): (u64, u64, u32),
-        log: Option<(Reign, Known)>,
-    ) -> Result<Admitted, Missing> {
-        let mut sessions = self.sessions.lock();
+        log: Option<(Epoch, Known)>,
+    ) -> Result<Admitted, Gap> {
+        let mut sessions = self.progress.lock();
         let known = sessions.entry((queue, session)).or_default();
         known.follow(log);
         if after > known.last {
-            return Err(Missing);
+            return Err(Gap);
         }
         known.refused.remove(after + 1..first);
         known.last = known.last.max(first.saturating_sub(1));
@@ -134,12 +131,12 @@ impl Serving {
         while at < end {
             let (until, state) = known.stretch(at..end);
             match state {
-                State::Fresh => admitted.fresh.push(at..until),
-                State::Open => {}
-                State::Taken => {
+                PublishState::Fresh => admitted.fresh.push(at..until),
+                PublishState::Open => {}
+                PublishState::Taken => {
                     admitted.answers.push((at, (until - at) as u32, SettleOutcome::Accepted));
                 }
-                State::Refused => {
+                PublishState::Refused => {
                     admitted.answers.push((at, (until - at) as u32, SettleOutcome::Rejected));
                 }
             }
@@ -154,8 +151,8 @@ impl Serving {
     }
 
     /// What is known of the publishes to a queue, as a log that begins has to know it.
-    pub(crate) fn written_sessions(&self, queue: QueueId) -> Vec<(SessionId, u64)> {
-        let sessions = self.sessions.lock();
+    pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(SessionId, u64)> {
+        let sessions = self.progress.lock();
         let mut all: Vec<_> = sessions.iter().filter(|((of, _), _)| *of == queue).collect();
         all.sort_by_key(|(key, _)| **key);
         let written = all.into_iter().flat_map(|((_, session), known)| {
@@ -167,24 +164,24 @@ impl Serving {
     }
 
     /// A queue has no other copies any more, and so no log: what that has of publishes is known here from now on.
-    pub(crate) fn take_log_over(&self, queue: QueueId, reign: Reign, log: Vec<(SessionId, Known)>) {
-        let mut sessions = self.sessions.lock();
+    pub(crate) fn take_log_over(&self, queue: QueueId, reign: Epoch, log: Vec<(SessionId, Known)>) {
+        let mut sessions = self.progress.lock();
         for (session, known) in log {
             sessions.entry((queue, session)).or_default().follow(Some((reign, known)));
         }
         let of_queue = sessions.iter_mut().filter(|((of, _), _)| *of == queue);
-        of_queue.for_each(|(_, known)| known.reign = Reign::default());
+        of_queue.for_each(|(_, known)| known.epoch = Epoch::default());
     }
 
     /// The queue has answered. Gives back what it had not answered before: the first of each run, and how many.
-    pub(crate) fn settled(
+    pub(crate) fn confirm(
         &self,
         key: (QueueId, SessionId),
         (first, n): (u64, u32),
         outcome: SettleOutcome,
     ) -> SmallVec<[(u64, u32); 1]> {
         let mut fresh = SmallVec::new();
-        let mut sessions = self.sessions.lock();
+        let mut sessions = self.progress.lock();
         let Some(known) = sessions.get_mut(&key) else { return fresh };
         let (mut at, end) = (first, first + u64::from(n));
         while at < end {
@@ -205,27 +202,27 @@ impl Serving {
     /// may have come here for the next reign of this node: when that begins, they are told to come again.
     pub(crate) fn stand_down(&self, queue: QueueId) {
         let mut nodes: SmallVec<[NodeId; 4]> = SmallVec::new();
-        let sessions = self.sessions.lock();
+        let sessions = self.progress.lock();
         let of_queue = sessions.keys().filter(|(of, _)| *of == queue);
-        nodes.extend(of_queue.map(|(_, session)| home_of(session.channel)));
+        nodes.extend(of_queue.map(|(_, session)| node_of_id(session.channel)));
         drop(sessions);
         nodes.into_iter().for_each(|node| self.turn_away(queue, node));
     }
 
     /// A queue is gone: what was known of its publishers is of no use.
     pub(crate) fn forget_queue(&self, queue: QueueId) {
-        self.forget_sessions(queue);
+        self.forget_producers(queue);
         self.turned_away.lock().remove(&queue);
     }
 
     /// Another copy of a queue may lead: its log says what it knows of publishes.
-    pub(crate) fn forget_sessions(&self, queue: QueueId) {
-        self.sessions.lock().retain(|(of, _), _| *of != queue);
+    pub(crate) fn forget_producers(&self, queue: QueueId) {
+        self.progress.lock().retain(|(of, _), _| *of != queue);
     }
 
     /// The sessions of a node's earlier starts will not publish any more.
-    pub(crate) fn end_sessions(&self, ended: impl Fn(SessionId) -> bool) {
-        self.sessions.lock().retain(|(_, session), _| !ended(*session));
+    pub(crate) fn end_producers(&self, ended: impl Fn(SessionId) -> bool) {
+        self.progress.lock().retain(|(_, session), _| !ended(*session));
     }
 
     /// A node has asked for something of a queue that this node does not lead, as far as it knows.
@@ -258,17 +255,17 @@ mod tests {
 
     #[test]
     fn publishes_that_come_again_are_known_and_told_what_became_of_them() {
-        let serving = Serving::default();
+        let serving = ProducerTable::default();
         let admit = |after, first, n| serving.admit(KEY, (after, first, n), None);
         assert_eq!(admit(0, 1, 5), Ok(fresh(1..6)));
-        let settled = |first, n, outcome| serving.settled(KEY, (first, n), outcome).to_vec();
+        let settled = |first, n, outcome| serving.confirm(KEY, (first, n), outcome).to_vec();
         assert_eq!(settled(1, 2, SettleOutcome::Accepted), [(1, 2)]);
         assert_eq!(settled(2, 2, SettleOutcome::Rejected), [(3, 1)]);
         let again = admit(0, 1, 6).unwrap();
         assert_eq!(again.fresh, fresh(6..7).fresh);
         let (taken, refused) = (SettleOutcome::Accepted, SettleOutcome::Rejected);
         assert_eq!(again.answers, [(1, 2, taken), (3, 1, refused)]);
-        assert_eq!(admit(7, 8, 1), Err(Missing));
+        assert_eq!(admit(7, 8, 1), Err(Gap));
         assert_eq!(admit(4, 9, 1), Ok(fresh(9..10)), "5 to 8 are settled");
         assert_eq!(admit(9, 10, 1), Ok(fresh(10..11)));
     }
@@ -282,7 +279,7 @@ mod tests {
 
     #[test]
     fn a_new_leader_begins_with_what_the_log_knows() {
-        let serving = Serving::default();
+        let serving = ProducerTable::default();
         let log = |reign| {
             Some((Epoch(reign), Known { logged: numbers(6, 2..3), committed: numbers(4, 2..3) }))
         };
@@ -290,7 +287,7 @@ mod tests {
         assert_eq!(again.fresh.to_vec(), vec![2..3, 7..9]);
         let taken = SettleOutcome::Accepted;
         assert_eq!(again.answers, [(1, 1, taken), (3, 2, taken)]);
-        assert_eq!(serving.settled(KEY, (5, 2), taken).to_vec(), [(5, 2)], "they were open");
+        assert_eq!(serving.confirm(KEY, (5, 2), taken).to_vec(), [(5, 2)], "they were open");
         // What was taken in and lost in the meantime is new.
         let again = serving.admit(KEY, (0, 1, 8), log(2)).unwrap();
         assert_eq!(again.fresh.to_vec(), vec![2..3, 7..9]);
@@ -298,11 +295,11 @@ mod tests {
 
     #[test]
     fn a_queue_that_gets_other_copies_knows_what_it_took_before() {
-        let serving = Serving::default();
+        let serving = ProducerTable::default();
         serving.admit(KEY, (0, 1, 3), None).unwrap();
-        serving.settled(KEY, (2, 1), SettleOutcome::Rejected);
+        serving.confirm(KEY, (2, 1), SettleOutcome::Rejected);
         let session = KEY.1;
-        let written = serving.written_sessions(KEY.0);
+        let written = serving.written_producers(KEY.0);
         assert_eq!(written, [(session, 2), (session, 3), (session, 3)]);
         let log = Some((Epoch(1), Known { logged: numbers(3, 2..3), committed: numbers(3, 2..3) }));
         let again = serving.admit(KEY, (0, 1, 4), log).unwrap();
@@ -314,7 +311,7 @@ mod tests {
 
     #[test]
     fn what_a_log_knew_is_known_when_it_ends_and_when_another_begins() {
-        let (serving, taken) = (Serving::default(), SettleOutcome::Accepted);
+        let (serving, taken) = (ProducerTable::default(), SettleOutcome::Accepted);
         let known = Known { logged: numbers(3, 2..3), committed: numbers(3, 2..3) };
         serving.take_log_over(KEY.0, Epoch(4), vec![(KEY.1, known)]);
         let again = serving.admit(KEY, (0, 1, 4), None).unwrap();

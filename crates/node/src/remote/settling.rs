@@ -9,8 +9,8 @@ use leveret_engine::{
 };
 
 use super::consumer::{range_of, row};
-use super::{Far, State};
-use crate::effects::Scope;
+use super::{ProxyState, QueueProxy};
+use crate::effects::Turn;
 use crate::node::Node;
 use crate::peers::Leads;
 use crate::queues::QueueCell;
@@ -49,9 +49,9 @@ pub(super) fn requeued(consumer: ConsumerId, untaken: &[SeqRange]) -> Vec<Done> 
     untaken.iter().map(|range| Done { consumer, range: *range, how }).collect()
 }
 
-impl State {
+impl ProxyState {
     /// Notes that a client has settled a range.
-    fn note(&mut self, settle: &Settle) {
+    fn note_settled(&mut self, settle: &Settle) {
         let Some(id) = settle.consumer else { return };
         if self.consumers.get(&id).is_some_and(|consumer| consumer.settled(settle.range)) {
             self.consumers.remove(&id);
@@ -70,7 +70,7 @@ impl State {
     }
 
     /// Keeps what clients have settled until somebody can be told.
-    pub(super) fn keep(&mut self, settles: impl IntoIterator<Item = Done>) {
+    pub(super) fn buffer_settles(&mut self, settles: impl IntoIterator<Item = Done>) {
         let room = LATE_MAX.saturating_sub(self.late.len());
         self.late.extend(settles.into_iter().take(room));
     }
@@ -110,41 +110,41 @@ impl State {
 impl Node {
     /// Settles messages of a queue that this node does not lead, or did not until now. False: nothing of that kind is
     /// known, and the queue here has to be told.
-    pub(crate) fn settle_far(
+    pub(crate) fn settle_proxied(
         &self,
         queue: QueueId,
         settles: &[Settle],
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) -> bool {
         if self.membership().is_none() {
             return false;
         }
-        let Some(far) = self.remote.far(queue) else {
+        let Some(proxy) = self.remote.proxy(queue) else {
             return match self.leader_of(queue) {
                 Leads::Here => false,
                 leads => {
-                    self.settle_at(leads, &self.remote.far_or_new(queue), settles);
+                    self.settle_at(leads, &self.remote.proxy_or_new(queue), settles);
                     true
                 }
             };
         };
         match self.leader_of(queue) {
-            Leads::Here => self.settle_here(&far, settles, scope),
+            Leads::Here => self.settle_here(&proxy, settles, turn),
             leads => {
-                self.settle_at(leads, &far, settles);
+                self.settle_at(leads, &proxy, settles);
                 true
             }
         }
     }
 
-    fn settle_at(&self, leads: Leads, far: &Far, settles: &[Settle]) {
+    fn settle_at(&self, leads: Leads, proxy: &QueueProxy, settles: &[Settle]) {
         let done = |settle: &Settle| {
             let Settle { consumer, range, how: settlement } = *settle;
             Done { consumer, range, how: how(settlement) }
         };
-        let mut state = far.state.lock();
+        let mut state = proxy.state.lock();
         for settle in settles {
-            state.note(settle);
+            state.note_settled(settle);
             state.earlier.remove(row(settle.range));
         }
         match leads {
@@ -152,25 +152,25 @@ impl Node {
                 let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
                 state.note_acked(acks.map(|settle| settle.range));
                 let settles = settles.iter().map(done).collect();
-                self.ask(leader, Ask::Settle { queue: far.id, settles });
+                self.send_request(leader, Ask::Settle { queue: proxy.id, settles });
             }
-            _ => state.keep(settles.iter().map(done)),
+            _ => state.buffer_settles(settles.iter().map(done)),
         }
     }
 
-    fn settle_here(&self, far: &Far, settles: &[Settle], scope: &mut Scope<'_>) -> bool {
+    fn settle_here(&self, proxy: &QueueProxy, settles: &[Settle], turn: &mut Turn<'_>) -> bool {
         let (present, earlier) = {
-            let mut state = far.state.lock();
+            let mut state = proxy.state.lock();
             // Consumers that have yet to move here must not resume with these messages.
-            settles.iter().for_each(|settle| state.note(settle));
+            settles.iter().for_each(|settle| state.note_settled(settle));
             if state.earlier.is_empty() {
                 return false;
             }
             state.split_earlier(settles)
         };
-        let Some(cell) = self.queues.get(far.id) else { return true };
-        let now = scope.now;
-        let present = self.with_queue(&cell, scope, |queue, fx| {
+        let Some(cell) = self.queues.get(proxy.id) else { return true };
+        let now = turn.now;
+        let present = self.with_queue(&cell, turn, |queue, fx| {
             // The same message may have been delivered again to another client of this node.
             earlier.iter().for_each(|settle| queue.settle_either(settle, now, fx));
             if queue.leads() {
@@ -178,23 +178,23 @@ impl Node {
             }
             settle_led(queue, &cell, &present, now, fx)
         });
-        self.look_after(&cell, scope);
+        self.poll_replica(&cell, turn);
         if !present {
-            self.settle_later(far, settles);
+            self.settle_later(proxy, settles);
         }
         true
     }
 
     /// Settles messages of a queue that this node leads, as far as it knows.
-    pub(crate) fn settle_own(
+    pub(crate) fn settle_local(
         &self,
         cell: &Arc<QueueCell>,
         settles: &[Settle],
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let now = scope.now;
-        if !self.with_queue(cell, scope, |queue, fx| settle_led(queue, cell, settles, now, fx)) {
-            self.settle_later(&self.remote.far_or_new(cell.id), settles);
+        let now = turn.now;
+        if !self.with_queue(cell, turn, |queue, fx| settle_led(queue, cell, settles, now, fx)) {
+            self.settle_later(&self.remote.proxy_or_new(cell.id), settles);
         }
     }
 
@@ -203,29 +203,29 @@ impl Node {
         match self.leader_of(queue) {
             // Not back to where it may have come from.
             Leads::There(leader) if leader != from && self.remote.is_linked(leader) => {
-                self.ask(leader, Ask::Settle { queue, settles });
+                self.send_request(leader, Ask::Settle { queue, settles });
             }
-            _ => self.remote.far_or_new(queue).state.lock().keep(settles),
+            _ => self.remote.proxy_or_new(queue).state.lock().buffer_settles(settles),
         }
     }
 
     /// The queue here is about to lead: it hears of this when it does. Under the queue's lock, so that it cannot begin before
     /// this is noted.
     pub(super) fn settle_when_led(&self, queue: QueueId, settles: Vec<Done>) {
-        let far = self.remote.far_or_new(queue);
-        let mut state = far.state.lock();
-        state.deaf = true;
-        state.keep(settles);
+        let proxy = self.remote.proxy_or_new(queue);
+        let mut state = proxy.state.lock();
+        state.awaits_leader = true;
+        state.buffer_settles(settles);
     }
 
     /// A queue may have waited until something was settled.
-    pub(super) fn look_after(&self, cell: &Arc<QueueCell>, scope: &mut Scope<'_>) {
-        self.with_copy(cell, scope, |_, _, _| {});
+    pub(super) fn poll_replica(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        self.with_replica(cell, turn, |_, _, _| {});
     }
 
     /// A copy here has heard that it leads no more, and the node does not know who does: its leader is told.
-    fn settle_later(&self, far: &Far, settles: &[Settle]) {
-        self.settle_at(Leads::Nobody, far, settles);
+    fn settle_later(&self, proxy: &QueueProxy, settles: &[Settle]) {
+        self.settle_at(Leads::Nobody, proxy, settles);
     }
 }
 
@@ -245,8 +245,8 @@ pub(super) fn settle_earlier(
 /// Tells a new leader that it need not wait for these deliveries of the previous leader: they are
 /// settled, or a resumed consumer holds them.
 pub(super) fn note_accounted(cell: &QueueCell, ranges: impl Iterator<Item = SeqRange>) {
-    if let Some(copy) = cell.copy.lock().as_mut() {
-        ranges.for_each(|range| copy.note_done(row(range)));
+    if let Some(copy) = cell.replica.lock().as_mut() {
+        ranges.for_each(|range| copy.note_accounted(row(range)));
     }
 }
 
@@ -261,8 +261,8 @@ fn settle_led(
     let leads = queue.leads();
     if leads {
         queue.settle(settles, now, fx);
-    } else if let Some(copy) = cell.copy.lock().as_mut() {
-        settles.iter().for_each(|settle| copy.forget_left(row(settle.range)));
+    } else if let Some(copy) = cell.replica.lock().as_mut() {
+        settles.iter().for_each(|settle| copy.forget_local_unacked(row(settle.range)));
     }
     leads
 }

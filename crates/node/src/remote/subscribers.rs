@@ -12,7 +12,7 @@ use leveret_engine::{ConsumerId, QueueId, SeqRange};
 use parking_lot::Mutex;
 
 use super::consumer::{range_of, ranges_of, row};
-use super::{first_id, home_of};
+use super::{first_id, node_of_id};
 use crate::id_map::IdMap;
 use crate::queues::QueueCell;
 
@@ -21,7 +21,7 @@ pub(crate) const ROOM_BYTES: u64 = 1024 * 1024;
 
 /// The remote consumers of all queues that this node leads.
 #[derive(Default)]
-pub(crate) struct Subscribers {
+pub(crate) struct RemoteConsumers {
     inner: Mutex<Inner>,
 }
 
@@ -41,7 +41,7 @@ struct Subscription {
     /// How many more bytes may be on their way.
     room: u64,
     /// Messages that were sent and are not settled.
-    out: RangeSet,
+    unacked: RangeSet,
     /// Whether messages wait for `room`.
     waiting: bool,
     /// Cancelled, and kept until `out` is settled.
@@ -119,7 +119,7 @@ impl Inner {
     }
 
     fn get_mut(&mut self, node: NodeId, id: ConsumerId) -> Option<&mut Subscription> {
-        self.by_id.get_mut(&id).filter(|_| home_of(id.0) == node)
+        self.by_id.get_mut(&id).filter(|_| node_of_id(id.0) == node)
     }
 
     fn remove(&mut self, id: ConsumerId) -> Option<Subscription> {
@@ -129,7 +129,7 @@ impl Inner {
     }
 
     fn forget_if_done(&mut self, id: ConsumerId) {
-        if self.by_id.get(&id).is_some_and(|it| it.cancelled && it.out.is_empty()) {
+        if self.by_id.get(&id).is_some_and(|it| it.cancelled && it.unacked.is_empty()) {
             self.remove(id);
         }
     }
@@ -146,7 +146,7 @@ fn gets_of(queue: QueueId) -> std::ops::RangeInclusive<(QueueId, NodeId)> {
     (queue, NodeId(0))..=(queue, NodeId(u64::MAX))
 }
 
-impl Subscribers {
+impl RemoteConsumers {
     /// Adds or resumes a consumer whose client holds `held`. Returns the messages that were sent
     /// to it and have to be requeued, or `None` if it is new here.
     pub(crate) fn subscribe(
@@ -159,7 +159,7 @@ impl Subscribers {
         let mut inner = self.inner.lock();
         let mut out = RangeSet::new();
         let lost = inner.remove(id).map(|before| {
-            out = before.out;
+            out = before.unacked;
             // The queue adds a cancelled consumer anew, and adopts its messages again.
             take_all_but(&mut out, if before.cancelled { &[] } else { held })
         });
@@ -167,7 +167,7 @@ impl Subscribers {
             cell: Arc::clone(cell),
             epoch,
             room: ROOM_BYTES,
-            out,
+            unacked: out,
             waiting: false,
             cancelled: false,
             suspended: false,
@@ -188,7 +188,7 @@ impl Subscribers {
         inner.gets.extract_if(gets_of(queue), |_, _| true).for_each(drop);
         let ids = inner.all_ids(queue);
         ids.iter().for_each(|id| _ = inner.remove(*id));
-        ids.into_iter().map(|id| home_of(id.0)).collect()
+        ids.into_iter().map(|id| node_of_id(id.0)).collect()
     }
 
     /// The queue of a consumer.
@@ -199,7 +199,7 @@ impl Subscribers {
     /// The queues on which a node has consumers or unsettled messages.
     pub(crate) fn queues_of(&self, node: NodeId) -> BTreeSet<QueueId> {
         let inner = self.inner.lock();
-        let consumed = inner.by_queue.iter().filter(|(_, id)| home_of(id.0) == node);
+        let consumed = inner.by_queue.iter().filter(|(_, id)| node_of_id(id.0) == node);
         let fetched = inner.gets.keys().filter(|(_, of)| *of == node);
         consumed.map(|(queue, _)| *queue).chain(fetched.map(|(queue, _)| *queue)).collect()
     }
@@ -208,15 +208,15 @@ impl Subscribers {
     pub(crate) fn nodes_before(&self, queue: QueueId, epoch: Epoch) -> BTreeSet<NodeId> {
         let inner = self.inner.lock();
         let older = inner.all_ids(queue).into_iter().filter(|id| inner.by_id[id].epoch < epoch);
-        older.map(|id| home_of(id.0)).collect()
+        older.map(|id| node_of_id(id.0)).collect()
     }
 
     /// Returns `taken` without the ranges sent to other nodes.
-    pub(crate) fn without_out(&self, queue: QueueId, taken: Vec<SeqRange>) -> RangeSet {
+    pub(crate) fn locally_unacked(&self, queue: QueueId, taken: Vec<SeqRange>) -> RangeSet {
         let mut own = RangeSet::new();
         taken.into_iter().for_each(|range| own.insert(row(range)));
         let inner = self.inner.lock();
-        let consumed = inner.all_ids(queue).into_iter().map(|id| &inner.by_id[&id].out);
+        let consumed = inner.all_ids(queue).into_iter().map(|id| &inner.by_id[&id].unacked);
         let fetched =
             inner.gets.range(gets_of(queue)).flat_map(|(_, it)| [&it.current, &it.suspended]);
         consumed.chain(fetched).flat_map(RangeSet::iter).for_each(|range| _ = own.remove(range));
@@ -233,18 +233,18 @@ impl Subscribers {
 
     /// Records messages sent to a consumer. Returns how many of them it had already, or `None`
     /// if it is unknown.
-    pub(crate) fn sending(&self, id: ConsumerId, range: SeqRange, weight: u64) -> Option<u32> {
+    pub(crate) fn note_sent(&self, id: ConsumerId, range: SeqRange, weight: u64) -> Option<u32> {
         let mut inner = self.inner.lock();
         let it = inner.by_id.get_mut(&id)?;
         it.room = it.room.saturating_sub(weight);
-        let before = it.out.len();
-        it.out.insert(row(range));
-        let new = it.out.len() - before;
+        let before = it.unacked.len();
+        it.unacked.insert(row(range));
+        let new = it.unacked.len() - before;
         Some(range.n.saturating_sub(new as u32))
     }
 
     /// Returns credit to a consumer; says whether messages wait for it.
-    pub(crate) fn more_room(&self, node: NodeId, id: ConsumerId, bytes: u64) -> bool {
+    pub(crate) fn add_room(&self, node: NodeId, id: ConsumerId, bytes: u64) -> bool {
         let mut inner = self.inner.lock();
         let Some(it) = inner.get_mut(node, id) else { return false };
         it.room = it.room.saturating_add(bytes).min(ROOM_BYTES);
@@ -252,12 +252,12 @@ impl Subscribers {
     }
 
     /// Records a message sent in answer to `basic.get`.
-    pub(crate) fn got(&self, node: NodeId, queue: QueueId, range: SeqRange) {
+    pub(crate) fn note_get(&self, node: NodeId, queue: QueueId, range: SeqRange) {
         self.inner.lock().gets.entry((queue, node)).or_default().current.insert(row(range));
     }
 
     /// Splits the settlements of a node and forgets the messages that they settle.
-    pub(crate) fn sort(&self, node: NodeId, queue: QueueId, settles: &[Done]) -> Sorted {
+    pub(crate) fn split_settles(&self, node: NodeId, queue: QueueId, settles: &[Done]) -> Sorted {
         let mut sorted = Sorted::default();
         let mut inner = self.inner.lock();
         let (mut rest, mut suspended) = (Vec::new(), None);
@@ -271,7 +271,7 @@ impl Subscribers {
             };
             for &id in owners {
                 if let Some(it) = inner.get_mut(node, id) {
-                    claim(&mut it.out, Some(id), &mut rest, &mut sorted.present);
+                    claim(&mut it.unacked, Some(id), &mut rest, &mut sorted.present);
                     inner.forget_if_done(id);
                 }
             }
@@ -290,7 +290,7 @@ impl Subscribers {
     }
 
     /// Marks a consumer as cancelled. Its messages stay with its channel.
-    pub(crate) fn leave(&self, node: NodeId, id: ConsumerId) {
+    pub(crate) fn mark_cancelled(&self, node: NodeId, id: ConsumerId) {
         let mut inner = self.inner.lock();
         if let Some(it) = inner.get_mut(node, id) {
             it.cancelled = true;
@@ -336,7 +336,7 @@ impl Subscribers {
         let mut inner = self.inner.lock();
         let mut released = Released::new();
         for id in inner.suspended(queue, node).into_iter().filter(|id| !resumes(*id)) {
-            let lost = inner.by_id.get_mut(&id).map(|it| take_all_but(&mut it.out, held));
+            let lost = inner.by_id.get_mut(&id).map(|it| take_all_but(&mut it.unacked, held));
             released.extend(lost.map(|lost| (Some(id), lost)));
             inner.forget_if_done(id);
         }
@@ -364,22 +364,22 @@ mod tests {
 
     #[test]
     fn messages_delivered_by_another_leader_are_told_apart() {
-        let subscribers = Subscribers::default();
-        subscribers.got(NODE, QUEUE, range(3, 2));
+        let subscribers = RemoteConsumers::default();
+        subscribers.note_get(NODE, QUEUE, range(3, 2));
         let done = Done { consumer: None, range: range(2, 3), how: How::Ack };
-        let sorted = subscribers.sort(NODE, QUEUE, &[done]);
+        let sorted = subscribers.split_settles(NODE, QUEUE, &[done]);
         assert_eq!(sorted.present, [Done { range: range(3, 2), ..done }]);
         assert_eq!(sorted.earlier, [Done { range: range(2, 1), ..done }]);
-        let again = subscribers.sort(NODE, QUEUE, &[done]);
+        let again = subscribers.split_settles(NODE, QUEUE, &[done]);
         assert_eq!(again.earlier, [done]);
     }
 
     #[test]
     fn only_gets_from_before_the_link_was_lost_are_released() {
-        let subscribers = Subscribers::default();
-        subscribers.got(NODE, QUEUE, range(0, 3));
+        let subscribers = RemoteConsumers::default();
+        subscribers.note_get(NODE, QUEUE, range(0, 3));
         subscribers.suspend(QUEUE, NODE, Epoch(1));
-        subscribers.got(NODE, QUEUE, range(3, 1));
+        subscribers.note_get(NODE, QUEUE, range(3, 1));
         let released = subscribers.release((QUEUE, NODE), &[range(0, 1)], |_| false);
         assert_eq!(released, [(None, vec![range(1, 2)])]);
     }

@@ -215,7 +215,7 @@ fn publishes_that_were_lost_with_a_connection_are_sent_again_and_come_once() {
     // The answer is lost.
     client.publish(queue, &["e"]);
     for (to, frame) in cluster.node(2).take_frames(std::task::Waker::noop()) {
-        cluster.node(to.0).frame(NodeId(2), frame, support::NOW);
+        cluster.node(to.0).receive_frame(NodeId(2), frame, support::NOW);
     }
     cluster.cut(1, 2);
     cluster.mend(1, 2);
@@ -260,7 +260,7 @@ fn a_client_that_goes_leaves_nothing_behind() {
     one.leave();
     cluster.flow();
     assert_eq!(counts(&mut other, &cluster, queue), Counts { ready: 1, consumers: 0 });
-    let far = cluster.node(2).remote.far(queue).unwrap();
+    let far = cluster.node(2).remote.proxy(queue).unwrap();
     assert!(far.state.lock().is_idle());
 }
 
@@ -294,10 +294,10 @@ fn a_question_to_a_leader_that_is_not_reached_is_refused_after_a_minute() {
     cluster.cut(1, 2);
     client.call(Call::Purge { queue });
     for waited in [0, 59_999] {
-        node.refuse_stuck(support::NOW.plus(waited));
+        node.apply_timeouts(support::NOW.plus(waited));
     }
     assert!(!client.has_answer());
-    node.refuse_stuck(support::NOW.plus(60_000));
+    node.apply_timeouts(support::NOW.plus(60_000));
     assert!(matches!(client.answer(), Answer::Purged(Err(BrokerError::HomeNodeDown { .. }))));
 }
 
@@ -358,7 +358,11 @@ fn client_that_waits(cluster: &Cluster) -> Client {
     cluster.cut(1, 3);
     let fence =
         ClusterCommand::Fence { node: NodeId(1), incarnation: Incarnation(1), lease_over: false };
-    cluster.node(2).decide(fence, support::NOW, Box::new(|decided| assert!(decided.is_ok())));
+    cluster.node(2).propose_cluster_command(
+        fence,
+        support::NOW,
+        Box::new(|decided| assert!(decided.is_ok())),
+    );
     cluster.flow();
     client.call(Call::Get { queue, no_ack: true });
     cluster.flow();
@@ -397,7 +401,7 @@ fn nobody_waits_for_a_queue_that_was_deleted_after_it_was_looked_up() {
     assert_eq!(client.cancelled, [id]);
     client.call(Call::Purge { queue });
     assert!(matches!(client.answer(), Answer::Purged(Ok(0))));
-    assert!(cluster.node(2).remote.far(queue).is_none());
+    assert!(cluster.node(2).remote.proxy(queue).is_none());
 }
 
 #[test]

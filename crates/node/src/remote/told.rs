@@ -5,57 +5,57 @@ use leveret_cluster::replication::wire::proxy::Tell;
 use leveret_engine::{ConnectionId, ConsumerId, QueueId, SettleOutcome, Timestamp};
 
 use super::consumer::delivery;
-use crate::effects::Scope;
+use crate::effects::Turn;
 use crate::node::Node;
 
 impl Node {
     /// Takes what a node tells as the leader of a queue.
-    pub(crate) fn told(&self, from: NodeId, tell: Tell, now: Timestamp) {
-        let mut scope = Scope::new(now);
+    pub(crate) fn handle_event(&self, from: NodeId, tell: Tell, now: Timestamp) {
+        let mut turn = Turn::new(now);
         match tell {
             Tell::Settled { queue, session, first, n, taken } => {
                 let outcome = if taken { SettleOutcome::Accepted } else { SettleOutcome::Rejected };
-                self.publishes_settled(queue, session, (first, n), outcome, &mut scope);
+                self.receive_confirm(queue, session, (first, n), outcome, &mut turn);
             }
             Tell::Missing { queue, session } => {
-                self.send_again(queue, ConnectionId(session.channel), &mut scope);
+                self.resend_publishes(queue, ConnectionId(session.channel), &mut turn);
             }
             Tell::Leads { queue } => {
-                if let Some(far) = self.remote.far(queue) {
-                    self.begin_again(&far, &mut scope);
+                if let Some(proxy) = self.remote.proxy(queue) {
+                    self.resync(&proxy, &mut turn);
                 }
             }
             Tell::Deliver { queue, consumer, messages } => match delivery(consumer, &messages) {
-                Some(delivery) => self.delivered(from, queue, consumer, delivery),
+                Some(delivery) => self.receive_delivery(from, queue, consumer, delivery),
                 None => tracing::error!(node = %from, "a delivery with damaged messages"),
             },
             Tell::Cancelled { queue, consumer } => {
-                self.cancelled_by_leader(from, queue, consumer, &mut scope)
+                self.cancelled_by_leader(from, queue, consumer, &mut turn)
             }
-            Tell::Recall { queue, consumer } => self.recalled(from, queue, consumer),
-            Tell::RollCall { queue, epoch } => self.roll_called(from, queue, epoch),
-            Tell::Reply { token, block } => self.replied(from, &token, &block),
+            Tell::Recall { queue, consumer } => self.handle_recall(from, queue, consumer),
+            Tell::RollCall { queue, epoch } => self.answer_roll_call(from, queue, epoch),
+            Tell::Reply { token, block } => self.receive_reply(from, &token, &block),
             Tell::Answer { request, queue, told } => {
-                self.answered(from, (request, queue), told, &mut scope);
+                self.receive_response(from, (request, queue), told, &mut turn);
             }
         }
-        self.finish(&mut scope);
+        self.finish(&mut turn);
     }
 
     /// Publishes of a connection were lost on the way.
-    fn send_again(&self, queue: QueueId, connection: ConnectionId, scope: &mut Scope<'_>) {
-        let Some(far) = self.remote.far(queue) else { return };
+    fn resend_publishes(&self, queue: QueueId, connection: ConnectionId, turn: &mut Turn<'_>) {
+        let Some(proxy) = self.remote.proxy(queue) else { return };
         {
-            let mut state = far.state.lock();
+            let mut state = proxy.state.lock();
             let state = &mut *state;
-            if let Some(publisher) = state.publishers.get_mut(&connection) {
-                publisher.begin_again();
+            if let Some(publisher) = state.producers.get_mut(&connection) {
+                publisher.rewind();
                 if publisher.has_more() && !state.waiting.contains(&connection) {
                     state.waiting.push_back(connection);
                 }
             }
         }
-        self.hand_over(&far, scope);
+        self.send_waiting(&proxy, turn);
     }
 
     fn cancelled_by_leader(
@@ -63,16 +63,16 @@ impl Node {
         from: NodeId,
         queue: QueueId,
         id: ConsumerId,
-        scope: &mut Scope<'_>,
+        turn: &mut Turn<'_>,
     ) {
-        let Some(consumer) = self.far_consumer(queue, id) else { return };
-        if consumer.attached_to() != Some(from) || consumer.is_gone() {
+        let Some(consumer) = self.proxy_consumer(queue, id) else { return };
+        if consumer.attached_to() != Some(from) || consumer.is_cancelled() {
             return;
         }
-        if let Some(far) = self.remote.far(queue) {
-            far.state.lock().drop_consumer(id);
+        if let Some(proxy) = self.remote.proxy(queue) {
+            proxy.state.lock().drop_consumer(id);
         }
-        consumer.leave();
-        self.tell_cancelled(&consumer, scope);
+        consumer.cancel();
+        self.notify_cancelled(&consumer, turn);
     }
 }

@@ -20,7 +20,7 @@ use super::expected::Expected;
 use super::gossip::Gossip;
 use crate::node::Node;
 use crate::peers::{Leads, Membership};
-use crate::topology::{Member, Registry, is_of};
+use crate::topology::{Member, Registry, is_created_by};
 
 /// The non-durable topology of the cluster as this node has it, and the state of its exchange with peers.
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(crate) struct Transients {
 }
 
 /// One change of the non-durable topology, with the topology locked.
-pub(crate) struct Turn<'a> {
+pub(crate) struct TransientUpdate<'a> {
     node: &'a Node,
     me: Membership,
     now: Timestamp,
@@ -45,16 +45,16 @@ pub(crate) struct Turn<'a> {
     changes: Vec<Change>,
 }
 
-impl Turn<'_> {
+impl TransientUpdate<'_> {
     /// Brings the routing table in line with the registry, and tells the peers of this node's own changes.
     pub(super) fn reconcile(&mut self) {
         let changes = self.state.registry.reconcile(self.topology, self.now);
         if let Some(delta) = self.state.registry.close_batch() {
-            let number = self.node.remote.tell_next();
+            let number = self.node.remote.next_number();
             assert_eq!(number, delta.batch, "batches and acknowledgements share their numbers");
             self.node.send_delta(self.state, &delta);
         }
-        self.tell_own_queues(&changes);
+        self.send_own_queues(&changes);
         self.changes.extend(changes);
     }
 
@@ -72,7 +72,7 @@ impl Turn<'_> {
             if let Some(Command::Bind(spec)) = commands.last() {
                 commands.splice(..0, self.topology.before_binding(spec));
             }
-            self.node.tell_commands(&commands);
+            self.node.send_legacy_commands(&commands);
         }
     }
 
@@ -82,7 +82,7 @@ impl Turn<'_> {
         if let Some(applied) = applied {
             let is_own = from == self.me.node;
             self.state.registry.record_committed(self.topology, (command, is_own), applied);
-            self.tell_own_queues(&applied.changes);
+            self.send_own_queues(&applied.changes);
         }
     }
 
@@ -98,9 +98,9 @@ impl Turn<'_> {
         self.follow_metadata();
         let is_newly_fenced = self.state.is_fenced && !was_fenced;
         if is_newly_fenced {
-            self.meet_again();
+            self.resync();
         } else if was_fenced && !self.state.is_fenced {
-            self.tell_everything_again();
+            self.resend_all();
         }
         is_newly_fenced
     }
@@ -110,19 +110,19 @@ impl Turn<'_> {
         self.advance(Registry::count_command);
         for (command, applied) in steps {
             self.state.registry.record_committed(self.topology, (command, false), applied);
-            self.tell_own_queues(&applied.changes);
+            self.send_own_queues(&applied.changes);
         }
         self.state.is_restored = true;
-        self.meet_again();
+        self.resync();
         self.follow_metadata();
-        self.tell_everything_again();
+        self.resend_all();
     }
 
     /// The Raft log is applied up to the end of an entry.
     pub(crate) fn entry_applied(&mut self, index: u64) {
         self.advance(|registry| registry.advance(LogPosition { entry: index + 1, commands: 0 }));
         if std::mem::take(&mut self.state.is_restored) {
-            self.meet_again();
+            self.resync();
         }
     }
 
@@ -142,7 +142,7 @@ impl Turn<'_> {
             self.node.feature_level() >= FeatureLevel::V1 && !self.state.registry.is_replicated();
         if begins {
             self.reconcile();
-            self.state.registry.begin_replication(self.topology, self.node.remote.tell_next());
+            self.state.registry.begin_replication(self.topology, self.node.remote.next_number());
             self.node.remote.begin_relayed_acks();
         }
         if has_changed || begins {
@@ -153,27 +153,27 @@ impl Turn<'_> {
     }
 
     /// Peers have answered changes without waiting for this node: it serves no client until it has their state again.
-    fn meet_again(&mut self) {
+    fn resync(&mut self) {
         self.state.gossip.since = self.state.registry.position();
         self.node.remote.forget_acks();
     }
 
     /// At feature level 0, peers forget the queues of a fenced node.
-    fn tell_everything_again(&mut self) {
+    fn resend_all(&mut self) {
         if !self.state.registry.is_replicated() {
             self.reconcile();
-            self.node.connected_nodes().into_iter().for_each(|node| self.tell_everything(node));
+            self.node.connected_nodes().into_iter().for_each(|node| self.send_all(node));
         }
     }
 
-    fn tell_everything(&self, node: NodeId) {
+    fn send_all(&self, node: NodeId) {
         let commands = self.topology.transient_commands(|queue| self.owns(queue));
-        let number = self.node.remote.told_upto();
+        let number = self.node.remote.last_sent();
         self.node.send_frame(node, Frame::Transient(Transient { all: true, number, commands }));
     }
 
     /// At feature level 0, tells the peers of queues of this node that came or went without a command of a client.
-    fn tell_own_queues(&self, changes: &[Change]) {
+    fn send_own_queues(&self, changes: &[Change]) {
         if self.state.registry.is_replicated() || changes.is_empty() {
             return;
         }
@@ -184,11 +184,11 @@ impl Turn<'_> {
             Change::QueueRemoved(queue) if self.owns(queue) => Some(Node::delete_command(queue)),
             _ => None,
         });
-        self.node.tell_commands(&told.collect::<Vec<_>>());
+        self.node.send_legacy_commands(&told.collect::<Vec<_>>());
     }
 
     fn owns(&self, queue: &QueueMeta) -> bool {
-        is_of(queue.id, self.me.incarnation)
+        is_created_by(queue.id, self.me.incarnation)
     }
 }
 
@@ -220,7 +220,7 @@ impl Node {
     pub(crate) fn open_transients(&self, now: Timestamp) {
         let Some(me) = self.membership() else { return };
         self.remote.transients.lock().registry = Registry::new(me.incarnation, Vec::new());
-        self.change_transients(now, |turn| turn.follow_metadata());
+        self.change_transients(now, |update| update.follow_metadata());
     }
 
     /// Runs `work` on the registry and reconciles the routing table, which the caller has locked. Returns the changes of the
@@ -229,27 +229,28 @@ impl Node {
         &self,
         topology: &mut Topology,
         now: Timestamp,
-        work: impl FnOnce(&mut Turn<'_>),
+        work: impl FnOnce(&mut TransientUpdate<'_>),
     ) -> Vec<Change> {
         let Some(me) = self.membership() else { return Vec::new() };
         let state = &mut *self.remote.transients.lock();
-        let mut turn = Turn { node: self, me, now, topology, state, changes: Vec::new() };
-        work(&mut turn);
-        turn.reconcile();
-        if std::mem::take(&mut turn.state.gossip.owes_acks) {
-            self.send_acks(turn.state);
+        let mut update =
+            TransientUpdate { node: self, me, now, topology, state, changes: Vec::new() };
+        work(&mut update);
+        update.reconcile();
+        if std::mem::take(&mut update.state.gossip.owes_acks) {
+            self.send_acks(update.state);
         }
-        turn.changes
+        update.changes
     }
 
     /// The node that has a queue that is not durable.
     pub(crate) fn home_of_transient(&self, queue: QueueId) -> Leads {
         let Some(me) = self.membership() else { return Leads::Here };
-        if is_of(queue, me.incarnation) {
+        if is_created_by(queue, me.incarnation) {
             return Leads::Here;
         }
         let metadata = self.peers.metadata();
-        let home = metadata.nodes().find(|(_, node)| is_of(queue, node.incarnation));
+        let home = metadata.nodes().find(|(_, node)| is_created_by(queue, node.incarnation));
         home.map_or(Leads::Nobody, |(node, _)| Leads::There(node))
     }
 
@@ -265,7 +266,7 @@ impl Node {
 
     /// The queue whose node has to make a change, if that is another one: it is not durable, and itself or its bindings
     /// change.
-    pub(crate) fn far_transient(&self, command: &Command) -> Option<QueueId> {
+    pub(crate) fn remote_transient_queue(&self, command: &Command) -> Option<QueueId> {
         self.membership()?;
         let (vhost, name) = changed_queue(command)?;
         let queue = self.topology.read().queue(vhost, name).filter(|queue| !queue.durable)?.id;
@@ -284,7 +285,9 @@ impl Node {
     /// This node is about to hold a lease until `until`, and so has applied the Raft log as it was a moment ago.
     pub(crate) fn renew_transients(&self, until: Timestamp, now: Timestamp) {
         if self.remote.transients.lock().registry.has_provisional() && now < until {
-            self.change_transients(now, |turn| turn.state.registry.settle_due(turn.topology, now));
+            self.change_transients(now, |update| {
+                update.state.registry.settle_due(update.topology, now)
+            });
         }
         {
             let state = &mut *self.remote.transients.lock();
@@ -295,7 +298,7 @@ impl Node {
                 self.gossip(state);
             }
         }
-        self.answer_held();
+        self.release_waiters();
     }
 
     /// Makes answers wait for the nodes that may be serving clients now.
@@ -306,24 +309,24 @@ impl Node {
     }
 
     /// Tells a node that is newly connected of everything here that is not durable.
-    pub(super) fn share_all(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
-        self.change_transients(now, |turn| {
-            turn.state.expected.note_heard(incarnation);
-            if turn.state.registry.is_replicated() {
-                self.send_state(turn.state, (node, incarnation), true);
+    pub(super) fn send_all_to(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
+        self.change_transients(now, |update| {
+            update.state.expected.note_heard(incarnation);
+            if update.state.registry.is_replicated() {
+                self.send_state(update.state, (node, incarnation), true);
             } else {
-                self.update_expected(turn.state);
-                turn.tell_everything(node);
+                self.update_expected(update.state);
+                update.send_all(node);
             }
         });
     }
 
     /// Sends commands to the peers, at feature level 0. The topology is locked, so that they hear of changes in their order.
-    fn tell_commands(&self, commands: &[Command]) {
+    fn send_legacy_commands(&self, commands: &[Command]) {
         if commands.is_empty() {
             return;
         }
-        let number = self.remote.tell_next();
+        let number = self.remote.next_number();
         for node in self.remote.linked.read().keys() {
             let commands = commands.to_vec();
             self.send_frame(*node, Frame::Transient(Transient { all: false, number, commands }));
@@ -331,32 +334,32 @@ impl Node {
     }
 
     /// Takes the commands of a peer at feature level 0.
-    pub(crate) fn others_have(&self, from: NodeId, told: Transient, now: Timestamp) {
+    pub(crate) fn receive_legacy_commands(&self, from: NodeId, told: Transient, now: Timestamp) {
         let Transient { all, number, commands } = told;
         let mut is_adopted = false;
-        self.change_transients(now, |turn| {
+        self.change_transients(now, |update| {
             // Otherwise the peer is about to apply the feature level too, and sends its full set then.
-            is_adopted = !turn.state.registry.is_replicated();
+            is_adopted = !update.state.registry.is_replicated();
             if !is_adopted {
                 return;
             }
-            let registry = &mut turn.state.registry;
+            let registry = &mut update.state.registry;
             if all {
                 registry.forget_queues_of(from);
             }
             let adopt = |command| registry.adopt(from, command, now);
             let new: Vec<_> = commands.into_iter().filter_map(adopt).collect();
-            turn.reconcile();
-            if now < turn.state.lease_until {
-                turn.state.registry.settle_installed(turn.topology, &new);
+            update.reconcile();
+            if now < update.state.lease_until {
+                update.state.registry.settle_installed(update.topology, &new);
             }
         });
         if all {
-            self.link_back(from, now);
+            self.link_heard(from, now);
         }
         // Last: it may serve clients when it hears this, and has to be waited for from then on.
         if is_adopted {
-            self.note_known(from, number);
+            self.send_legacy_ack(from, number);
         }
     }
 }

@@ -17,31 +17,31 @@ use leveret_engine::seq::RangeSet;
 use leveret_engine::{Effects, SeqRange, SettleOutcome, Settled, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::incoming::{Incoming, goes_on};
-use super::ops_of;
-use super::parts::Sending;
-use crate::journal::{self, CopyWrite};
+use super::decode_entry_ops;
+use super::incoming::{IncomingSnapshot, goes_on};
+use super::parts::OutgoingSnapshots;
+use crate::journal::{self, ReplicaWrite};
 use crate::queues::QueueCell;
-use crate::remote::{key_of, row, session_of};
+use crate::remote::{producer_channel, producer_of, row};
 
 /// Ranges of messages that clients have, of which the next leader is told, at most: with more it waits until the lease is over.
-const HAD_MAX: usize = 4096;
+const UNACKED_RANGES_MAX: usize = 4096;
 
 /// How long a copy is not looked after again, in milliseconds.
-const LOOK_AGAIN_MS: u64 = 10;
+const POLL_MIN_MS: u64 = 10;
 
 /// Where a queue's cell has its copy.
 #[derive(Default)]
-pub(crate) struct CopyPlace {
-    here: AtomicBool,
+pub(crate) struct ReplicaCell {
+    present: AtomicBool,
     /// How often the queue was made again.
-    made: AtomicU64,
-    copy: Mutex<Option<Box<Copy>>>,
+    n_rebuilds: AtomicU64,
+    driver: Mutex<Option<Box<ReplicaDriver>>>,
 }
 
 /// A copy of a queue. What an idle one has no use for is in boxes: a node may have very many.
 #[derive(Debug)]
-pub(crate) struct Copy {
+pub(crate) struct ReplicaDriver {
     log: Log,
     /// The queue has done the ops up to here; `None` while it is being made again.
     applied: Option<OpIndex>,
@@ -50,29 +50,29 @@ pub(crate) struct Copy {
     /// From when on it may deliver, if it leads, whatever is known of the last leader.
     deliver_from: Timestamp,
     /// What is known of that, until this one delivers.
-    last_leader: Option<Box<LastLeader>>,
+    previous_leader: Option<Box<PreviousLeader>>,
     /// The last reign of this copy, and what clients had when it ended.
-    reign: Epoch,
+    epoch: Epoch,
     deposed: Option<Box<Deposed>>,
     /// Whether the queue delivers, and until when it may.
     delivers: bool,
     /// Whether that has changed, so that calls of `basic.get` that wait are to be tried again.
-    pub(super) turned: bool,
+    pub(super) delivery_changed: bool,
     /// Whether applying stopped at an entry that cannot be decoded. The node must then end.
     pub(super) has_unreadable_entry: bool,
     lease_until: Timestamp,
     /// When that was last looked at.
-    looked_at: Timestamp,
+    polled_at: Timestamp,
     /// What the disk has been told of its life.
-    life: Life,
+    identity: Life,
     /// The last ticket that was given out.
     ticket: Ticket,
     /// The ops up to here are committed, though the leader may not have said so: a checkpoint has them.
     found_upto: OpIndex,
     /// `None` while no copy is on its way here.
-    pub(super) incoming: Option<Box<Incoming>>,
+    pub(super) incoming: Option<Box<IncomingSnapshot>>,
     /// `None` while none is on its way from here.
-    pub(super) sending: Option<Box<Sending>>,
+    pub(super) outgoing: Option<Box<OutgoingSnapshots>>,
     /// The oldest op that has a message in the queue, as it was after another.
     oldest: Option<Box<(OpIndex, OpIndex)>>,
     /// Blocks of entries that the queue has not done yet, which group commits have written whole.
@@ -82,32 +82,32 @@ pub(crate) struct Copy {
 }
 
 // The allocator's next size is 640.
-const _: () = assert!(size_of::<Copy>() <= 512);
+const _: () = assert!(size_of::<ReplicaDriver>() <= 512);
 
 /// What clients had when a copy was deposed.
 #[derive(Debug, Default)]
 struct Deposed {
     /// All of them, until the next leader is told.
-    had: Option<Vec<SeqRange>>,
+    unacked: Option<Vec<SeqRange>>,
     /// Those of this node, until they settle it.
-    left: RangeSet,
+    local_unacked: RangeSet,
 }
 
 /// A new leader waits for as long as the last one may have a lease. If that says that it delivers no more, what its clients
 /// have is waited for, since it would come twice.
 #[derive(Debug, Default)]
-struct LastLeader {
+struct PreviousLeader {
     /// Before which reign it was, and what its clients had.
-    had: Option<(Epoch, RangeSet)>,
+    unacked: Option<(Epoch, RangeSet)>,
     /// What was settled of that, perhaps before it was known.
-    done: RangeSet,
+    accounted: RangeSet,
 }
 
-impl LastLeader {
+impl PreviousLeader {
     /// Whether it delivers no more and all is settled.
     fn is_done(&mut self, reign: Option<Epoch>) -> bool {
-        let Some((before, had)) = &mut self.had else { return false };
-        self.done.iter().for_each(|range| _ = had.remove(range));
+        let Some((before, had)) = &mut self.unacked else { return false };
+        self.accounted.iter().for_each(|range| _ = had.remove(range));
         Some(*before) == reign && had.is_empty()
     }
 }
@@ -120,34 +120,34 @@ enum Log {
     Live(Replica),
 }
 
-impl CopyPlace {
+impl ReplicaCell {
     /// Whether there is a copy: the queue has others elsewhere.
     #[inline]
-    pub(crate) fn is_here(&self) -> bool {
-        self.here.load(Ordering::Relaxed)
+    pub(crate) fn is_present(&self) -> bool {
+        self.present.load(Ordering::Relaxed)
     }
 
     /// Under the queue's lock.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Box<Copy>>> {
-        self.copy.lock()
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Option<Box<ReplicaDriver>>> {
+        self.driver.lock()
     }
 
     /// How often the queue was made again.
-    pub(crate) fn made(&self) -> u64 {
-        self.made.load(Ordering::Relaxed)
+    pub(crate) fn n_rebuilds(&self) -> u64 {
+        self.n_rebuilds.load(Ordering::Relaxed)
     }
 
-    pub(super) fn count_making(&self) {
-        self.made.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn count_rebuild(&self) {
+        self.n_rebuilds.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn note_here(&self, here: bool) {
-        self.here.store(here, Ordering::Relaxed);
+    pub(super) fn set_present(&self, here: bool) {
+        self.present.store(here, Ordering::Relaxed);
     }
 
     /// Whether the queue is as it should be.
     pub(crate) fn may_checkpoint(&self) -> bool {
-        !self.is_here() || self.lock().as_ref().is_none_or(|copy| copy.may_checkpoint())
+        !self.is_present() || self.lock().as_ref().is_none_or(|copy| copy.may_checkpoint())
     }
 
     /// When the copy is to be looked after, if that is before `deadline`.
@@ -162,17 +162,17 @@ impl QueueCell {
     /// A checkpoint of the queue is on disk: what of the log is in it need not stay in memory, nor for a copy that is sent
     /// somewhere if that is more than `bytes_max`.
     pub(crate) fn retire_log(&self, bytes_max: usize) {
-        if !self.copy.is_here() {
+        if !self.replica.is_present() {
             return;
         }
         let _queue = self.queue.lock();
-        if let Some(replica) = self.copy.lock().as_mut().and_then(|copy| copy.replica_mut()) {
-            replica.retire(self.place.retired(), bytes_max);
+        if let Some(replica) = self.replica.lock().as_mut().and_then(|copy| copy.replica_mut()) {
+            replica.retire(self.journal.retired(), bytes_max);
         }
     }
 }
 
-impl Copy {
+impl ReplicaDriver {
     /// A copy as it was found on disk, whose queue has done the ops up to `applied`.
     pub(super) fn found(found: FoundCopy, applied: OpIndex) -> Self {
         let life = found.life();
@@ -181,7 +181,7 @@ impl Copy {
 
     /// A copy that begins with what the queue holds after `applied`.
     pub(super) fn beginning(replica: Replica, applied: OpIndex) -> Self {
-        let life = life_of(&replica);
+        let life = identity_of(&replica);
         Self::with(Log::Live(replica), life, applied)
     }
 
@@ -191,19 +191,19 @@ impl Copy {
             applied: Some(applied),
             to_lead: None,
             deliver_from: Timestamp(0),
-            last_leader: None,
-            reign: Epoch::default(),
+            previous_leader: None,
+            epoch: Epoch::default(),
             deposed: None,
             delivers: false,
-            turned: false,
+            delivery_changed: false,
             has_unreadable_entry: false,
             lease_until: Timestamp(0),
-            looked_at: Timestamp(0),
-            life,
+            polled_at: Timestamp(0),
+            identity: life,
             ticket: Ticket::default(),
             found_upto: applied,
             incoming: None,
-            sending: None,
+            outgoing: None,
             oldest: None,
             logged: VecDeque::new(),
             origins: VecDeque::new(),
@@ -232,13 +232,13 @@ impl Copy {
     }
 
     /// Counts what is on its way to mirrors; whether it is less than before.
-    pub(super) fn count_under_way(&mut self) -> bool {
-        let Self { log: Log::Live(replica), sending: Some(sending), .. } = self else {
+    pub(super) fn count_in_flight(&mut self) -> bool {
+        let Self { log: Log::Live(replica), outgoing: Some(sending), .. } = self else {
             return false;
         };
-        let less = sending.count_under_way(replica);
+        let less = sending.count_in_flight(replica);
         if !replica.is_copying() {
-            self.sending = None;
+            self.outgoing = None;
         }
         less
     }
@@ -248,8 +248,8 @@ impl Copy {
     }
 
     /// Its life.
-    pub(crate) fn life(&self) -> Life {
-        self.life
+    pub(crate) fn identity(&self) -> Life {
+        self.identity
     }
 
     /// How far it is known to be committed.
@@ -273,45 +273,45 @@ impl Copy {
         // The sessions are those of what the leader has said to be committed.
         let index = retires.min(replica.commit()).max(log.base().index);
         let base = Position { epoch: log.epoch_at(index)?, index };
-        Some(Head { life: life_of(replica), base, sessions: replica.sessions() })
+        Some(Head { life: identity_of(replica), base, sessions: replica.sessions() })
     }
 
     /// What of a log's writes is to be kept, and what came of a copy on its way. `stored` is whether something is on disk.
-    pub(super) fn kept(
+    pub(super) fn journal_writes(
         &mut self,
         writes: Vec<Write>,
         happened: &[Happened],
         stored: bool,
-    ) -> Vec<CopyWrite> {
+    ) -> Vec<ReplicaWrite> {
         let mut kept = Vec::new();
         for happened in happened {
             if let Happened::Received(part) = happened {
                 if part.part == 0 {
-                    let is_part = stored && self.is_part_of(part);
+                    let is_part = stored && self.is_prefix_of(part);
                     self.incoming.get_or_insert_default().begin(is_part);
                     // So that there is a group behind which the queue can be made again.
-                    kept.push(CopyWrite::Kept(Kept::Life(self.life)));
+                    kept.push(ReplicaWrite::Log(Kept::Life(self.identity)));
                 }
                 kept.extend(self.incoming.get_or_insert_default().receive(part));
             }
         }
         let Log::Live(replica) = &self.log else { return kept };
-        let life = life_of(replica);
-        if life != self.life {
-            self.life = life;
-            kept.push(CopyWrite::Kept(Kept::Life(life)));
+        let life = identity_of(replica);
+        if life != self.identity {
+            self.identity = life;
+            kept.push(ReplicaWrite::Log(Kept::Life(life)));
         }
         for Write { ticket, what } in writes {
             self.ticket = ticket;
             kept.push(match what {
                 WriteWhat::Append { first, entries } => {
-                    CopyWrite::Kept(Kept::Append { first, entries })
+                    ReplicaWrite::Log(Kept::Append { first, entries })
                 }
-                WriteWhat::Truncate { first } => CopyWrite::Kept(Kept::Truncate { first }),
+                WriteWhat::Truncate { first } => ReplicaWrite::Log(Kept::Truncate { first }),
                 WriteWhat::Replace { base } => {
                     let head = Head { life, base, sessions: replica.sessions() };
                     let (state, from) = self.incoming.take().unwrap_or_default().complete();
-                    CopyWrite::Replace { head, state, from }
+                    ReplicaWrite::Replace { head, state, from }
                 }
             });
         }
@@ -323,7 +323,7 @@ impl Copy {
 
     /// Whether what this copy has is a part of the one that begins to come: nothing older is missing, and all that is not
     /// committed comes before the state that is copied.
-    fn is_part_of(&self, part: &Part) -> bool {
+    fn is_prefix_of(&self, part: &Part) -> bool {
         let whole = |replica: &Replica| {
             replica.lacks_upto() == OpIndex(0) && replica.log().end().index <= part.at.index
         };
@@ -331,34 +331,34 @@ impl Copy {
     }
 
     /// Whether what is to be written makes the queue another than it is, so that it has to be made again.
-    pub(super) fn made_again_for(&mut self, kept: &[CopyWrite]) -> bool {
-        let has_strays = self.incoming.as_deref().is_some_and(Incoming::has_strays);
+    pub(super) fn needs_rebuild(&mut self, kept: &[ReplicaWrite]) -> bool {
+        let has_strays = self.incoming.as_deref().is_some_and(IncomingSnapshot::has_strays);
         let strays = has_strays && goes_on(kept);
         let undone = kept.iter().any(|write| match write {
-            CopyWrite::Kept(Kept::Truncate { first }) => {
+            ReplicaWrite::Log(Kept::Truncate { first }) => {
                 self.applied.is_some_and(|applied| *first <= applied)
             }
-            CopyWrite::Replace { .. } => true,
-            CopyWrite::Kept(_)
-            | CopyWrite::Chunk { .. }
-            | CopyWrite::Abandon
-            | CopyWrite::Relocated => false,
+            ReplicaWrite::Replace { .. } => true,
+            ReplicaWrite::Log(_)
+            | ReplicaWrite::Chunk { .. }
+            | ReplicaWrite::Abandon
+            | ReplicaWrite::Relocated => false,
         });
         // What the queue has done and may be undone is no part of a copy.
-        let begins =
-            self.is_filing() && (has_strays || self.applied > Some(self.checkpoints_upto()));
+        let begins = self.awaits_checkpoint()
+            && (has_strays || self.applied > Some(self.checkpoints_upto()));
         if undone || strays || begins {
             self.applied = None;
             self.logged.clear();
-            self.sending = None;
+            self.outgoing = None;
             self.incoming.iter_mut().for_each(|incoming| incoming.forget_strays());
         }
         undone || strays || begins
     }
 
     /// Whether a copy on its way here waits for a checkpoint of what this one has.
-    pub(super) fn is_filing(&self) -> bool {
-        self.incoming.as_deref().is_some_and(Incoming::wants_checkpoint)
+    pub(super) fn awaits_checkpoint(&self) -> bool {
+        self.incoming.as_deref().is_some_and(IncomingSnapshot::wants_checkpoint)
     }
 
     /// The last entry of the log, and the ticket of the last write.
@@ -370,55 +370,60 @@ impl Copy {
     /// This copy is about to be deposed: what all clients have. Whoever may not deliver yet knows nothing of others.
     pub(super) fn note_stood_down(&mut self, had: Vec<SeqRange>, now: Timestamp) {
         let alone = self.delivers || now >= self.deliver_from;
-        self.deposed.get_or_insert_default().had = (alone && had.len() <= HAD_MAX).then_some(had);
+        self.deposed.get_or_insert_default().unacked =
+            (alone && had.len() <= UNACKED_RANGES_MAX).then_some(had);
     }
 
     /// What clients had of this copy when `reign` took the place of its own.
     pub(super) fn take_stood_down(&mut self, reign: Epoch) -> Option<Vec<SeqRange>> {
-        self.deposed.as_mut()?.had.take().filter(|_| self.reign.next() == reign)
+        self.deposed.as_mut()?.unacked.take().filter(|_| self.epoch.next() == reign)
     }
 
     /// The leader before `reign` delivers no more, and its clients have this.
-    pub(crate) fn note_last_leader(&mut self, reign: Epoch, had: &[SeqRange]) {
+    pub(crate) fn note_previous_leader(&mut self, reign: Epoch, had: &[SeqRange]) {
         let mut set = RangeSet::new();
         had.iter().for_each(|range| set.insert(row(*range)));
-        self.last_leader.get_or_insert_default().had = Some((reign, set));
+        self.previous_leader.get_or_insert_default().unacked = Some((reign, set));
     }
 
     /// A client has settled what it had of an earlier leader.
-    pub(crate) fn note_done(&mut self, settled: Range<u64>) {
+    pub(crate) fn note_accounted(&mut self, settled: Range<u64>) {
         if !self.delivers {
-            self.last_leader.get_or_insert_default().done.insert(settled);
+            self.previous_leader.get_or_insert_default().accounted.insert(settled);
         }
     }
 
     /// This copy is about to be deposed: what clients of this node have.
-    pub(super) fn note_left(&mut self, left: RangeSet) {
-        left.iter().for_each(|range| self.deposed.get_or_insert_default().left.insert(range));
+    pub(super) fn note_local_unacked(&mut self, left: RangeSet) {
+        left.iter()
+            .for_each(|range| self.deposed.get_or_insert_default().local_unacked.insert(range));
     }
 
     /// A client has settled some of what it had then.
-    pub(crate) fn forget_left(&mut self, settled: Range<u64>) {
+    pub(crate) fn forget_local_unacked(&mut self, settled: Range<u64>) {
         if let Some(deposed) = &mut self.deposed {
-            deposed.left.remove(settled);
+            deposed.local_unacked.remove(settled);
         }
     }
 
     /// What clients of this node had when it was deposed, and have not settled.
-    pub(crate) fn take_left(&mut self) -> RangeSet {
-        self.deposed.as_mut().map(|deposed| std::mem::take(&mut deposed.left)).unwrap_or_default()
+    pub(crate) fn take_local_unacked(&mut self) -> RangeSet {
+        self.deposed
+            .as_mut()
+            .map(|deposed| std::mem::take(&mut deposed.local_unacked))
+            .unwrap_or_default()
     }
 
     /// In which reign this copy leads, and what its log has of a session.
-    pub(crate) fn known_of(&self, session: SessionId) -> (Epoch, Known) {
+    pub(crate) fn producer_state(&self, session: SessionId) -> (Epoch, Known) {
         let known = self.replica().map(|replica| replica.known_of(session));
         (self.leads().unwrap_or_default(), known.unwrap_or_default())
     }
 
     /// In which reign this copy leads, and what its log has of every session.
-    pub(super) fn known_sessions(&self) -> (Epoch, Vec<(SessionId, Known)>) {
+    pub(super) fn producer_states(&self) -> (Epoch, Vec<(SessionId, Known)>) {
         let open = self.replica().into_iter().flat_map(Replica::open_sessions);
-        let known = open.map(|session| (session, self.known_of(session).1));
+        let known = open.map(|session| (session, self.producer_state(session).1));
         (self.leads().unwrap_or_default(), known.collect())
     }
 
@@ -432,13 +437,13 @@ impl Copy {
         &mut self,
         logged: &LoggedOp,
         now: Timestamp,
-        wanted: &mut replication::Effects,
+        effects: &mut replication::Effects,
     ) {
         let Log::Live(replica) = &mut self.log else { return };
         // A mirror that was promoted right after it had been sent a copy lacks entries that its queue has done. Others that say
         // nothing take their places.
         for _ in replica.log().end().index.0 + 1..logged.index.0 {
-            _ = replica.end_session(SessionId::default(), now, wanted);
+            _ = replica.end_session(SessionId::default(), now, effects);
         }
         // At once: growing step by step copies it several times.
         let mut bytes = Vec::with_capacity(journal::size(logged));
@@ -446,24 +451,24 @@ impl Copy {
         let origin = self.origins.pop_front_if(|(op, _)| *op == logged.index);
         let origin = origin.map(|(_, origin)| origin);
         let op = OpBytes { origin, bytes: bytes.into() };
-        let index = replica.append(op, now, wanted);
+        let index = replica.append(op, now, effects);
         debug_assert_eq!(index, Ok(logged.index), "the log and its queue count alike");
         self.applied = Some(logged.index);
     }
 
     /// Notes in the log that a session has ended, if it knows the session and this copy leads.
-    pub(super) fn end_session(
+    pub(super) fn end_producer(
         &mut self,
         queue: &mut Queue,
         session: SessionId,
         now: Timestamp,
-        wanted: &mut replication::Effects,
+        effects: &mut replication::Effects,
     ) {
         let Log::Live(replica) = &mut self.log else { return };
         let known = replica.open_sessions().any(|open| open == session);
         if known
             && queue.leads()
-            && let Ok(index) = replica.end_session(session, now, wanted)
+            && let Ok(index) = replica.end_session(session, now, effects)
         {
             queue.skip_op(index);
             self.applied = Some(index);
@@ -471,14 +476,14 @@ impl Copy {
     }
 
     /// The sessions in the log of which something is said, if this copy leads.
-    pub(super) fn led_sessions(&self, of: impl Fn(SessionId) -> bool) -> Vec<SessionId> {
+    pub(super) fn led_producers(&self, of: impl Fn(SessionId) -> bool) -> Vec<SessionId> {
         let leading = self.replica().filter(|replica| replica.leads().is_some());
         let open = leading.into_iter().flat_map(Replica::open_sessions);
         open.filter(|session| of(*session)).collect()
     }
 
     /// Tells the queue what has happened to its log.
-    pub(super) fn note(
+    pub(super) fn apply_event(
         &mut self,
         queue: &mut Queue,
         happened: Happened,
@@ -487,34 +492,34 @@ impl Copy {
     ) {
         match happened {
             Happened::Leads { next, epoch } => {
-                self.reign = epoch;
-                if let Some(last) = &mut self.last_leader {
-                    last.done = RangeSet::new();
+                self.epoch = epoch;
+                if let Some(last) = &mut self.previous_leader {
+                    last.accounted = RangeSet::new();
                 }
                 self.deliver_from = self.replica().map(Replica::settled_at).unwrap_or_default();
                 self.to_lead = Some(next);
-                self.lead_if_made(queue, now, fx);
+                self.lead_if_built(queue, now, fx);
             }
             Happened::Deposed => {
                 self.to_lead = None;
-                (self.sending, self.oldest) = (None, None);
+                (self.outgoing, self.oldest) = (None, None);
                 let before = fx.settled.len();
                 queue.stand_down(fx);
                 // Whoever published in a session does so again, to the next leader.
                 let told = fx.settled.split_off(before);
-                fx.settled.extend(told.into_iter().filter(|it| session_of(it.channel).is_none()));
-                (self.delivers, self.turned) = (false, true);
+                fx.settled.extend(told.into_iter().filter(|it| producer_of(it.channel).is_none()));
+                (self.delivers, self.delivery_changed) = (false, true);
             }
             Happened::Visible(upto) => {
                 // A stream shows what is committed.
                 if self.to_lead.is_none() && !queue.is_stream() {
                     queue.visible(upto, now, fx);
-                    self.turned = true;
+                    self.delivery_changed = true;
                 }
             }
             Happened::Committed(_) => self.committed(queue, now, fx),
             Happened::Confirmed { session, first, n } => {
-                let (channel, outcome) = (key_of(session), SettleOutcome::Accepted);
+                let (channel, outcome) = (producer_channel(session), SettleOutcome::Accepted);
                 fx.settled.push(Settled { channel, first_tag: first, n, outcome });
             }
             Happened::Final | Happened::Received(_) | Happened::Quarantined { .. } => {}
@@ -522,7 +527,7 @@ impl Copy {
     }
 
     /// The queue has been made again with the ops up to `applied`: the others follow.
-    pub(super) fn made(
+    pub(super) fn rebuilt(
         &mut self,
         queue: &mut Queue,
         applied: OpIndex,
@@ -531,11 +536,11 @@ impl Copy {
     ) {
         (self.applied, self.found_upto) = (Some(applied), applied);
         self.committed(queue, now, fx);
-        self.lead_if_made(queue, now, fx);
+        self.lead_if_built(queue, now, fx);
     }
 
     /// Begins to lead, if that is due and the queue is here: with all that is in the log, committed or not.
-    fn lead_if_made(&mut self, queue: &mut Queue, now: Timestamp, fx: &mut Effects) {
+    fn lead_if_built(&mut self, queue: &mut Queue, now: Timestamp, fx: &mut Effects) {
         let Some(next) = self.to_lead.filter(|_| self.applied.is_some()) else { return };
         self.to_lead = None;
         let last = OpIndex(next.0 - 1);
@@ -545,7 +550,7 @@ impl Copy {
         }
         queue.lead(last, now, fx);
         // Even a copy in sync may lack what was delivered: it had received that, and crashed before it was on its disk.
-        queue.leads_after(self.reign.before());
+        queue.leads_after(self.epoch.before());
     }
 
     /// What is committed is done; by a leader it has been.
@@ -589,7 +594,7 @@ impl Copy {
         while *applied < upto {
             let index = OpIndex(applied.0 + 1);
             let Some(entry) = replica.log().get(index) else { break };
-            let Ok(ops) = ops_of(entry) else {
+            let Ok(ops) = decode_entry_ops(entry) else {
                 self.has_unreadable_entry = true;
                 return;
             };
@@ -630,9 +635,9 @@ impl Copy {
             Box::new((queue.oldest_op().min(window), last))
         });
         let (oldest, _) = *self.oldest.take_if(|found| found.1 <= commit).or(earlier)?;
-        let mut wanted = replication::Effects::default();
-        self.replica_mut()?.set_oldest_live(oldest, now, &mut wanted);
-        Some(wanted)
+        let mut effects = replication::Effects::default();
+        self.replica_mut()?.set_oldest_live(oldest, now, &mut effects);
+        Some(effects)
     }
 
     /// Sends the deduplication window through the log to followers with manual sync, once it is all that they lack.
@@ -648,7 +653,7 @@ impl Copy {
     }
 
     /// Lets the queue deliver, or forbids it. Rule R14.
-    pub(super) fn deliver(
+    pub(super) fn update_delivery(
         &mut self,
         queue: &mut Queue,
         lease_until: Timestamp,
@@ -656,9 +661,9 @@ impl Copy {
         fx: &mut Effects,
     ) {
         // What was agreed on while this node was away comes with the time of then: a lease that is over stays over.
-        let now = now.max(self.looked_at);
+        let now = now.max(self.polled_at);
         let reign = self.leads();
-        if self.last_leader.as_mut().is_some_and(|last| last.is_done(reign)) {
+        if self.previous_leader.as_mut().is_some_and(|last| last.is_done(reign)) {
             self.deliver_from = self.deliver_from.min(now);
         }
         // The queue does not go on hiding what earlier leaders have left it once it has published behind that.
@@ -670,14 +675,14 @@ impl Copy {
             && (now < lease_until || Bug::DeliversWithoutLease.is_planted())
             && self.record().is_some_and(|record| record.has_quorum());
         if may != self.delivers {
-            (self.delivers, self.turned) = (may, true);
-            self.last_leader = None;
+            (self.delivers, self.delivery_changed) = (may, true);
+            self.previous_leader = None;
             queue.may_deliver(may, now, fx);
             if !may {
                 queue.take_all_back();
             }
         }
-        (self.lease_until, self.looked_at) = (lease_until, now);
+        (self.lease_until, self.polled_at) = (lease_until, now);
     }
 
     /// The queue delivers already: it had no other copy until now.
@@ -691,7 +696,7 @@ impl Copy {
     }
 
     /// Whether there is no other copy any more, and nothing that a log is needed for.
-    pub(super) fn is_alone_and_done(&self) -> bool {
+    pub(super) fn is_log_unneeded(&self) -> bool {
         let Some(replica) = self.replica().filter(|replica| replica.leads().is_some()) else {
             return false;
         };
@@ -706,13 +711,13 @@ impl Copy {
         let replica = self.replica()?;
         let at = if self.delivers { self.lease_until } else { self.deliver_from };
         // What else it waits for is told.
-        let delivery = replica.leads().map(|_| at).filter(|at| *at > self.looked_at);
+        let delivery = replica.leads().map(|_| at).filter(|at| *at > self.polled_at);
         let next = replica.next_deadline().into_iter().chain(delivery).min();
         // What cannot be helped now is not looked at without a pause.
-        next.map(|at| at.max(self.looked_at.plus(LOOK_AGAIN_MS)))
+        next.map(|at| at.max(self.polled_at.plus(POLL_MIN_MS)))
     }
 }
 
-fn life_of(replica: &Replica) -> Life {
+fn identity_of(replica: &Replica) -> Life {
     Life { rid: replica.rid(), lineage: replica.lineage(), lacks_upto: replica.lacks_upto() }
 }

@@ -7,26 +7,26 @@ use leveret_cluster::DecidedDone;
 use leveret_cluster::replication::ClusterCommand;
 use leveret_engine::{QueueId, Timestamp};
 
-use crate::journal::Load;
+use crate::journal::ChunkLoad;
 use crate::node::Node;
 
 impl Node {
     /// The checksum of a chunk is wrong. Gives the chunk back if no other copy can stand in: then its messages are lost, which
     /// [`Node::loaded`] is to be told.
-    pub fn mend(&self, load: Load, now: Timestamp) -> Option<Load> {
-        let Some(command) = self.way_around_damage(load.queue()) else { return Some(load) };
+    pub fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
+        let Some(command) = self.repair_command(load.queue()) else { return Some(load) };
         let journal = Arc::clone(&self.journal);
         let done: DecidedDone = Box::new(move |decided| {
             if decided.is_err() {
-                journal.loads.put_off(load);
+                journal.loads.postpone(load);
             }
         });
-        self.decide(command, now, done);
+        self.propose_cluster_command(command, now, done);
         None
     }
 
     /// What is to be agreed on if the copy of a queue here is damaged; `None` if it is the last one.
-    pub(super) fn way_around_damage(&self, queue: QueueId) -> Option<ClusterCommand> {
+    pub(super) fn repair_command(&self, queue: QueueId) -> Option<ClusterCommand> {
         let node = self.membership()?.node;
         let rid = self.with_metadata(|metadata| {
             let mine = metadata.queue(queue)?.replica(node)?;

@@ -15,45 +15,45 @@ use std::sync::Arc;
 use leveret_cluster::replication::stored::{Kept, PartState};
 use leveret_cluster::replication::{Has, Message, NodeId, Part, PartAck};
 
-use crate::journal::{CopyWrite, Destination};
+use crate::journal::{ChunkDestination, ReplicaWrite};
 
 /// What is known of a copy that is on its way here.
 #[derive(Debug, Default)]
-pub(super) struct Incoming {
-    place: Place,
+pub(super) struct IncomingSnapshot {
+    target: ChunkTarget,
     /// The state, once it has come.
     state: Option<Arc<[u8]>>,
     /// Whether chunks lie beside the queue's of which no checkpoint speaks.
     strays: bool,
     /// Whether a chunk is being written, and the answer that waits for that: a leader sends no more than this disk takes.
     writing: bool,
-    late: Option<Box<(NodeId, PartAck)>>,
+    delayed_ack: Option<Box<(NodeId, PartAck)>>,
 }
 
 /// Where its chunks go.
 #[derive(Debug)]
-enum Place {
+enum ChunkTarget {
     /// To a place of their own; whether none has come yet.
-    Apart { bare: bool },
+    NewSlot { bare: bool },
     /// Beside those of the queue, once a checkpoint has all that it holds. Until then the first part is not answered.
-    Filing { checkpoint: Option<(u64, Has)>, answer: Option<Box<(NodeId, PartAck)>> },
+    AwaitingCheckpoint { checkpoint: Option<(u64, Has)>, answer: Option<Box<(NodeId, PartAck)>> },
     /// Beside those of the queue, which has this.
-    Beside { has: Has },
+    SameSlot { has: Has },
 }
 
-impl Default for Place {
+impl Default for ChunkTarget {
     fn default() -> Self {
-        Self::Apart { bare: true }
+        Self::NewSlot { bare: true }
     }
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// A copy begins to come. The queue keeps what it has if that is a part of it.
     pub(super) fn begin(&mut self, is_part: bool) {
-        (self.state, self.late) = (None, None);
-        self.place = match is_part {
-            true => Place::Filing { checkpoint: None, answer: None },
-            false => Place::default(),
+        (self.state, self.delayed_ack) = (None, None);
+        self.target = match is_part {
+            true => ChunkTarget::AwaitingCheckpoint { checkpoint: None, answer: None },
+            false => ChunkTarget::default(),
         };
     }
 
@@ -68,18 +68,20 @@ impl Incoming {
     }
 
     /// Takes a part in; what is to be written.
-    pub(super) fn receive(&mut self, part: &Part) -> Option<CopyWrite> {
+    pub(super) fn receive(&mut self, part: &Part) -> Option<ReplicaWrite> {
         match PartState::read(&part.state) {
             Ok(PartState::Chunk(chunk)) => {
-                let to = match &mut self.place {
-                    Place::Apart { bare } => Destination::Apart { first: std::mem::take(bare) },
-                    Place::Filing { .. } | Place::Beside { .. } => {
+                let to = match &mut self.target {
+                    ChunkTarget::NewSlot { bare } => {
+                        ChunkDestination::NewSlot { first: std::mem::take(bare) }
+                    }
+                    ChunkTarget::AwaitingCheckpoint { .. } | ChunkTarget::SameSlot { .. } => {
                         self.strays = true;
-                        Destination::Beside
+                        ChunkDestination::SameSlot
                     }
                 };
                 self.writing = true;
-                Some(CopyWrite::Chunk { chunk, to })
+                Some(ReplicaWrite::Chunk { chunk, to })
             }
             Ok(PartState::State(state)) => {
                 self.state = Some(state);
@@ -95,49 +97,55 @@ impl Incoming {
     }
 
     /// The copy is complete, or the queue begins again with nothing: its state, and where its chunks are.
-    pub(super) fn complete(self) -> (Arc<[u8]>, Destination) {
-        match (self.state, self.place) {
-            (Some(state), Place::Beside { .. }) => (state, Destination::Beside),
-            (Some(state), Place::Apart { bare }) => (state, Destination::Apart { first: bare }),
-            (state, _) => (state.unwrap_or_default(), Destination::Apart { first: true }),
+    pub(super) fn complete(self) -> (Arc<[u8]>, ChunkDestination) {
+        match (self.state, self.target) {
+            (Some(state), ChunkTarget::SameSlot { .. }) => (state, ChunkDestination::SameSlot),
+            (Some(state), ChunkTarget::NewSlot { bare }) => {
+                (state, ChunkDestination::NewSlot { first: bare })
+            }
+            (state, _) => (state.unwrap_or_default(), ChunkDestination::NewSlot { first: true }),
         }
     }
 
     /// No more of the copy comes: this one may even lead by now. What is to be written, if chunks of it take room in a place of
     /// their own.
-    pub(super) fn abandon(&mut self) -> Option<CopyWrite> {
-        let before = std::mem::take(&mut self.place);
-        matches!(before, Place::Apart { bare: false }).then_some(CopyWrite::Abandon)
+    pub(super) fn abandon(&mut self) -> Option<ReplicaWrite> {
+        let before = std::mem::take(&mut self.target);
+        matches!(before, ChunkTarget::NewSlot { bare: false }).then_some(ReplicaWrite::Abandon)
     }
 
     /// Whether a checkpoint is to be made of what the queue has.
     pub(super) fn wants_checkpoint(&self) -> bool {
-        matches!(self.place, Place::Filing { checkpoint: None, .. })
+        matches!(self.target, ChunkTarget::AwaitingCheckpoint { checkpoint: None, .. })
     }
 
     /// It has been made, and has this.
     pub(super) fn checkpoint_made(&mut self, number: u64, has: Has) {
-        if let Place::Filing { checkpoint: checkpoint @ None, .. } = &mut self.place {
+        if let ChunkTarget::AwaitingCheckpoint { checkpoint: checkpoint @ None, .. } =
+            &mut self.target
+        {
             *checkpoint = Some((number, has));
         }
     }
 
     /// A checkpoint has been written. If it was that one, the leader is answered.
     pub(super) fn checkpoint_stored(&mut self, number: u64) -> Option<(NodeId, Message)> {
-        let Place::Filing { checkpoint, answer } = &mut self.place else { return None };
+        let ChunkTarget::AwaitingCheckpoint { checkpoint, answer } = &mut self.target else {
+            return None;
+        };
         let (_, has) = checkpoint.take_if(|(made, _)| *made == number)?;
         let answer = answer.take().map(|answer| {
             let (leader, ack) = *answer;
             (leader, Message::PartAck(PartAck { has: has.clone(), ..ack }))
         });
-        self.place = Place::Beside { has };
+        self.target = ChunkTarget::SameSlot { has };
         answer
     }
 
     /// What had come is on disk: the answer that waited for it.
     pub(super) fn written(&mut self) -> Option<(NodeId, Message)> {
         self.writing = false;
-        let (leader, ack) = *self.late.take()?;
+        let (leader, ack) = *self.delayed_ack.take()?;
         Some((leader, Message::PartAck(ack)))
     }
 
@@ -146,18 +154,18 @@ impl Incoming {
     pub(super) fn answer(&mut self, sends: &mut Vec<(NodeId, Message)>) {
         sends.retain_mut(|(leader, message)| {
             let Message::PartAck(ack) = message else { return true };
-            match &mut self.place {
-                Place::Filing { answer, .. } if ack.next == 1 => {
+            match &mut self.target {
+                ChunkTarget::AwaitingCheckpoint { answer, .. } if ack.next == 1 => {
                     *answer = Some(Box::new((*leader, ack.clone())));
                     false
                 }
-                Place::Beside { has } if ack.next == 1 => {
+                ChunkTarget::SameSlot { has } if ack.next == 1 => {
                     ack.has.clone_from(has);
                     true
                 }
                 _ if self.writing => {
                     // It speaks of all before it.
-                    self.late = Some(Box::new((*leader, ack.clone())));
+                    self.delayed_ack = Some(Box::new((*leader, ack.clone())));
                     false
                 }
                 _ => true,
@@ -167,9 +175,9 @@ impl Incoming {
 }
 
 /// Whether something is written of a queue that has to stand behind what its checkpoint speaks of.
-pub(super) fn goes_on(kept: &[CopyWrite]) -> bool {
-    let entries = |write: &CopyWrite| {
-        matches!(write, CopyWrite::Kept(Kept::Append { .. } | Kept::Truncate { .. }))
+pub(super) fn goes_on(kept: &[ReplicaWrite]) -> bool {
+    let entries = |write: &ReplicaWrite| {
+        matches!(write, ReplicaWrite::Log(Kept::Append { .. } | Kept::Truncate { .. }))
     };
     kept.iter().any(entries)
 }

@@ -14,10 +14,10 @@ use leveret_engine::Timestamp;
 const PAUSE_MS: u64 = 100;
 
 /// How long that rate is believed, in milliseconds.
-const BELIEVED_MS: u64 = 1_000;
+const RATE_VALID_MS: u64 = 1_000;
 
 /// What publishers have to keep of it, in percent.
-const KEPT_PERCENT: u64 = 90;
+const RETAINED_PERCENT: u64 = 90;
 
 /// By how many milliseconds they may be late with that: a sync or two. Those that would take the whole disk lose as much for
 /// each pause.
@@ -28,31 +28,32 @@ const RATE_MIN: u64 = 128;
 
 /// What a node writes, and has written when no parts were sent.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct SnapshotThrottle {
     phase: Phase,
     /// When that began, and the bytes of ops since then.
     since: Timestamp,
     bytes: u64,
     /// Bytes in a millisecond without parts.
-    wanted: u64,
+    publish_rate: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     /// Parts may be sent, and none were for long.
     #[default]
-    Rested,
+    Idle,
     Sending,
     Pausing,
 }
 
-impl Pace {
+impl SnapshotThrottle {
     /// So many bytes of ops are on disk.
     pub(super) fn written(&mut self, bytes: u64, now: Timestamp) {
         self.bytes += bytes;
         self.advance(now);
         // Only now: publishers that rest between two batches are not behind.
-        let due = self.wanted * self.age(now).saturating_sub(LATE_MS) * KEPT_PERCENT / 100;
+        let due =
+            self.publish_rate * self.age(now).saturating_sub(LATE_MS) * RETAINED_PERCENT / 100;
         if self.phase == Phase::Sending && bytes > 0 && self.bytes < due {
             self.begin(Phase::Pausing, now);
         }
@@ -60,7 +61,7 @@ impl Pace {
 
     /// Parts were sent.
     pub(super) fn sent(&mut self, now: Timestamp) {
-        if self.phase == Phase::Rested {
+        if self.phase == Phase::Idle {
             self.begin(Phase::Sending, now);
         }
     }
@@ -76,19 +77,19 @@ impl Pace {
         let rate = self.bytes.checked_div(age).filter(|_| age >= PAUSE_MS);
         match (self.phase, rate) {
             (_, Some(..RATE_MIN)) => {
-                self.wanted = 0;
-                self.begin(Phase::Rested, now);
+                self.publish_rate = 0;
+                self.begin(Phase::Idle, now);
             }
             (Phase::Sending, _) => {
-                let have_come = rate.is_some_and(|rate| rate > 2 * self.wanted);
-                if have_come || age >= BELIEVED_MS {
+                let have_come = rate.is_some_and(|rate| rate > 2 * self.publish_rate);
+                if have_come || age >= RATE_VALID_MS {
                     self.begin(Phase::Pausing, now);
                 }
             }
             (_, Some(rate)) => {
                 // One slow sync is no reason to think that publishers want much less.
-                self.wanted = rate.max(rate.midpoint(self.wanted));
-                self.begin(Phase::Rested, now);
+                self.publish_rate = rate.max(rate.midpoint(self.publish_rate));
+                self.begin(Phase::Idle, now);
             }
             (_, None) => {}
         }
@@ -113,7 +114,7 @@ mod tests {
     /// Twenty seconds in which parts take half of the disk whenever they may, and publishers what they want of the rest: in
     /// percent, how much of that they have got, and for how much of the time parts were sent.
     fn shares(wanted_at: impl Fn(u64) -> u64) -> (u64, u64) {
-        let (mut pace, mut wanted, mut got, mut parts) = (Pace::default(), 1, 1, 0);
+        let (mut pace, mut wanted, mut got, mut parts) = (SnapshotThrottle::default(), 1, 1, 0);
         for ms in 0..20_000 {
             let (now, mut room) = (Timestamp(1_000_000 + ms), DISK);
             if pace.allows(now) {

@@ -18,10 +18,10 @@ use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::{Damaged, Queue, Timestamp};
 use leveret_store::{Batch, ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError};
 
-use super::copy::Copy;
+use super::copy::ReplicaDriver;
 use super::records::refill;
-use crate::effects::Scope;
-use crate::journal::{RecoveryError, Written, take_stock};
+use crate::effects::Turn;
+use crate::journal::{RecoveryError, WrittenCheckpoint, scan_store};
 use crate::node::Node;
 use crate::queues::{QueueCell, kept};
 
@@ -33,34 +33,34 @@ const PART_BYTES_MIN: usize = 4 << 10;
 
 /// Bytes of parts that are on their way from this node, about, after which none follows: what waits for a slow network, or for
 /// the disk behind it, takes memory here and there.
-pub(super) const UNDER_WAY_MAX: usize = if cfg!(test) { 4 << 10 } else { 64 << 20 };
+pub(super) const IN_FLIGHT_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 64 << 20 };
 
 /// The copies of a queue that are on their way to mirrors, and the parts that these wait for.
 #[derive(Debug, Default)]
-pub(super) struct Sending {
-    outgoing: Vec<Outgoing>,
-    supplies: Vec<Supply>,
+pub(super) struct OutgoingSnapshots {
+    outgoing: Vec<OutgoingSnapshot>,
+    reads: Vec<Supply>,
 }
 
 /// A copy on its way to a mirror.
 #[derive(Debug)]
-struct Outgoing {
+struct OutgoingSnapshot {
     node: NodeId,
     at: Position,
-    snapshot: Snapshot,
-    under_way: Counted,
+    stage: SnapshotStage,
+    in_flight: InFlightBytes,
     /// Messages that were sent since the last batch has ended.
     in_batch: u64,
 }
 
 /// Bytes that count in a sum for as long as they are known here.
 #[derive(Debug)]
-struct Counted {
+struct InFlightBytes {
     own: usize,
     all: Arc<AtomicUsize>,
 }
 
-impl Counted {
+impl InFlightBytes {
     /// Says whether there are fewer than before.
     fn set(&mut self, bytes: usize) -> bool {
         let before = std::mem::replace(&mut self.own, bytes);
@@ -70,14 +70,14 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for InFlightBytes {
     fn drop(&mut self) {
         self.set(0);
     }
 }
 
 #[derive(Debug)]
-enum Snapshot {
+enum SnapshotStage {
     /// A checkpoint is to be made.
     Wanted,
     /// It is made and waits until what it says is committed.
@@ -88,7 +88,7 @@ enum Snapshot {
     Listed { state: Arc<[u8]>, chunks: Vec<(ChunkKey, ChunkIndex)> },
 }
 
-impl Outgoing {
+impl OutgoingSnapshot {
     /// Counts a part with `n` messages.
     fn follows(&mut self, n: u32, batch_size: Option<u64>) -> Follows {
         self.in_batch += u64::from(n);
@@ -99,16 +99,16 @@ impl Outgoing {
         Follows::OnArrival
     }
 
-    fn begin_again(&mut self) {
-        if let Snapshot::Listed { state, .. } = &self.snapshot {
-            self.snapshot = Snapshot::Stored { state: Arc::clone(state) };
+    fn restart(&mut self) {
+        if let SnapshotStage::Listed { state, .. } = &self.stage {
+            self.stage = SnapshotStage::Stored { state: Arc::clone(state) };
         }
     }
 }
 
 /// Why the node has to end.
 #[derive(Debug, thiserror::Error)]
-pub enum CopiesError {
+pub enum ReplicaError {
     /// The store could not be read.
     #[error(transparent)]
     Store(#[from] RecoveryError),
@@ -117,26 +117,26 @@ pub enum CopiesError {
     Fatal(#[from] Fatal),
 }
 
-impl From<StoreError> for CopiesError {
+impl From<StoreError> for ReplicaError {
     fn from(error: StoreError) -> Self {
         Self::Store(error.into())
     }
 }
 
-impl Sending {
+impl OutgoingSnapshots {
     /// Mirrors want parts. Only the last one counts that each has asked for: what it said that it has may be gone since.
-    pub(super) fn want(&mut self, supplies: Vec<Supply>) {
+    pub(super) fn request(&mut self, supplies: Vec<Supply>) {
         for supply in supplies {
-            self.supplies.retain(|earlier| earlier.node != supply.node);
-            self.supplies.push(supply);
+            self.reads.retain(|earlier| earlier.node != supply.node);
+            self.reads.push(supply);
         }
     }
 
     /// Counts what is on its way; whether it is less than before.
-    pub(super) fn count_under_way(&mut self, replica: &Replica) -> bool {
+    pub(super) fn count_in_flight(&mut self, replica: &Replica) -> bool {
         let mut less = false;
         for it in &mut self.outgoing {
-            less |= it.under_way.set(replica.copying_bytes(it.node));
+            less |= it.in_flight.set(replica.copying_bytes(it.node));
         }
         less
     }
@@ -145,24 +145,30 @@ impl Sending {
     pub(super) fn waits_for_commit(&self) -> bool {
         self.outgoing
             .iter()
-            .any(|it| matches!(it.snapshot, Snapshot::Wanted | Snapshot::Made { .. }))
+            .any(|it| matches!(it.stage, SnapshotStage::Wanted | SnapshotStage::Made { .. }))
     }
 
     /// Forgets copies that no mirror asks for any more, and begins those that it asks for now; whether there are any.
     fn begin_outgoing(&mut self, under_way: &Arc<AtomicUsize>) -> bool {
-        let Self { outgoing, supplies } = self;
+        let Self { outgoing, reads: supplies } = self;
         let mut any = false;
         for Supply { node, at, part, .. } in supplies {
             match outgoing.iter_mut().find(|it| it.node == *node && it.at == *at) {
                 None => {
                     outgoing.retain(|it| it.node != *node);
-                    let under_way = Counted { own: 0, all: Arc::clone(under_way) };
-                    let (node, at, snapshot) = (*node, *at, Snapshot::Wanted);
-                    outgoing.push(Outgoing { node, at, snapshot, under_way, in_batch: 0 });
+                    let under_way = InFlightBytes { own: 0, all: Arc::clone(under_way) };
+                    let (node, at, snapshot) = (*node, *at, SnapshotStage::Wanted);
+                    outgoing.push(OutgoingSnapshot {
+                        node,
+                        at,
+                        stage: snapshot,
+                        in_flight: under_way,
+                        in_batch: 0,
+                    });
                     any = true;
                 }
                 // It begins again, and may have something else by now.
-                Some(it) if *part == 0 => it.begin_again(),
+                Some(it) if *part == 0 => it.restart(),
                 Some(_) => {}
             }
         }
@@ -170,15 +176,15 @@ impl Sending {
     }
 }
 
-impl Copy {
-    fn outgoing(&mut self) -> impl Iterator<Item = &mut Outgoing> {
-        self.sending.iter_mut().flat_map(|sending| &mut sending.outgoing)
+impl ReplicaDriver {
+    fn outgoing_snapshots(&mut self) -> impl Iterator<Item = &mut OutgoingSnapshot> {
+        self.outgoing.iter_mut().flat_map(|sending| &mut sending.outgoing)
     }
 
     /// Whether a checkpoint is to be made for a copy.
     fn wants_snapshot(&self) -> bool {
-        let mut outgoing = self.sending.iter().flat_map(|sending| &sending.outgoing);
-        self.is_filing() || outgoing.any(|it| matches!(it.snapshot, Snapshot::Wanted))
+        let mut outgoing = self.outgoing.iter().flat_map(|sending| &sending.outgoing);
+        self.awaits_checkpoint() || outgoing.any(|it| matches!(it.stage, SnapshotStage::Wanted))
     }
 
     /// The checkpoint has been made.
@@ -186,22 +192,23 @@ impl Copy {
         if let Some(incoming) = &mut self.incoming {
             incoming.checkpoint_made(number, queue.ends());
         }
-        let mut wanted = self.outgoing().filter(|it| matches!(it.snapshot, Snapshot::Wanted));
-        if let Some(first) = wanted.next() {
+        let mut effects =
+            self.outgoing_snapshots().filter(|it| matches!(it.stage, SnapshotStage::Wanted));
+        if let Some(first) = effects.next() {
             let state: Arc<[u8]> = queue.state_for_copy().into();
-            for it in std::iter::once(first).chain(wanted) {
-                it.snapshot = Snapshot::Made { number, state: Arc::clone(&state) };
+            for it in std::iter::once(first).chain(effects) {
+                it.stage = SnapshotStage::Made { number, state: Arc::clone(&state) };
             }
         }
     }
 
     /// A checkpoint has been written. What a leader is to be answered that waits for it.
     fn snapshot_stored(&mut self, written: u64) -> Option<(NodeId, Message)> {
-        for it in self.outgoing() {
-            if let Snapshot::Made { number, state } = &it.snapshot
+        for it in self.outgoing_snapshots() {
+            if let SnapshotStage::Made { number, state } = &it.stage
                 && *number == written
             {
-                it.snapshot = Snapshot::Stored { state: Arc::clone(state) };
+                it.stage = SnapshotStage::Stored { state: Arc::clone(state) };
             }
         }
         self.incoming.as_mut()?.checkpoint_stored(written)
@@ -210,14 +217,14 @@ impl Copy {
 
 impl Node {
     /// Makes the checkpoints that are wanted for copies.
-    pub(crate) fn take_snapshots(&self, batch: &mut Batch, written: &mut Vec<Written>) {
-        let cells = self.replicas.parts.lock().clone();
+    pub(crate) fn take_snapshots(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
+        let cells = self.replicas.snapshots.lock().clone();
         for cell in cells.into_values() {
-            self.checkpoint(batch, written, &cell, |queue| {
-                let mut place = cell.copy.lock();
-                let copy = place.as_mut().filter(|copy| copy.wants_snapshot())?;
+            self.add_checkpoint(batch, written, &cell, |queue| {
+                let mut place = cell.replica.lock();
+                let driver = place.as_mut().filter(|driver| driver.wants_snapshot())?;
                 let checkpoint = queue.checkpoint(OpIndex(u64::MAX));
-                copy.snapshot_made(checkpoint.number, queue);
+                driver.snapshot_made(checkpoint.number, queue);
                 Some(checkpoint)
             });
         }
@@ -225,13 +232,13 @@ impl Node {
 
     /// A checkpoint of a queue has been written: it may be one for a copy.
     pub(crate) fn snapshot_stored(&self, cell: &QueueCell, number: u64) {
-        if !cell.copy.is_here() {
+        if !cell.replica.is_present() {
             return;
         }
         let _queue = cell.queue.lock();
-        if let Some(copy) = cell.copy.lock().as_mut() {
-            self.send_copies(cell.id, copy.snapshot_stored(number).into_iter().collect());
-            self.journal.want();
+        if let Some(driver) = cell.replica.lock().as_mut() {
+            self.send_messages(cell.id, driver.snapshot_stored(number).into_iter().collect());
+            self.journal.request_tasks();
         }
     }
 
@@ -239,80 +246,80 @@ impl Node {
     /// costs nothing while there is nothing to do.
     ///
     /// # Errors
-    /// [`CopiesError`]; the process has to end.
-    pub fn serve_copies(
+    /// [`ReplicaError`]; the process has to end.
+    pub fn serve_replicas(
         &self,
         store: &dyn MessageStore,
         now: Timestamp,
-    ) -> Result<(), CopiesError> {
-        if !self.journal.take_wanted() {
+    ) -> Result<(), ReplicaError> {
+        if !self.journal.take_task_request() {
             return Ok(());
         }
         if let Some(fatal) = *self.replicas.fatal.lock() {
             return Err(fatal.into());
         }
-        self.make_again(store, now)?;
+        self.rebuild_due(store, now)?;
         self.serve_parts(store, now)
     }
 
-    fn make_again(&self, store: &dyn MessageStore, now: Timestamp) -> Result<(), CopiesError> {
+    fn rebuild_due(&self, store: &dyn MessageStore, now: Timestamp) -> Result<(), ReplicaError> {
         let next = self.replicas.next_group.load(Ordering::Acquire);
         let due: Vec<_> = {
-            let mut again = self.replicas.again.lock();
+            let mut again = self.replicas.rebuilds.lock();
             let due = again.extract_if(|_, (_, group)| *group < next);
             due.map(|(_, (cell, _))| cell).collect()
         };
-        if !self.replicas.again.lock().is_empty() {
-            self.journal.want();
+        if !self.replicas.rebuilds.lock().is_empty() {
+            self.journal.request_tasks();
         }
         if due.is_empty() {
             return Ok(());
         }
         let find = |slot, id| {
             let cell = due.iter().find(|cell| cell.id == id)?;
-            (cell.place.slot() == Some(slot)).then(|| Arc::clone(cell))
+            (cell.journal.slot() == Some(slot)).then(|| Arc::clone(cell))
         };
-        let stock = take_stock(store, &find, &mut |_, _, _| {})?;
-        for found in stock.queues.into_values() {
+        let scan = scan_store(store, &find, &mut |_, _, _| {})?;
+        for found in scan.queues.into_values() {
             let cell = Arc::clone(&found.cell);
-            let (recovery, copy) = found.finish(false)?;
-            let Some((_, applied)) = copy else { continue };
-            let mut scope = Scope::new(now);
-            let leads = self.with_queue(&cell, &mut scope, |queue, fx| {
-                let mut place = cell.copy.lock();
+            let (recovery, driver) = found.finish(false)?;
+            let Some((_, applied)) = driver else { continue };
+            let mut turn = Turn::new(now);
+            let leads = self.with_queue(&cell, &mut turn, |queue, fx| {
+                let mut place = cell.replica.lock();
                 // It may have changed once more.
-                let again = self.replicas.again.lock().contains_key(&cell.id);
-                let Some(copy) = place.as_mut().filter(|_| !again) else { return false };
+                let again = self.replicas.rebuilds.lock().contains_key(&cell.id);
+                let Some(driver) = place.as_mut().filter(|_| !again) else { return false };
                 queue.begin_again(kept(cell.keep, OpIndex(1)), now, fx);
                 refill(&cell, queue, recovery, applied, now, fx);
-                copy.made(queue, applied, now, fx);
-                if copy.has_unreadable_entry {
+                driver.rebuilt(queue, applied, now, fx);
+                if driver.has_unreadable_entry {
                     self.stop_for(Fatal::UnreadableEntry { queue: cell.id });
                 }
-                if copy.wants_snapshot() {
-                    self.want_snapshot(&cell);
+                if driver.wants_snapshot() {
+                    self.request_snapshot(&cell);
                 }
-                copy.deliver(queue, self.replicas.lease_until(), now, fx);
+                driver.update_delivery(queue, self.replicas.lease_until(), now, fx);
                 queue.leads()
             });
-            self.finish(&mut scope);
+            self.finish(&mut turn);
             if leads {
                 // What came while it could not be taken in.
-                self.go_on(cell.id, now);
+                self.resume_queue(cell.id, now);
             }
         }
         Ok(())
     }
 
-    fn serve_parts(&self, store: &dyn MessageStore, now: Timestamp) -> Result<(), CopiesError> {
-        if !self.replicas.pace.lock().allows(now) {
+    fn serve_parts(&self, store: &dyn MessageStore, now: Timestamp) -> Result<(), ReplicaError> {
+        if !self.replicas.throttle.lock().allows(now) {
             return Ok(());
         }
         let (mut room, mut waiting) = (PARTS_BYTES, Vec::new());
-        let under_way = &self.replicas.under_way;
+        let under_way = &self.replicas.in_flight;
         let next = || {
-            let may = under_way.load(Ordering::Relaxed) < UNDER_WAY_MAX;
-            if may { self.replicas.parts.lock().pop_first() } else { None }
+            let may = under_way.load(Ordering::Relaxed) < IN_FLIGHT_BYTES_MAX;
+            if may { self.replicas.snapshots.lock().pop_first() } else { None }
         };
         // A queue comes back at once if what was sent is to be followed by another part.
         while room > 0
@@ -320,65 +327,65 @@ impl Node {
         {
             let supplies = {
                 let _queue = cell.queue.lock();
-                let mut place = cell.copy.lock();
-                let sending = place.as_mut().and_then(|copy| copy.sending.as_mut());
+                let mut place = cell.replica.lock();
+                let sending = place.as_mut().and_then(|driver| driver.outgoing.as_mut());
                 sending.map_or_else(Vec::new, |sending| {
                     if sending.begin_outgoing(under_way) {
-                        self.journal.want_checkpoints();
+                        self.journal.request_checkpoints();
                     }
-                    std::mem::take(&mut sending.supplies)
+                    std::mem::take(&mut sending.reads)
                 })
             };
             let mut left = Vec::new();
             for supply in supplies {
-                if room <= 0 || !self.serve(store, &cell, &supply, &mut room, now)? {
+                if room <= 0 || !self.serve_part(store, &cell, &supply, &mut room, now)? {
                     left.push(supply);
                 }
             }
             let _queue = cell.queue.lock();
-            if let Some(copy) = cell.copy.lock().as_mut()
-                && (!left.is_empty() || copy.wants_snapshot())
+            if let Some(driver) = cell.replica.lock().as_mut()
+                && (!left.is_empty() || driver.wants_snapshot())
             {
-                if let Some(sending) = &mut copy.sending {
-                    let newer = std::mem::replace(&mut sending.supplies, left);
-                    sending.want(newer);
+                if let Some(sending) = &mut driver.outgoing {
+                    let newer = std::mem::replace(&mut sending.reads, left);
+                    sending.request(newer);
                 }
                 waiting.push((id, Arc::clone(&cell)));
             }
         }
-        self.replicas.parts.lock().extend(waiting);
+        self.replicas.snapshots.lock().extend(waiting);
         if room < PARTS_BYTES {
-            self.replicas.pace.lock().sent(now);
+            self.replicas.throttle.lock().sent(now);
         }
         // Otherwise it goes on when a group has been synced, or a part is asked for again.
         if room <= 0 {
-            self.journal.want();
+            self.journal.request_tasks();
         }
         Ok(())
     }
 
     /// So many bytes of ops are on disk: parts that gave way to them may go on.
-    pub(crate) fn allow_parts(&self, written: u64, now: Timestamp) {
-        self.replicas.pace.lock().written(written, now);
-        if !self.replicas.parts.lock().is_empty() {
-            self.journal.want();
+    pub(crate) fn note_synced(&self, written: u64, now: Timestamp) {
+        self.replicas.throttle.lock().written(written, now);
+        if !self.replicas.snapshots.lock().is_empty() {
+            self.journal.request_tasks();
         }
     }
 
     /// Serves a part; false if it has to wait.
-    fn serve(
+    fn serve_part(
         &self,
         store: &dyn MessageStore,
         cell: &Arc<QueueCell>,
         supply: &Supply,
         room: &mut isize,
         now: Timestamp,
-    ) -> Result<bool, CopiesError> {
+    ) -> Result<bool, ReplicaError> {
         if !self.with_metadata(|metadata| metadata.is_live(supply.node)) {
             // It would be on its way for ever, and keep others waiting. It is asked for again.
             return Ok(true);
         }
-        let Some(slot) = cell.place.slot() else { return Ok(false) };
+        let Some(slot) = cell.journal.slot() else { return Ok(false) };
         let Some(number) = supply.part.checked_sub(1) else {
             self.send_part(cell, supply, &PartState::Begins, Follows::OnArrival, now);
             return Ok(true);
@@ -386,20 +393,20 @@ impl Node {
         let batch_size = self.queue_meta(cell.id).as_deref().and_then(sync_batch_size);
         let (found, follows) = {
             let _queue = cell.queue.lock();
-            let mut place = cell.copy.lock();
-            let Some(copy) = place.as_mut() else { return Ok(true) };
-            let own = |it: &&mut Outgoing| it.node == supply.node && it.at == supply.at;
-            let Some(outgoing) = copy.outgoing().find(own) else { return Ok(true) };
-            if let Snapshot::Stored { state } = &outgoing.snapshot {
+            let mut place = cell.replica.lock();
+            let Some(driver) = place.as_mut() else { return Ok(true) };
+            let own = |it: &&mut OutgoingSnapshot| it.node == supply.node && it.at == supply.at;
+            let Some(outgoing) = driver.outgoing_snapshots().find(own) else { return Ok(true) };
+            if let SnapshotStage::Stored { state } = &outgoing.stage {
                 let mut chunks = Vec::new();
                 store.chunk_indexes(slot, &mut |key, index| {
                     if index.end_seq > has(supply, key.priority) {
                         chunks.push((key, index));
                     }
                 })?;
-                outgoing.snapshot = Snapshot::Listed { state: Arc::clone(state), chunks };
+                outgoing.stage = SnapshotStage::Listed { state: Arc::clone(state), chunks };
             }
-            let Snapshot::Listed { state, chunks } = &outgoing.snapshot else { return Ok(false) };
+            let SnapshotStage::Listed { state, chunks } = &outgoing.stage else { return Ok(false) };
             match chunks.get(number as usize).copied() {
                 Some((key, index)) => (Ok((key, index)), outgoing.follows(index.n, batch_size)),
                 None => (Err(Arc::clone(state)), Follows::Nothing),
@@ -408,10 +415,10 @@ impl Node {
         let state = match found {
             Ok((key, index)) => match read_part(store, &key, index, has(supply, key.priority))? {
                 Ok(state) => state,
-                Err(damage) if let Some(command) = self.way_around_damage(cell.id) => {
+                Err(damage) if let Some(command) = self.repair_command(cell.id) => {
                     tracing::error!(%damage, "a part of a queue cannot be copied; a mirror takes over. Look at the disk");
                     // The part is asked for again for as long as this node leads.
-                    self.decide(command, now, Box::new(|_| {}));
+                    self.propose_cluster_command(command, now, Box::new(|_| {}));
                     return Ok(true);
                 }
                 // What is damaged is lost here too, and the queue says so when it comes to it.
@@ -434,11 +441,11 @@ impl Node {
     ) -> usize {
         let bytes = state.to_bytes();
         let n = bytes.len();
-        let mut scope = Scope::new(now);
-        self.with_copy(cell, &mut scope, |replica, now, fx| {
+        let mut turn = Turn::new(now);
+        self.with_replica(cell, &mut turn, |replica, now, fx| {
             replica.supply(supply, bytes, follows, now, fx);
         });
-        self.finish(&mut scope);
+        self.finish(&mut turn);
         n
     }
 }

@@ -9,7 +9,7 @@ use leveret_engine::queue::checkpoint::{check_chunk, check_state};
 use leveret_engine::{QueueId, Timestamp};
 use parking_lot::Mutex;
 
-use super::ops_of;
+use super::decode_entry_ops;
 use crate::id_map::IdMap;
 use crate::queues::QueueCell;
 
@@ -19,9 +19,9 @@ const SUSPENDED_MS: u64 = 5_000;
 
 /// The followers on this node that ignore their leaders, and until when.
 #[derive(Default)]
-pub(super) struct Suspended(Mutex<IdMap<QueueId, Timestamp>>);
+pub(super) struct SuspendedFollowers(Mutex<IdMap<QueueId, Timestamp>>);
 
-impl Suspended {
+impl SuspendedFollowers {
     /// Whether the replica of `cell` may process a message. The caller must not hold the queue's lock.
     pub(super) fn admits(
         &self,
@@ -54,7 +54,7 @@ impl Suspended {
 fn check(message: &Message) -> Result<(), Box<dyn std::error::Error>> {
     match message {
         Message::Append(append) => {
-            append.entries.iter().try_for_each(|entry| ops_of(entry).map(drop))?;
+            append.entries.iter().try_for_each(|entry| decode_entry_ops(entry).map(drop))?;
         }
         // The only part of a manual sync has no content.
         Message::Part(Part { natural: true, state, .. }) if state.is_empty() => {}

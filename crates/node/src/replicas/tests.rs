@@ -216,7 +216,7 @@ fn a_queue_with_one_copy_gets_others_while_it_runs_and_loses_them_again() {
     world.run_until("one copy", |world| world.metadata().queue(queue).unwrap().replicas.len() == 1);
     publish(&mut world, queue, 250..300);
     let cell = world.node(leader).unwrap().queues.get(queue).unwrap();
-    assert!(!cell.copy.is_here(), "a log that nobody needs");
+    assert!(!cell.replica.is_present(), "a log that nobody needs");
     world.crash(leader, 0);
     world.start(leader);
     led_again(&mut world, queue);
@@ -429,14 +429,14 @@ fn copies_of_many_queues_wait_for_each_other() {
     for queue in &queues {
         world.run_until("all copies in sync", |world| {
             let nodes = (0..2).filter_map(|on| world.node(on));
-            let under_way = |node: &Node| node.replicas.under_way.load(Ordering::Relaxed);
+            let under_way = |node: &Node| node.replicas.in_flight.load(Ordering::Relaxed);
             most = nodes.map(|node| under_way(node)).chain([most]).max().unwrap();
             world.in_sync(*queue).len() == 3
         });
     }
     // Each queue is one part, which may be the one too many.
     let part = 20_000;
-    assert!((1..parts::UNDER_WAY_MAX + part).contains(&most), "{most} bytes at once");
+    assert!((1..parts::IN_FLIGHT_BYTES_MAX + part).contains(&most), "{most} bytes at once");
     assert!(world.copied > 4 * part, "{} bytes in all", world.copied);
 }
 

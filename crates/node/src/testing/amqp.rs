@@ -1,4 +1,4 @@
-//! A client that publishes over AMQP through a real [`Session`], and a standalone node for it.
+//! A client that publishes over AMQP through a real [`ClientSession`], and a standalone node for it.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use leveret_store::{MemoryStore, MessageStore, StoreId};
 
 use super::agreement::topology;
 use crate::node::{Node, NodeConfig};
-use crate::session::Session;
+use crate::session::ClientSession;
 use crate::views::Endpoints;
 
 /// A standalone node with virtual time, whose disk syncs only when the test says so.
@@ -137,7 +137,7 @@ pub(crate) fn bind(exchange: &str, queue: &str) -> Command {
 
 /// A connection with one open channel.
 pub(crate) struct Amqp {
-    session: Session,
+    session: ClientSession,
     /// Frames that [`Amqp::flush`] sends as one batch.
     unsent: Vec<u8>,
     /// Whether publishes are mandatory.

@@ -9,12 +9,12 @@ use leveret_engine::{
 };
 use leveret_protocol::{Answer, Broker, Call, Event};
 
-use crate::connections::Handle;
-use crate::effects::{Own, Scope};
+use crate::connections::ConnectionHandle;
+use crate::effects::{LocalMail, Turn};
 use crate::mailbox::{Mail, Source};
 use crate::node::Node;
-use crate::pending::Pending;
-use crate::ports::Ports;
+use crate::pending::Batches;
+use crate::ports::NodeBroker;
 use crate::views::Endpoints;
 
 /// A client on a node, past the protocol: what a channel asks of it.
@@ -28,9 +28,9 @@ pub(crate) struct Client {
     /// The limit that its consumers share, and those that do.
     credit: Option<Arc<ChannelCredit>>,
     sharing: Vec<(QueueId, ConsumerId)>,
-    handle: Arc<Handle>,
-    pending: Pending,
-    own: Own,
+    handle: Arc<ConnectionHandle>,
+    pending: Batches,
+    own: LocalMail,
     mail: Mail,
     pub(crate) channel: ChannelKey,
     next_tag: u64,
@@ -48,7 +48,7 @@ impl Client {
         let node = Arc::clone(node);
         let id = node.ids.connection();
         let endpoints = Endpoints { local: "test".into(), tls: None };
-        let handle = Arc::new(Handle::new(id, endpoints));
+        let handle = Arc::new(ConnectionHandle::new(id, endpoints));
         node.connections.add(&handle);
         let channel = ChannelKey { connection: id, number: 1, incarnation: 1 };
         Self {
@@ -59,8 +59,8 @@ impl Client {
             credit: None,
             sharing: Vec::new(),
             handle,
-            pending: Pending::default(),
-            own: Own::default(),
+            pending: Batches::default(),
+            own: LocalMail::default(),
             mail: Mail::default(),
             channel,
             next_tag: 0,
@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Asks the node as a channel does.
-    pub(crate) fn ports<R>(&mut self, work: impl FnOnce(&mut Ports<'_, '_>) -> R) -> R {
+    pub(crate) fn broker<R>(&mut self, work: impl FnOnce(&mut NodeBroker<'_, '_>) -> R) -> R {
         self.turn(work)
     }
 
@@ -88,12 +88,12 @@ impl Client {
         std::mem::take(&mut self.replies)
     }
 
-    fn turn<R>(&mut self, work: impl FnOnce(&mut Ports<'_, '_>) -> R) -> R {
-        let mut scope = Scope::of(self.handle.id, &mut self.own, self.now);
-        let mut ports = Ports::new(&self.node, &self.handle, &mut self.pending, &mut scope);
-        let result = work(&mut ports);
-        ports.flush();
-        self.node.finish(&mut scope);
+    fn turn<R>(&mut self, work: impl FnOnce(&mut NodeBroker<'_, '_>) -> R) -> R {
+        let mut turn = Turn::for_connection(self.handle.id, &mut self.own, self.now);
+        let mut broker = NodeBroker::new(&self.node, &self.handle, &mut self.pending, &mut turn);
+        let result = work(&mut broker);
+        broker.flush();
+        self.node.finish(&mut turn);
         result
     }
 
@@ -101,7 +101,7 @@ impl Client {
     pub(crate) fn publish(&mut self, queue: QueueId, bodies: &[&str]) {
         let (channel, persistent, priority) = (self.channel, self.persistent, self.priority);
         let mut tag = self.next_tag;
-        self.turn(|ports| {
+        self.turn(|broker| {
             for body in bodies {
                 tag += 1;
                 let record = NewRecord {
@@ -112,7 +112,7 @@ impl Client {
                     expires_at: None,
                     body: Body::Inline(body.as_bytes()),
                 };
-                ports.publish(queue, &record, Some((channel, tag)));
+                broker.publish(queue, &record, Some((channel, tag)));
             }
         });
         self.next_tag = tag;
@@ -120,7 +120,7 @@ impl Client {
 
     pub(crate) fn call(&mut self, call: Call) {
         let channel = self.channel;
-        let answer = self.turn(|ports| ports.call(channel, call));
+        let answer = self.turn(|broker| broker.call(channel, call));
         self.answers.extend(answer);
     }
 
@@ -156,7 +156,7 @@ impl Client {
             }
         }
         for retry in std::mem::take(&mut self.mail.retries) {
-            let answer = self.turn(|ports| ports.retry(retry));
+            let answer = self.turn(|broker| broker.retry(retry));
             self.answers.extend(answer);
         }
     }
@@ -202,18 +202,18 @@ impl Client {
             }
             for ready in ready {
                 let budget = Budget { records: 1000, bytes: 1 << 20 };
-                let mut scope = Scope::of(self.handle.id, &mut self.own, self.now);
+                let mut turn = Turn::for_connection(self.handle.id, &mut self.own, self.now);
                 match &ready.source {
                     Source::Queue(cell) => {
-                        while self.node.with_queue(cell, &mut scope, |queue, fx| {
+                        while self.node.with_queue(cell, &mut turn, |queue, fx| {
                             queue.take(ready.consumer, budget, self.now, &mut taken, fx)
                         }) {}
                     }
-                    Source::Far(consumer) => {
-                        self.node.take_far(consumer, budget, &mut taken);
+                    Source::Proxy(consumer) => {
+                        self.node.take_deliveries(consumer, budget, &mut taken);
                     }
                 }
-                self.node.finish(&mut scope);
+                self.node.finish(&mut turn);
             }
         }
     }
@@ -222,10 +222,10 @@ impl Client {
         let range = SeqRange { first: delivery.first_seq, n: delivery.n };
         let get = delivery.consumer == ConsumerId::GET;
         let consumer = (!get).then_some(delivery.consumer);
-        self.turn(|ports| ports.settle(queue, Settle { consumer, range, how }));
+        self.turn(|broker| broker.settle(queue, Settle { consumer, range, how }));
         for (queue, consumer) in self.sharing.clone() {
             let channel = self.channel;
-            self.turn(|ports| ports.call(channel, Call::Credit { queue, consumer }));
+            self.turn(|broker| broker.call(channel, Call::Credit { queue, consumer }));
         }
     }
 
@@ -236,7 +236,7 @@ impl Client {
 
     /// Its connection is lost.
     pub(crate) fn leave(self) {
-        self.node.forget_questions_of(&self.handle);
+        self.node.forget_requests_of(&self.handle);
         self.node.disconnected(&self.handle, self.now);
     }
 

@@ -11,18 +11,18 @@ use leveret_engine::{
 use leveret_protocol::{Event, Peer};
 
 use super::World;
-use crate::connections::Handle;
-use crate::effects::Scope;
+use crate::connections::ConnectionHandle;
+use crate::effects::Turn;
 use crate::mailbox::Mail;
 use crate::node::Node;
-use crate::session::Session;
+use crate::session::ClientSession;
 use crate::views::Endpoints;
 
 /// A client that publishes numbers with confirms to a queue of the node it is connected to.
 pub(crate) struct Publisher {
     node: Arc<Node>,
-    _session: Session,
-    handle: Arc<Handle>,
+    _session: ClientSession,
+    handle: Arc<ConnectionHandle>,
     channel: ChannelKey,
     queue: QueueId,
     last_tag: u64,
@@ -88,9 +88,9 @@ impl Publisher {
         let run = ConfirmRun { first_record: 0, n: block.len(), channel: self.channel, first_tag };
         let incoming = Incoming { block, confirms: [run].into_iter().collect() };
         let Some(cell) = self.node.queues.get(self.queue) else { return };
-        let mut scope = Scope::new(now);
-        self.node.hand_in(&cell, Some(&self.handle), incoming, &mut scope);
-        self.node.finish(&mut scope);
+        let mut turn = Turn::new(now);
+        self.node.publish(&cell, Some(&self.handle), incoming, &mut turn);
+        self.node.finish(&mut turn);
         world.pump();
     }
 
@@ -140,8 +140,8 @@ pub(crate) fn get(
     let now = world.time();
     let node = Arc::clone(world.node(on)?);
     let cell = node.queues.get(queue)?;
-    let mut scope = Scope::new(now);
-    let got = node.with_queue(&cell, &mut scope, |queue, fx| {
+    let mut turn = Turn::new(now);
+    let got = node.with_queue(&cell, &mut turn, |queue, fx| {
         let (delivery, _) = queue.get(now, fx)?;
         let record = delivery.block.record(delivery.first);
         let number = u32::from_be_bytes(*record.body().bytes().first_chunk().unwrap());
@@ -151,7 +151,7 @@ pub(crate) fn get(
         }
         Some((number, delivery.redelivered))
     });
-    node.finish(&mut scope);
+    node.finish(&mut turn);
     world.pump();
     got
 }

@@ -24,7 +24,7 @@ use rand::{Rng, SeedableRng};
 
 use super::agreement::{Door, List, Proposal};
 use super::network::Network;
-use crate::journal::Sealed;
+use crate::journal::SealedGroup;
 use crate::node::{Node, NodeConfig};
 use crate::peers::Membership;
 
@@ -84,7 +84,7 @@ struct Process {
     door: Arc<Door>,
     /// Up to which item it has learnt.
     learnt: usize,
-    syncing: Option<Sealed>,
+    syncing: Option<SealedGroup>,
     tick_at: u64,
     /// While it hangs, what it is going to find.
     missed: Option<Vec<Event>>,
@@ -510,7 +510,7 @@ impl World {
             for cell in cells {
                 let queue = cell.queue.lock();
                 let (name, last, counts) = (queue.name(), queue.last_op(), queue.counts());
-                all += &format!("{at}: {name} {last:?} {counts:?} {:?}\n", cell.copy.lock());
+                all += &format!("{at}: {name} {last:?} {counts:?} {:?}\n", cell.replica.lock());
             }
         }
         all
@@ -541,7 +541,7 @@ impl World {
                 if self.network.arrives(from, to, link) {
                     let id = self.machines[from].id;
                     if let Some(node) = self.node(to) {
-                        node.frame(id, *frame, now);
+                        node.receive_frame(id, *frame, now);
                     }
                 }
             }
@@ -663,10 +663,10 @@ impl World {
         let (life, store) = (machine.life, &machine.store);
         let Some(process) = &mut machine.process else { return };
         while process.syncing.is_none() {
-            process.node.serve_copies(store, now).unwrap();
+            process.node.serve_replicas(store, now).unwrap();
             let sealed = process.node.seal(Waker::noop(), &mut || store.allocate_slot()).unwrap();
             let Some(mut sealed) = sealed else { return };
-            let old = sealed.old_copies(store).unwrap().into_iter().flatten();
+            let old = sealed.quarantined_replicas(store).unwrap().into_iter().flatten();
             self.set_aside.extend(old.map(|message| message.unwrap().body));
             self.digest.write(&sealed.batch.record);
             if sealed.batch.is_empty() {
@@ -689,7 +689,7 @@ impl World {
         let Some(process) = &machine.process else { return };
         while let Some(load) = process.node.next_load(Waker::noop()) {
             let is_sound = match machine.store.read_chunk(&load.key) {
-                Err(ReadError::Damaged { .. }) => process.node.mend(load, now).is_none(),
+                Err(ReadError::Damaged { .. }) => process.node.repair_replica(load, now).is_none(),
                 read => process.node.loaded(load, read.ok().as_ref(), now),
             };
             assert!(is_sound, "D1: a chunk is lost");

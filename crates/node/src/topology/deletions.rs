@@ -56,13 +56,13 @@ pub(crate) fn may_delete(queue: &Queue, only: DeleteOnly) -> bool {
 
 impl QueueCell {
     /// Whether the deletion of the queue is decided.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Relaxed)
+    pub(crate) fn is_deleting(&self) -> bool {
+        self.deleting.load(Ordering::Relaxed)
     }
 
     /// Refuses a client with 404 once the deletion is decided. The caller holds the queue's lock.
-    pub(crate) fn check_staying(&self, queue: &Queue) -> Result<(), BrokerError> {
-        if self.is_leaving() {
+    pub(crate) fn check_not_deleting(&self, queue: &Queue) -> Result<(), BrokerError> {
+        if self.is_deleting() {
             let name = ResourceName::queue(queue.vhost(), Arc::clone(queue.name()));
             return Err(BrokerError::NotFound(name));
         }
@@ -75,20 +75,20 @@ impl Node {
     #[cold]
     pub(crate) fn decide_deletion(&self, cell: &QueueCell) -> Option<Deletion> {
         let epoch = self.with_metadata(|all| all.queue(cell.id).map(|record| record.epoch));
-        let decided = self.leads(cell.id) && !cell.leaving.swap(true, Ordering::Relaxed);
+        let decided = self.leads(cell.id) && !cell.deleting.swap(true, Ordering::Relaxed);
         let deletion = Deletion { queue: cell.id, epoch: epoch.unwrap_or_default() };
         decided.then_some(deletion).inspect(|deletion| self.announce_deletion(*deletion))
     }
 
     /// Marks the queue as doomed and returns the command that deletes it; `None` if it is gone or has a new leader.
-    pub(crate) fn doom(&self, deletion: Deletion) -> Option<Command> {
+    pub(crate) fn mark_deleting(&self, deletion: Deletion) -> Option<Command> {
         let mut topology = self.topology.write();
         let meta = topology.queue_by_id(deletion.queue)?;
         let (bare, is_durable) = (Self::delete_command(meta), meta.durable);
         let guarded = Command::InEpoch { epoch: deletion.epoch.0, command: Box::new(bare.clone()) };
         if self.peers.metadata().supersedes(&guarded) {
             topology.spare_queues(|queue, _| queue == deletion.queue);
-            self.keep_queue(deletion.queue);
+            self.clear_deleting(deletion.queue);
             return None;
         }
         let is_guarded = is_durable && self.feature_level() >= FeatureLevel::V1;
@@ -97,8 +97,8 @@ impl Node {
     }
 
     /// Carries out a decision to delete.
-    pub(crate) fn delete_unused(&self, deletion: Deletion, now: Timestamp) {
-        let Some(command) = self.doom(deletion) else { return };
+    pub(crate) fn propose_deletion(&self, deletion: Deletion, now: Timestamp) {
+        let Some(command) = self.mark_deleting(deletion) else { return };
         let node = self.weak();
         let done = move |outcome: Proposed| {
             if let (Err(_), Some(node)) = (outcome, node.upgrade()) {
@@ -111,26 +111,26 @@ impl Node {
     /// Proposes failed deletions again. Called with each lease, which shows that there is a majority.
     pub(crate) fn retry_deletions(&self, now: Timestamp) {
         let failed = std::mem::take(&mut *self.failed_deletions.0.lock());
-        failed.into_iter().for_each(|deletion| self.delete_unused(deletion, now));
+        failed.into_iter().for_each(|deletion| self.propose_deletion(deletion, now));
     }
 
     /// Returns the queues to service whose leader changed before their deletion was committed.
-    pub(super) fn spare_superseded(&self, topology: &mut Topology) {
+    pub(super) fn abort_superseded(&self, topology: &mut Topology) {
         let spared = {
             let metadata = self.peers.metadata();
             topology.spare_queues(|_, deletion| metadata.supersedes(deletion))
         };
-        spared.into_iter().for_each(|queue| self.keep_queue(queue));
+        spared.into_iter().for_each(|queue| self.clear_deleting(queue));
     }
 
     /// Returns the counts of a queue that this node leads. If they meet the conditions of a delete, the queue takes no more
-    /// messages or consumers; the caller then proposes the deletion, and calls [`Node::spare`] if that fails.
+    /// messages or consumers; the caller then proposes the deletion, and calls [`Node::abort_deletion`] if that fails.
     pub fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteOnly) -> Counts {
         let Some(cell) = self.queues.get(meta.id) else { return Counts::default() };
         let (counts, is_decided) = {
             let queue = cell.queue.lock();
             let is_decided = only != DeleteOnly::default() && may_delete(&queue, only);
-            cell.leaving.fetch_or(is_decided, Ordering::Relaxed);
+            cell.deleting.fetch_or(is_decided, Ordering::Relaxed);
             (queue.counts(), is_decided)
         };
         if is_decided {
@@ -140,15 +140,15 @@ impl Node {
     }
 
     /// Returns a queue to service whose deletion by a client has failed.
-    pub fn spare(&self, queue: QueueId, now: Timestamp) {
+    pub fn abort_deletion(&self, queue: QueueId, now: Timestamp) {
         self.topology.write().spare_queues(|doomed, _| doomed == queue);
-        self.keep_queue(queue);
-        self.go_on(queue, now);
+        self.clear_deleting(queue);
+        self.resume_queue(queue, now);
     }
 
-    fn keep_queue(&self, queue: QueueId) {
+    fn clear_deleting(&self, queue: QueueId) {
         if let Some(cell) = self.queues.get(queue) {
-            cell.leaving.store(false, Ordering::Relaxed);
+            cell.deleting.store(false, Ordering::Relaxed);
         }
     }
 

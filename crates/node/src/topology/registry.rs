@@ -39,7 +39,7 @@ pub(crate) struct Member {
 }
 
 /// Whether a non-durable queue was created by this process. Its id has the lower 20 bits of the incarnation.
-pub(crate) fn is_of(queue: QueueId, incarnation: Incarnation) -> bool {
+pub(crate) fn is_created_by(queue: QueueId, incarnation: Incarnation) -> bool {
     queue.is_transient() && queue.boot() == incarnation.0 as u32 & 0xf_ffff
 }
 
@@ -273,7 +273,9 @@ impl Registry {
         for change in changes {
             match change {
                 // An exchange creates its own queue.
-                Change::QueueAdded(queue) if is_of(queue.id, self.me) => self.add_queue(queue),
+                Change::QueueAdded(queue) if is_created_by(queue.id, self.me) => {
+                    self.add_queue(queue)
+                }
                 Change::QueueAdded(queue) | Change::QueueRemoved(queue) => {
                     self.set.touch_with_bindings(Key::queue(&queue.vhost, &queue.name));
                 }
@@ -347,7 +349,7 @@ impl Registry {
 
     /// The node of a non-durable queue, unless it has restarted or has been forgotten.
     fn home(&self, queue: QueueId) -> Option<&Member> {
-        self.members.iter().find(|member| is_of(queue, member.incarnation))
+        self.members.iter().find(|member| is_created_by(queue, member.incarnation))
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use leveret_engine::ConnectionId;
 use leveret_protocol::Event;
 
-use super::is_of;
+use super::is_created_by;
 use crate::node::Node;
 
 /// The reply text that such a client gets, with code 320.
@@ -22,7 +22,7 @@ impl Node {
         let cells = self.queues.all();
         let mut readers = BTreeSet::<ConnectionId>::new();
         let mut n_queues = 0;
-        for cell in cells.iter().filter(|cell| is_of(cell.id, me.incarnation)) {
+        for cell in cells.iter().filter(|cell| is_created_by(cell.id, me.incarnation)) {
             n_queues += 1;
             readers.extend(self.queue_meta(cell.id).and_then(|meta| meta.exclusive_owner));
             let queue = cell.queue.lock();

@@ -4,7 +4,7 @@ use leveret_engine::{Incoming, Settlement};
 use leveret_store::MessageStore;
 
 use super::{Bench, NOW, numbers, record};
-use crate::effects::Scope;
+use crate::effects::Turn;
 
 #[test]
 fn a_queue_whose_messages_never_reach_the_disk_does_not_pin_the_window() {
@@ -12,9 +12,9 @@ fn a_queue_whose_messages_never_reach_the_disk_does_not_pin_the_window() {
     bench.node.set_window(64 << 10);
     let mut incoming = Incoming::default();
     incoming.block.push(&record(b"consumed at once", true));
-    bench.node.with_queue(&bench.dead, &mut Scope::new(NOW), |queue, fx| {
-        queue.publish(incoming, NOW, fx)
-    });
+    bench
+        .node
+        .with_queue(&bench.dead, &mut Turn::new(NOW), |queue, fx| queue.publish(incoming, NOW, fx));
     assert!(bench.get_from(&bench.dead, Settlement::Ack).is_some());
     bench.publish(numbers(0..1), true);
     for _ in 0..200 {

@@ -3,14 +3,17 @@
 use leveret_cluster::replication::stored::Head;
 use leveret_engine::QueueId;
 
-use crate::journal::recovery::{copy_head, head, incoming_head};
-use crate::journal::seal::{COPY, ENTRY_HEAD};
+use crate::journal::recovery::{head, incoming_head, replica_head};
+use crate::journal::seal::{ENTRY_HEAD, REPLICA_ENTRY};
 
 #[test]
 fn checkpoint_headers_and_commit_entries_keep_their_released_framing() {
     let queue = QueueId(0x0102_0304_0506_0708);
     assert_eq!(head(queue), [1, 8, 7, 6, 5, 4, 3, 2, 1]);
-    assert_eq!(copy_head(queue, &Head::default()), [2, 8, 7, 6, 5, 4, 3, 2, 1, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(
+        replica_head(queue, &Head::default()),
+        [2, 8, 7, 6, 5, 4, 3, 2, 1, 0, 0, 0, 0, 0, 0]
+    );
     assert_eq!(incoming_head(), [3, 0, 0, 0, 0, 0, 0, 0, 0]);
-    assert_eq!((ENTRY_HEAD, COPY), (12, 0xc0));
+    assert_eq!((ENTRY_HEAD, REPLICA_ENTRY), (12, 0xc0));
 }

@@ -7,16 +7,16 @@ use leveret_engine::queue::ops::OpIndex;
 use leveret_store::{Batch, MemoryStore, MessageStore, Slot};
 
 use super::{Bench, drained, numbers};
-use crate::journal::recovery::{copy_head, head, incoming_head};
-use crate::journal::seal::{COPY, ENTRY_HEAD, end_entry};
-use crate::journal::{RecoveryError, take_stock};
+use crate::journal::recovery::{head, incoming_head, replica_head};
+use crate::journal::seal::{ENTRY_HEAD, REPLICA_ENTRY, end_entry};
+use crate::journal::{RecoveryError, scan_store};
 
 /// Ten stored messages, and the slot of their queue.
 fn stored() -> (Bench, Slot) {
     let bench = Bench::new();
     bench.publish(numbers(0..10), true);
     bench.commit();
-    let slot = bench.main.place.slot().unwrap();
+    let slot = bench.main.journal.slot().unwrap();
     (bench, slot)
 }
 
@@ -45,7 +45,7 @@ fn refusal(store: MemoryStore) -> String {
 fn an_unreadable_checkpoint_stops_the_start() {
     let (bench, slot) = stored();
     let plain = head(bench.main.id);
-    let replica = copy_head(bench.main.id, &Head::default());
+    let replica = replica_head(bench.main.id, &Head::default());
     let cases = [
         ("unknown version 99", [&[99], &plain[1..]].concat()),
         ("cut short", plain[..5].to_vec()),
@@ -66,7 +66,7 @@ const UNKNOWN_OP: [u8; 3] = [1, 200, 1];
 fn log_with_unknown_op() -> Vec<u8> {
     let op = OpBytes { origin: None, bytes: UNKNOWN_OP.into() };
     let entries = vec![Entry { epoch: Epoch(1), payload: Payload::Op(op) }];
-    let mut log = vec![COPY];
+    let mut log = vec![REPLICA_ENTRY];
     write_kept(&[Kept::Append { first: OpIndex(1), entries }], &mut log);
     log
 }
@@ -74,18 +74,18 @@ fn log_with_unknown_op() -> Vec<u8> {
 #[test]
 fn an_unreadable_entry_that_is_not_committed_yet_stops_the_start() {
     let (bench, slot) = stored();
-    let head = checkpoint(slot, copy_head(bench.main.id, &Head::default()));
+    let head = checkpoint(slot, replica_head(bench.main.id, &Head::default()));
     let store = with_batch(&bench, Batch { record: record(slot, &log_with_unknown_op()), ..head });
     let find = |_, id| bench.node.queues.get(id);
-    let found = take_stock(&store, &find, &mut |_, _, _| {}).unwrap().queues.remove(&slot).unwrap();
+    let found = scan_store(&store, &find, &mut |_, _, _| {}).unwrap().queues.remove(&slot).unwrap();
     assert!(matches!(found.finish(false), Err(RecoveryError::Entry { .. })));
 }
 
 #[test]
 fn an_unreadable_op_or_log_write_stops_the_start() {
     let (bench, slot) = stored();
-    let replica = copy_head(bench.main.id, &Head::default());
-    for entry in [&UNKNOWN_OP[..], &[COPY, 1, 99], &log_with_unknown_op()] {
+    let replica = replica_head(bench.main.id, &Head::default());
+    for entry in [&UNKNOWN_OP[..], &[REPLICA_ENTRY, 1, 99], &log_with_unknown_op()] {
         let batch = Batch { record: record(slot, entry), ..checkpoint(slot, replica.clone()) };
         let text = refusal(with_batch(&bench, batch));
         assert!(text.contains("cannot be read by this version"), "{text}");
@@ -97,7 +97,7 @@ fn messages_of_a_queue_that_was_never_declared_are_set_aside() {
     let (bench, slot) = stored();
     let after = Bench::with(with_batch(&bench, checkpoint(slot, head(QueueId(77)))));
     let group = after.seal().expect("the slot is dropped");
-    let saved = group.old_copies(&after.store).unwrap().into_iter().flatten();
+    let saved = group.quarantined_replicas(&after.store).unwrap().into_iter().flatten();
     let saved: Vec<_> = saved.map(|message| message.unwrap().body).collect();
     assert_eq!(saved, Vec::from_iter(numbers(0..10)));
     assert_eq!(group.batch.dropped_slots, [slot]);

@@ -12,10 +12,10 @@ use leveret_engine::queue::ops::{Op, Trace};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{Effects, QueueId, SettleOutcome};
 
-use super::Session;
+use super::ProducerProgress;
 use crate::node::Node;
 use crate::queues::QueueCell;
-use crate::remote::{home_of, key_of};
+use crate::remote::{node_of_id, producer_channel};
 
 /// Producers in one checkpoint of a queue. Beyond that the oldest are left out, and what they resend after a restart is
 /// enqueued again.
@@ -25,9 +25,9 @@ const PRODUCERS_MAX: usize = if cfg!(test) { 8 } else { 65_536 };
 /// that is resent after a restart is enqueued again. A refused one is never confirmed by mistake.
 const MISSING_RANGES_MAX: usize = 256;
 
-type Sessions = BTreeMap<(QueueId, SessionId), Session>;
+type ProgressMap = BTreeMap<(QueueId, SessionId), ProducerProgress>;
 
-impl Session {
+impl ProducerProgress {
     /// The publishes that the queue has taken.
     fn position(&self) -> Numbers {
         let mut missing = RangeSet::new();
@@ -47,9 +47,9 @@ impl Session {
 
 /// The sessions of a queue, oldest first.
 fn of_queue(
-    sessions: &mut Sessions,
+    sessions: &mut ProgressMap,
     queue: QueueId,
-) -> impl DoubleEndedIterator<Item = (SessionId, &mut Session)> {
+) -> impl DoubleEndedIterator<Item = (SessionId, &mut ProducerProgress)> {
     let last = SessionId { incarnation: Incarnation(u64::MAX), channel: u64::MAX };
     let all = sessions.range_mut((queue, SessionId::default())..=(queue, last));
     all.map(|((_, producer), session)| (*producer, session))
@@ -64,13 +64,13 @@ impl Node {
         producer: SessionId,
         fx: &Effects,
     ) {
-        if cell.copy.is_here() || cell.keep.is_none() {
+        if cell.replica.is_present() || cell.keep.is_none() {
             return;
         }
-        let mut sessions = self.remote.serving.sessions.lock();
+        let mut sessions = self.remote.producers.progress.lock();
         let Some(session) = sessions.get_mut(&(cell.id, producer)) else { return };
         // Noted before the queue is unlocked, or a checkpoint could store them as taken.
-        let answers = fx.settled.iter().filter(|it| it.channel == key_of(producer));
+        let answers = fx.settled.iter().filter(|it| it.channel == producer_channel(producer));
         for refused in answers.filter(|it| it.outcome == SettleOutcome::Rejected) {
             session.refused.insert(refused.first_tag..refused.first_tag + u64::from(refused.n));
         }
@@ -91,7 +91,7 @@ impl Node {
     /// The replication log of a queue ends: the positions that it had are stored separately. The caller holds the queue's lock.
     pub(crate) fn store_all_positions(&self, cell: &Arc<QueueCell>) {
         let mut update = Producers::default();
-        for (producer, session) in of_queue(&mut self.remote.serving.sessions.lock(), cell.id) {
+        for (producer, session) in of_queue(&mut self.remote.producers.progress.lock(), cell.id) {
             session.is_stored = self.stores_position_of(producer);
             if session.is_stored {
                 update.0.insert(producer, session.position());
@@ -102,7 +102,7 @@ impl Node {
 
     /// The positions for a checkpoint of an unreplicated queue. The caller holds the queue's lock.
     pub(crate) fn stored_positions(&self, queue: QueueId) -> Producers {
-        let mut sessions = self.remote.serving.sessions.lock();
+        let mut sessions = self.remote.producers.progress.lock();
         let stored = of_queue(&mut sessions, queue).rev().filter(|(_, session)| session.is_stored);
         let newest = stored.take(PRODUCERS_MAX);
         Producers(newest.map(|(producer, session)| (producer, session.position())).collect())
@@ -110,13 +110,13 @@ impl Node {
 
     /// A producer has ended: its position is removed from memory and from the disk.
     pub(in crate::remote) fn forget_position(&self, queue: QueueId, producer: SessionId) {
-        let session = self.remote.serving.sessions.lock().remove(&(queue, producer));
+        let session = self.remote.producers.progress.lock().remove(&(queue, producer));
         let Some(cell) = session.filter(|it| it.is_stored).and_then(|_| self.queues.get(queue))
         else {
             return;
         };
         let _queue = cell.queue.lock();
-        if !cell.copy.is_here() {
+        if !cell.replica.is_present() {
             self.journal.store_positions(&cell, Producers([(producer, Numbers::default())].into()));
         }
     }
@@ -127,17 +127,23 @@ impl Node {
         let Some(me) = self.membership() else { return };
         let applies = |producer: SessionId| {
             self.with_metadata(|metadata| {
-                let home = metadata.node(home_of(producer.channel));
+                let home = metadata.node(node_of_id(producer.channel));
                 home.is_some_and(|home| home.incarnation == producer.incarnation)
                     && metadata.queue(cell.id).is_some_and(|record| record.is_in_sync(me.node))
             })
         };
         let mut ended = Producers::default();
         for (producer, position) in found.0 {
-            if applies(producer) && self.is_foreign(producer.channel) && !cell.copy.is_here() {
+            if applies(producer) && self.is_foreign(producer.channel) && !cell.replica.is_present()
+            {
                 let (last, missing) = (position.last(), position.missing().clone());
-                let session = Session { last, missing, is_stored: true, ..Session::default() };
-                self.remote.serving.sessions.lock().insert((cell.id, producer), session);
+                let session = ProducerProgress {
+                    last,
+                    missing,
+                    is_stored: true,
+                    ..ProducerProgress::default()
+                };
+                self.remote.producers.progress.lock().insert((cell.id, producer), session);
             } else {
                 ended.0.insert(producer, Numbers::default());
             }
@@ -153,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_position_with_too_many_refusals_is_bounded_and_takes_none_of_them_for_accepted() {
-        let mut session = Session { last: 2_000, ..Session::default() };
+        let mut session = ProducerProgress { last: 2_000, ..ProducerProgress::default() };
         (0..1_000).for_each(|n| session.refused.insert(2 * n + 1..2 * n + 2));
         let position = session.position();
         assert!(position.missing().n_ranges() <= MISSING_RANGES_MAX);

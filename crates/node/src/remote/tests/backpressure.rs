@@ -11,7 +11,7 @@ use leveret_engine::{
 use leveret_protocol::{Answer, Call};
 
 use super::support::{Client, Cluster, NOW, bodies, durable};
-use crate::effects::{OWN_BACKLOG_BYTES_MAX, Scope, Unsent};
+use crate::effects::{InternalMessage, OWN_BACKLOG_BYTES_MAX, Turn};
 use crate::links::LINK_BYTES_MAX;
 use crate::testing::World;
 
@@ -66,7 +66,7 @@ fn flow_once(cluster: &Cluster, from: u64) -> usize {
     let mut bytes = Vec::new();
     for (to, frame) in cluster.node(from).take_frames(Waker::noop()) {
         frame.encode(0, &mut bytes).unwrap();
-        cluster.node(to.0).frame(NodeId(from), frame, NOW);
+        cluster.node(to.0).receive_frame(NodeId(from), frame, NOW);
     }
     cluster.node(from).resume_senders(NOW);
     bytes.len()
@@ -130,14 +130,14 @@ fn beyond_its_own_backlog_a_node_throttles_dead_letters_and_drops_only_diagnosti
     let (node, queue) = (cluster.node(1), cluster.declare(2, "dead"));
     cluster.flow();
     let block = block_of(OWN_BACKLOG_BYTES_MAX / 2);
-    let message = Unsent { exchange: "", keys: &[b"dead"], block: &block };
-    let mut scope = Scope::new(NOW);
+    let message = InternalMessage { exchange: "", keys: &[b"dead"], block: &block };
+    let mut turn = Turn::new(NOW);
     for is_throttled in [false, false, true] {
-        node.send("/", &message, |_| true, &mut scope);
-        assert_eq!(scope.rest > 0, is_throttled);
+        node.send("/", &message, |_| true, &mut turn);
+        assert_eq!(turn.throttle_ms > 0, is_throttled);
     }
-    node.send_diagnostic("/", &message, &mut scope);
-    node.finish(&mut scope);
+    node.send_diagnostic("/", &message, &mut turn);
+    node.finish(&mut turn);
     assert_eq!(node.own_backlog(queue) / (OWN_BACKLOG_BYTES_MAX / 2), 3);
 }
 
@@ -199,16 +199,16 @@ fn direct_replies_on_a_full_link_hold_their_publisher_back() {
     let (mut server, mut caller) = (cluster.client(1), cluster.client(2));
     cluster.flow();
     let channel = caller.channel;
-    let token = caller.ports(|ports| leveret_protocol::Broker::open_reply(ports, channel));
+    let token = caller.broker(|broker| leveret_protocol::Broker::open_reply(broker, channel));
     let block = block_of(MIB);
     let handle = cluster.node(1).connections.get(server.channel.connection).unwrap();
     let mut n = 0;
-    while !handle.unsettled.is_full() {
-        assert!(cluster.node(1).reply_far(&token, &block, &handle) && n < 100);
+    while !handle.unconfirmed.is_full() {
+        assert!(cluster.node(1).reply_remote(&token, &block, &handle) && n < 100);
         n += 1;
     }
     cluster.flow();
     server.look();
-    assert!(handle.unsettled.is_none());
+    assert!(handle.unconfirmed.is_empty());
     assert_eq!(caller.replies().len(), n);
 }

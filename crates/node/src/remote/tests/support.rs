@@ -135,7 +135,7 @@ impl Cluster {
                 frame.encode(0, &mut bytes).unwrap();
                 let read = Frame::decode(&bytes, PAYLOAD_BYTES_MAX).unwrap();
                 let (frame, ..) = read.expect("a whole frame");
-                self.node(to.0).frame(NodeId(at as u64 + 1), frame, NOW);
+                self.node(to.0).receive_frame(NodeId(at as u64 + 1), frame, NOW);
                 any = true;
             }
             node.resume_senders(NOW);
@@ -151,7 +151,7 @@ impl Cluster {
     /// Lets what a node has sent arrive.
     pub(super) fn flow_from(&self, n: u64) {
         for (to, frame) in self.node(n).take_frames(Waker::noop()) {
-            self.node(to.0).frame(NodeId(n), frame, NOW);
+            self.node(to.0).receive_frame(NodeId(n), frame, NOW);
         }
     }
 
@@ -178,7 +178,11 @@ impl Cluster {
     }
 
     pub(super) fn decide(&self, command: ClusterCommand) {
-        self.node(1).decide(command, NOW, Box::new(|decided| assert!(decided.is_ok())));
+        self.node(1).propose_cluster_command(
+            command,
+            NOW,
+            Box::new(|decided| assert!(decided.is_ok())),
+        );
     }
 
     /// A queue with copies on all nodes.

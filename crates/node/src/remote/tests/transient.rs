@@ -209,7 +209,7 @@ fn whoever_publishes_to_a_queue_that_is_gone_is_not_reminded_of_it() {
     cluster.propose(1, delete);
     cluster.flow();
     let handle = cluster.node(2).connections.get(far.channel.connection).unwrap();
-    assert!(handle.take_far().is_empty());
+    assert!(handle.take_proxied().is_empty());
 }
 
 #[test]
@@ -282,8 +282,8 @@ fn a_request_on_one_node_is_replied_to_from_another() {
     let cluster = Cluster::new(2);
     let (mut asker, mut server) = (cluster.client(1), cluster.client(2));
     let channel = asker.channel;
-    let token = asker.ports(|ports| ports.open_reply(channel));
-    assert!(server.ports(|ports| ports.reply_alive(&token)));
+    let token = asker.broker(|broker| broker.open_reply(channel));
+    assert!(server.broker(|broker| broker.reply_alive(&token)));
     let record = NewRecord {
         address: b"\x00\x01q",
         properties: &[0, 0],
@@ -292,11 +292,11 @@ fn a_request_on_one_node_is_replied_to_from_another() {
         expires_at: None,
         body: Body::Inline(b"answer"),
     };
-    assert!(server.ports(|ports| ports.reply(&token, &record)));
+    assert!(server.broker(|broker| broker.reply(&token, &record)));
     cluster.flow();
     assert_eq!(asker.replies(), ["answer"]);
     cluster.cut(1, 2);
-    assert!(!server.ports(|ports| ports.reply(&token, &record)));
+    assert!(!server.broker(|broker| broker.reply(&token, &record)));
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn nodes_agree_on_a_name_in_whatever_order_they_hear_of_each_other() {
             let (n, from) = (random.random_range(1..=3), random.random_range(1..=3));
             let (node, id) = (cluster.node(n), known(n));
             if let Some(frame) = under_way.entry((from, n)).or_default().pop_front() {
-                node.frame(NodeId(from), frame, NOW);
+                node.receive_frame(NodeId(from), frame, NOW);
             } else if id.is_none_or(|id| node.leads(id)) {
                 cluster.propose(
                     n,
@@ -375,7 +375,9 @@ fn nodes_agree_on_a_name_in_whatever_order_they_hear_of_each_other() {
             }
         }
         for ((from, to), frames) in under_way {
-            frames.into_iter().for_each(|frame| cluster.node(to).frame(NodeId(from), frame, NOW));
+            frames
+                .into_iter()
+                .for_each(|frame| cluster.node(to).receive_frame(NodeId(from), frame, NOW));
         }
         cluster.flow();
         let seen = [1, 2, 3].map(|n| (known(n), n_bindings(&cluster, n)));

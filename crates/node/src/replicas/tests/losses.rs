@@ -102,7 +102,7 @@ fn a_mirror_that_takes_over_with_a_copy_and_not_the_log_behind_it_goes_on() {
         &[("ha-mode", text("all")), ("ha-promote-on-failure", text("always"))],
     );
     let mirror = world.node(1).unwrap().queues.get(queue).unwrap();
-    let log_end = || mirror.copy.lock().as_ref().map_or(0, |copy| copy.written_upto().0.0);
+    let log_end = || mirror.replica.lock().as_ref().map_or(0, |copy| copy.written_upto().0.0);
     let mut publisher = Publisher::connect(&world, 0, queue);
     while log_end() == 0 {
         publisher.publish(&mut world, [5]);

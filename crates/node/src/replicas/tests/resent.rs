@@ -92,7 +92,7 @@ fn a_publish_that_comes_again_is_known_when_the_mirrors_are_gone_by_then() {
     world.move_leader(queue, next);
     world.run_for(100);
     world.change_policy("main", &[("max-length", ParameterValue::Integer(1_000))]);
-    world.run_until("no log", |world| !cell(world, next).copy.is_here());
+    world.run_until("no log", |world| !cell(world, next).replica.is_present());
     assert_eq!(publisher.answers(), []);
     world.set_away(home, false);
     let mut answers = Vec::new();
@@ -132,8 +132,8 @@ fn nothing_is_remembered_of_publishers_whose_node_is_forgotten() {
     world.run_until("answered", |_| !publisher.answers().is_empty());
     let sessions = |world: &World| {
         let cell = world.node(leader).unwrap().queues.get(queue).unwrap();
-        let copy = cell.copy.lock();
-        copy.as_ref().unwrap().led_sessions(|_| true).len()
+        let copy = cell.replica.lock();
+        copy.as_ref().unwrap().led_producers(|_| true).len()
     };
     assert_eq!(sessions(&world), 1);
     world.crash(home, 0);

@@ -11,7 +11,7 @@ use leveret_engine::{
 };
 
 use super::key::Key;
-use super::{Registry, is_of, queue_id, tags};
+use super::{Registry, is_created_by, queue_id, tags};
 
 impl Registry {
     /// Installs and removes queues, exchanges and bindings until no key is dirty. Returns the changes of the routing table.
@@ -49,7 +49,7 @@ impl Registry {
         let Some(vhost) = topology.vhost(key.vhost()) else { return is_current };
         match &entry.item {
             Item::Queue(declare) => match declare.id {
-                Some(id) if is_of(id, self.me) => topology.queue_by_id(id).is_none(),
+                Some(id) if is_created_by(id, self.me) => topology.queue_by_id(id).is_none(),
                 Some(id) => {
                     let is_taken = vhost.queue(&declare.name).is_some_and(|queue| queue.durable);
                     is_current && (is_taken || self.home(id).is_none())
@@ -82,8 +82,8 @@ impl Registry {
             return topology.queue_by_id(id).is_none();
         }
         // A binding from a third node may overtake its queue. The queue's own node decides on that one.
-        let follows_queue = is_of(id, binding.tag.origin) || !self.is_replicated();
-        (follows_queue || is_of(id, self.me) || self.home(id).is_none())
+        let follows_queue = is_created_by(id, binding.tag.origin) || !self.is_replicated();
+        (follows_queue || is_created_by(id, self.me) || self.home(id).is_none())
             && !self.set.at(&Key::destination(spec)).any(|entry| queue_id(entry) == Some(id))
     }
 
@@ -95,7 +95,8 @@ impl Registry {
         vhost: &Arc<str>,
         name: &Arc<str>,
     ) -> Option<Command> {
-        let is_reachable = |id| is_of(id, self.me) || self.home(id).is_some_and(|it| it.is_live);
+        let is_reachable =
+            |id| is_created_by(id, self.me) || self.home(id).is_some_and(|it| it.is_live);
         let claims = self.set.at(key).filter_map(|entry| match &entry.item {
             Item::Queue(declare) if declare.id.is_some_and(is_reachable) => Some(declare),
             _ => None,
@@ -107,7 +108,7 @@ impl Registry {
                 None
             }
             Some(queue) => {
-                if is_of(queue.id, self.me) {
+                if is_created_by(queue.id, self.me) {
                     tracing::info!(%vhost, queue = %name, "deleting a non-durable queue: another node has taken or deleted its name");
                 }
                 let (vhost, name) = (Arc::clone(vhost), Arc::clone(name));

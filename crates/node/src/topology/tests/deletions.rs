@@ -97,9 +97,9 @@ fn a_declare_in_the_same_turn_as_the_last_cancel_creates_a_new_non_durable_queue
     let queue = declare(&mut world, 0, transient.clone());
     let mut client = client(&world, 0);
     let (consumer, channel) = (subscribe(&mut world, &mut client, queue), client.channel);
-    client.ports(|ports| {
-        ports.call(channel, Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce });
-        ports.call(channel, Call::DeclareQueue(transient))
+    client.broker(|broker| {
+        broker.call(channel, Call::Cancel { queue, consumer, hand_over: HandOver::AtOnce });
+        broker.call(channel, Call::DeclareQueue(transient))
     });
     world.run_for(100);
     assert!(matches!(route(&world, 0, "", "q")[..], [new] if new != queue));

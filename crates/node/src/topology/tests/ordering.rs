@@ -221,7 +221,7 @@ fn a_repeated_bind_and_one_by_http_wait_for_the_peers_like_the_first() {
         send(&mut world, &mut second, Call::Command(bind.clone()));
         let (tell, told) = std::sync::mpsc::sync_channel(1);
         let done = Box::new(move |outcome| tell.send(outcome).unwrap());
-        world.node(0).unwrap().propose_known(bind, world.time(), done);
+        world.node(0).unwrap().propose_acked(bind, world.time(), done);
         world.run_for(400);
         assert!(!second.has_answer() && told.try_recv().is_err());
         world.run_for(1_000);

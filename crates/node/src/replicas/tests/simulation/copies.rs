@@ -37,7 +37,7 @@ impl Run {
         let (in_sync, mut delivering) = (self.world.in_sync(self.main), 0);
         for at in 0..MACHINES {
             let Some(cell) = self.cell(at, self.main) else { continue };
-            let (queue, copy) = (cell.queue.lock(), cell.copy.lock());
+            let (queue, copy) = (cell.queue.lock(), cell.replica.lock());
             let Some(replica) = copy.as_ref().and_then(|copy| copy.replica()) else { continue };
             delivering += usize::from(queue.delivers());
             let (log, upto) = (replica.log(), &mut self.committed.upto);

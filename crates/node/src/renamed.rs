@@ -1,0 +1,162 @@
+//! Deprecated aliases for the names that release 0.1.0 had.
+
+use std::task::Waker;
+
+use leveret_cluster::DecidedDone;
+use leveret_cluster::replication::wire::Frame;
+use leveret_cluster::replication::{ClusterCommand, NodeId};
+use leveret_engine::notice::cluster::ClusterEvent;
+use leveret_engine::{Command, QueueId, Timestamp};
+use leveret_store::MessageStore;
+
+use crate::{
+    BlockingRunner, ChunkLoad, ClientSession, ClusterEventBatch, Node, PendingClusterEvent,
+    QuarantinedReplica, RecoveryError, ReplicaError, SealedGroup,
+};
+
+pub use crate::ReplicaError as CopiesError;
+
+/// The old name of [`ChunkLoad`].
+#[deprecated(note = "renamed to `ChunkLoad`")]
+pub type Load = ChunkLoad;
+
+/// The old name of [`QuarantinedReplica`].
+#[deprecated(note = "renamed to `QuarantinedReplica`")]
+pub type OldCopy<'a> = QuarantinedReplica<'a>;
+
+/// The old name of [`SealedGroup`].
+#[deprecated(note = "renamed to `SealedGroup`")]
+pub type Sealed = SealedGroup;
+
+/// The old name of [`ClientSession`].
+#[deprecated(note = "renamed to `ClientSession`")]
+pub type Session = ClientSession;
+
+/// The old name of [`BlockingRunner`].
+#[deprecated(note = "renamed to `BlockingRunner`")]
+pub type SlowWork = BlockingRunner;
+
+/// The old name of [`ClusterEventBatch`].
+#[deprecated(note = "renamed to `ClusterEventBatch`")]
+pub type Taken = ClusterEventBatch;
+
+/// The old name of [`PendingClusterEvent`].
+#[deprecated(note = "renamed to `PendingClusterEvent`")]
+pub type Untold = PendingClusterEvent;
+
+impl Node {
+    /// The old name of [`Node::propose_cluster_command`].
+    #[deprecated(note = "renamed to `propose_cluster_command`")]
+    pub fn decide(&self, command: ClusterCommand, now: Timestamp, done: DecidedDone) {
+        self.propose_cluster_command(command, now, done);
+    }
+
+    /// The old name of [`Node::split_checkpoints`].
+    #[deprecated(note = "renamed to `split_checkpoints`")]
+    pub fn divide(&self, group: &mut SealedGroup) -> Option<SealedGroup> {
+        self.split_checkpoints(group)
+    }
+
+    /// The old name of [`Node::expect_event_sender`].
+    #[deprecated(note = "renamed to `expect_event_sender`")]
+    pub fn expect_sender(&self) {
+        self.expect_event_sender();
+    }
+
+    /// The old name of [`Node::checkpoints_synced`].
+    #[deprecated(note = "renamed to `checkpoints_synced`")]
+    pub fn filed(&self) {
+        self.checkpoints_synced();
+    }
+
+    /// The old name of [`Node::reset_login_counts`].
+    #[deprecated(note = "renamed to `reset_login_counts`")]
+    pub fn forget_login_counts(&self) {
+        self.reset_login_counts();
+    }
+
+    /// The old name of [`Node::receive_frame`].
+    #[deprecated(note = "renamed to `receive_frame`")]
+    pub fn frame(&self, from: NodeId, frame: Frame, now: Timestamp) {
+        self.receive_frame(from, frame, now);
+    }
+
+    /// The old name of [`Node::is_synced_with_peers`].
+    #[deprecated(note = "renamed to `is_synced_with_peers`")]
+    pub fn has_met_others(&self) -> bool {
+        self.is_synced_with_peers()
+    }
+
+    /// The old name of [`Node::is_event_pending`].
+    #[deprecated(note = "renamed to `is_event_pending`")]
+    pub fn is_untold(&self, event: &PendingClusterEvent) -> bool {
+        self.is_event_pending(event)
+    }
+
+    /// The old name of [`Node::repair_replica`].
+    #[deprecated(note = "renamed to `repair_replica`")]
+    pub fn mend(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
+        self.repair_replica(load, now)
+    }
+
+    /// The old name of [`Node::cluster_event_counts`].
+    #[deprecated(note = "renamed to `cluster_event_counts`")]
+    pub fn notice_counts(&self) -> Vec<(ClusterEvent, u64)> {
+        self.cluster_event_counts()
+    }
+
+    /// The old name of [`Node::mark_event_sent`].
+    #[deprecated(note = "renamed to `mark_event_sent`")]
+    pub fn notified(&self, event: &PendingClusterEvent) {
+        self.mark_event_sent(event);
+    }
+
+    /// The old name of [`Node::serve_replicas`].
+    #[deprecated(note = "renamed to `serve_replicas`")]
+    pub fn serve_copies(
+        &self,
+        store: &dyn MessageStore,
+        now: Timestamp,
+    ) -> Result<(), ReplicaError> {
+        self.serve_replicas(store, now)
+    }
+
+    /// The old name of [`Node::set_blocking_runner`].
+    #[deprecated(note = "renamed to `set_blocking_runner`")]
+    pub fn set_slow_work(&self, runner: BlockingRunner) {
+        self.set_blocking_runner(runner);
+    }
+
+    /// The old name of [`Node::take_cluster_events`].
+    #[deprecated(note = "renamed to `take_cluster_events`")]
+    pub fn take_notices(&self, waker: &Waker) -> ClusterEventBatch {
+        self.take_cluster_events(waker)
+    }
+}
+
+impl SealedGroup {
+    /// The old name of [`SealedGroup::quarantined_replicas`].
+    #[deprecated(note = "renamed to `quarantined_replicas`")]
+    pub fn old_copies<'a>(
+        &self,
+        store: &'a dyn MessageStore,
+    ) -> Result<Vec<QuarantinedReplica<'a>>, RecoveryError> {
+        self.quarantined_replicas(store)
+    }
+}
+
+// Unreleased
+
+impl Node {
+    /// The old name of [`Node::propose_acked`].
+    #[deprecated(note = "renamed to `propose_acked`")]
+    pub fn propose_known(&self, command: Command, now: Timestamp, done: leveret_cluster::Done) {
+        self.propose_acked(command, now, done);
+    }
+
+    /// The old name of [`Node::abort_deletion`].
+    #[deprecated(note = "renamed to `abort_deletion`")]
+    pub fn spare(&self, queue: QueueId, now: Timestamp) {
+        self.abort_deletion(queue, now);
+    }
+}
