@@ -15,7 +15,7 @@ use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::{FeatureLevel, Incarnation, NodeId};
 use leveret_engine::Timestamp;
 use leveret_engine::view::{Alarm, PeerAlarm};
-use leveret_protocol::Event;
+use leveret_frontend::Event;
 use parking_lot::Mutex;
 
 use crate::connections::ConnectionHandle;

@@ -9,7 +9,7 @@ use leveret_engine::view::DeleteOnly;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, Timestamp,
 };
-use leveret_protocol::{Answer, Counts, Declared, Event};
+use leveret_frontend::{Answer, Counts, Declared, Event};
 
 use crate::connections::ConnectionHandle;
 use crate::effects::Turn;

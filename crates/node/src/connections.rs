@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use leveret_engine::{ConnectionId, QueueId, Timestamp};
-use leveret_protocol::{
-    ChannelInfo, Connection, ConnectionCounters, ConnectionInfo, ConnectionState,
+use leveret_frontend::{
+    ChannelInfo, ConnectionCounters, ConnectionInfo, ConnectionState, Protocol,
 };
 use parking_lot::{Mutex, RwLock};
 
@@ -126,7 +126,7 @@ impl ConnectionHandle {
     }
 
     /// Ends a turn: counters are copied, and what else management shows if that is due.
-    pub(crate) fn refresh(&self, connection: &mut Connection, bytes_sent: u64, now: Timestamp) {
+    pub(crate) fn refresh(&self, connection: &mut impl Protocol, bytes_sent: u64, now: Timestamp) {
         let mut shown = self.report.lock();
         shown.counters = connection.counters();
         if bytes_sent > shown.sent.bytes {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use leveret_protocol::{ConnectionCounters, MessageCounters};
+use leveret_frontend::{ConnectionCounters, MessageCounters};
 use parking_lot::Mutex;
 
 use crate::connections::{ConnectionHandle, SentTotals};

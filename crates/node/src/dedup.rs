@@ -21,7 +21,7 @@ use std::sync::Arc;
 use leveret_engine::drops::Dropped;
 use leveret_engine::exchange::deduplication::Candidate;
 use leveret_engine::{ChannelKey, ConnectionId, Passage, SettleOutcome, Settled, Timestamp};
-use leveret_protocol::Screening;
+use leveret_frontend::Screening;
 use parking_lot::Mutex;
 
 use self::sharing::Sharing;

@@ -15,7 +15,7 @@ use leveret_engine::{
     Block, ChannelKey, ConfirmRun, ConnectionId, ConsumerId, DeadLetter, Effects, Exchange,
     Incoming, Queue, QueueId, QueueMeta, Routable, Routed, SettleOutcome, Settled, Timestamp,
 };
-use leveret_protocol::{Event, Screening};
+use leveret_frontend::{Event, Screening};
 use smallvec::SmallVec;
 
 use crate::connections::ConnectionHandle;

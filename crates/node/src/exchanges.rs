@@ -14,7 +14,7 @@ use leveret_engine::{
     BindingSpec, Block, Destination, Exchange, ExchangeState, Incoming, Passage, QueueId,
     Timestamp, Topology,
 };
-use leveret_protocol::Screening;
+use leveret_frontend::Screening;
 use leveret_store::MessageStore;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;

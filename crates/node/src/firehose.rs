@@ -2,7 +2,7 @@
 // rabbitmq: rabbit_trace
 
 use leveret_engine::firehose::{Copy, EXCHANGE, Event, Sighting};
-use leveret_protocol::{Tap, TapEvent};
+use leveret_frontend::{Tap, TapEvent};
 
 use crate::effects::{InternalMessage, Turn};
 use crate::node::Node;

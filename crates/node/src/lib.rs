@@ -66,8 +66,11 @@ pub use operators::{ClusterEventBatch, PendingClusterEvent};
 pub use passwords::BlockingRunner;
 pub use peek::Peeked;
 pub use peers::{Leads, Membership};
+#[cfg(feature = "amqp")]
+#[expect(deprecated, reason = "the alias keeps its released path")]
+pub use renamed::Session;
 #[expect(deprecated, reason = "the aliases keep their released paths")]
-pub use renamed::{CopiesError, Load, OldCopy, Sealed, Session, SlowWork, Taken, Untold};
+pub use renamed::{CopiesError, Load, OldCopy, Sealed, SlowWork, Taken, Untold};
 pub use replicas::ReplicaError;
 pub use session::ClientSession;
 pub use spans::{Span, Spans, Step};

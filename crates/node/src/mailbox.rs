@@ -9,7 +9,7 @@ use std::task::Waker;
 
 use leveret_engine::queue::ops::OpIndex;
 use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare};
-use leveret_protocol::Event;
+use leveret_frontend::Event;
 use parking_lot::Mutex;
 
 use crate::queues::QueueCell;

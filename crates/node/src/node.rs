@@ -8,7 +8,7 @@ use leveret_cluster::replication::{ClusterCommand, Metadata};
 use leveret_cluster::{DecidedDone, Done, MetaConsensus, Proposed, StateMachine};
 use leveret_engine::auth::User;
 use leveret_engine::{Command, ConnectionId, ConsumerId, QueueId, QueueMeta, Timestamp, Topology};
-use leveret_protocol::{Connection, ConnectionConfig, Event, Mechanism, Peer};
+use leveret_frontend::{ConnectionConfig, Event, Mechanism, Peer, Protocol};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
@@ -96,8 +96,6 @@ pub struct Node {
     pub(crate) drops: DropLog,
     pub(crate) ids: Ids,
     connection_config: Mutex<Arc<ConnectionConfig>>,
-    /// The settings of connections that the process itself makes for a user who has proved who it is.
-    inside_config: Mutex<Arc<ConnectionConfig>>,
     pub(crate) alarms: Alarms,
     pub(crate) failed_deletions: FailedDeletions,
     random: Mutex<StdRng>,
@@ -167,7 +165,6 @@ impl Node {
             deaths: DeathCounters::default(),
             drops: DropLog::default(),
             ids: Ids::of(config.membership),
-            inside_config: Mutex::new(Arc::new(inside(&config.connection))),
             connection_config: Mutex::new(Arc::new(config.connection)),
             alarms: Alarms::default(),
             failed_deletions: FailedDeletions::default(),
@@ -181,26 +178,29 @@ impl Node {
         node
     }
 
-    /// A client has connected; its session begins with the protocol header.
-    pub fn connect(
+    /// Opens the session of a client that has just connected and speaks the protocol `P`.
+    pub fn open_session<P: Protocol>(
         self: &Arc<Self>,
         peer: Peer,
         endpoints: Endpoints,
         now: Timestamp,
-    ) -> ClientSession {
+    ) -> ClientSession<P> {
         let config = Arc::clone(&self.connection_config.lock());
-        self.connect_with(config, peer, endpoints, now)
+        self.open_session_with(config, peer, endpoints, now)
     }
 
-    /// Connections that come from now on have these settings.
+    /// Sets the configuration of the connections that are opened from now on.
     pub fn set_connection_config(&self, config: ConnectionConfig) {
-        *self.inside_config.lock() = Arc::new(inside(&config));
         *self.connection_config.lock() = Arc::new(config);
     }
 
-    /// A connection that the process itself makes for a user who has logged in elsewhere, by HTTP: it speaks AMQP like any
-    /// other, and EXTERNAL takes the user as it is.
-    pub fn connect_inside(self: &Arc<Self>, user: &Arc<User>, now: Timestamp) -> ClientSession {
+    /// Opens a session within this process for a user who has authenticated elsewhere, such as over
+    /// HTTP. It logs in by the EXTERNAL mechanism and has no heartbeats.
+    pub fn open_internal_session<P: Protocol>(
+        self: &Arc<Self>,
+        user: &Arc<User>,
+        now: Timestamp,
+    ) -> ClientSession<P> {
         let peer = Peer {
             address: Arc::from("management"),
             loopback: true,
@@ -208,19 +208,20 @@ impl Node {
             known: Some(Arc::clone(user)),
         };
         let endpoints = Endpoints { local: Arc::from("management"), tls: None };
-        let config = Arc::clone(&self.inside_config.lock());
-        self.connect_with(config, peer, endpoints, now)
+        let mut config = ConnectionConfig::clone(&self.connection_config.lock());
+        (config.mechanisms, config.heartbeat) = (vec![Mechanism::External], 0);
+        self.open_session_with(Arc::new(config), peer, endpoints, now)
     }
 
-    fn connect_with(
+    fn open_session_with<P: Protocol>(
         self: &Arc<Self>,
         config: Arc<ConnectionConfig>,
         peer: Peer,
         endpoints: Endpoints,
         now: Timestamp,
-    ) -> ClientSession {
+    ) -> ClientSession<P> {
         let id = self.ids.connection();
-        let connection = Connection::new(id, config, peer, now);
+        let connection = P::new(id, config, peer, now);
         let handle = Arc::new(ConnectionHandle::new(id, endpoints));
         self.connections.add(&handle);
         self.alarms.notify_client(&handle);
@@ -340,9 +341,4 @@ impl Node {
     pub(crate) fn is_deleted(&self, id: QueueId) -> bool {
         self.queues.get(id).is_none()
     }
-}
-
-/// Without heartbeats: nobody can be lost between two parts of one process.
-fn inside(config: &ConnectionConfig) -> ConnectionConfig {
-    ConnectionConfig { mechanisms: vec![Mechanism::External], heartbeat: 0, ..config.clone() }
 }

@@ -9,7 +9,7 @@ use leveret_engine::command::Change;
 use leveret_engine::notice::clients::{ClientFacts, ConsumerFacts};
 use leveret_engine::notice::{EVENT_EXCHANGE, EVENT_VHOST, Event, Notice};
 use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, Topology};
-use leveret_protocol::ConnectionEnd;
+use leveret_frontend::ConnectionEnd;
 
 use crate::connections::{ConnectionDetails, ConnectionHandle};
 use crate::effects::{InternalMessage, Turn};

@@ -1,8 +1,8 @@
 //! Looking at the messages of a queue without taking them. Copies, made when somebody asks.
 
 use leveret_engine::view::HandGot;
+use leveret_engine::with_returns;
 use leveret_engine::{Budget, Delivery, QueueId, Seq, Timestamp};
-use leveret_protocol::with_returns;
 
 use crate::effects::Turn;
 use crate::node::Node;

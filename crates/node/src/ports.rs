@@ -14,7 +14,7 @@ use leveret_engine::{
     Effects, Exchange, HandOver, NewRecord, Passage, Queue, QueueDeclare, QueueId, QueueMeta,
     Settle, Timestamp, Topology, TraceContext, TraceShare, User,
 };
-use leveret_protocol::{Answer, Broker, Call, Counts, Event, Screening, Tap};
+use leveret_frontend::{Answer, Broker, Call, Counts, Event, Screening, Tap};
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 

@@ -70,7 +70,7 @@ pub(crate) use requests::{PendingRequest, RequestKind};
 use roll_call::RollCalls;
 use serving::ProducerTable;
 use subscribers::RemoteConsumers;
-pub(crate) use transient::TransientUpdate;
+pub(crate) use transient::RegistryUpdate;
 use transient::Transients;
 
 /// Where the number of a node begins in the ids of its connections and consumers.

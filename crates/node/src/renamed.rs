@@ -10,11 +10,53 @@ use leveret_engine::{Command, QueueId, Timestamp};
 use leveret_store::MessageStore;
 
 use crate::{
-    BlockingRunner, ChunkLoad, ClientSession, ClusterEventBatch, Node, PendingClusterEvent,
-    QuarantinedReplica, RecoveryError, ReplicaError, SealedGroup,
+    BlockingRunner, ChunkLoad, ClusterEventBatch, Node, PendingClusterEvent, QuarantinedReplica,
+    RecoveryError, ReplicaError, SealedGroup,
 };
 
+#[cfg(feature = "amqp")]
+#[expect(deprecated, reason = "the alias keeps its released path")]
+pub use self::amqp::Session;
 pub use crate::ReplicaError as CopiesError;
+
+/// The entry points that are tied to AMQP 0-9-1.
+#[cfg(feature = "amqp")]
+mod amqp {
+    use std::sync::Arc;
+
+    use leveret_engine::{Timestamp, User};
+    use leveret_frontend::Peer;
+    use leveret_protocol::Connection;
+
+    use crate::{ClientSession, Endpoints, Node};
+
+    /// An AMQP 0-9-1 [`ClientSession`].
+    #[deprecated(note = "use `ClientSession<leveret_protocol::Connection>`")]
+    pub type Session = ClientSession<Connection>;
+
+    impl Node {
+        /// [`Node::open_session`] for AMQP 0-9-1.
+        #[deprecated(note = "renamed to `open_session`")]
+        pub fn connect(
+            self: &Arc<Self>,
+            peer: Peer,
+            endpoints: Endpoints,
+            now: Timestamp,
+        ) -> ClientSession<Connection> {
+            self.open_session(peer, endpoints, now)
+        }
+
+        /// [`Node::open_internal_session`] for AMQP 0-9-1.
+        #[deprecated(note = "renamed to `open_internal_session`")]
+        pub fn connect_inside(
+            self: &Arc<Self>,
+            user: &Arc<User>,
+            now: Timestamp,
+        ) -> ClientSession<Connection> {
+            self.open_internal_session(user, now)
+        }
+    }
+}
 
 /// The old name of [`ChunkLoad`].
 #[deprecated(note = "renamed to `ChunkLoad`")]
@@ -27,10 +69,6 @@ pub type OldCopy<'a> = QuarantinedReplica<'a>;
 /// The old name of [`SealedGroup`].
 #[deprecated(note = "renamed to `SealedGroup`")]
 pub type Sealed = SealedGroup;
-
-/// The old name of [`ClientSession`].
-#[deprecated(note = "renamed to `ClientSession`")]
-pub type Session = ClientSession;
 
 /// The old name of [`BlockingRunner`].
 #[deprecated(note = "renamed to `BlockingRunner`")]

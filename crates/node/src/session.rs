@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_engine::{Budget, Delivery, SeqRange, Settle, Settlement, Timestamp};
-use leveret_protocol::{
-    Answer, Connection, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Put,
-    Watchers,
+use leveret_frontend::{
+    Answer, ConnectionEnd, ConnectionInfo, ConnectionState, Event, Output, Protocol, Put, Watchers,
 };
 
 use crate::connections::ConnectionHandle;
@@ -31,9 +30,9 @@ const SHARE_BYTES: usize = 128 * 1024;
 const SHARE_RECORDS: u32 = 8192;
 
 /// A client connection, without its socket.
-pub struct ClientSession {
+pub struct ClientSession<P> {
     node: Arc<Node>,
-    connection: Connection,
+    connection: P,
     handle: Arc<ConnectionHandle>,
     batches: Batches,
     local: LocalMail,
@@ -51,12 +50,8 @@ pub struct ClientSession {
     was_open: bool,
 }
 
-impl ClientSession {
-    pub(crate) fn new(
-        node: Arc<Node>,
-        connection: Connection,
-        handle: Arc<ConnectionHandle>,
-    ) -> Self {
+impl<P: Protocol> ClientSession<P> {
+    pub(crate) fn new(node: Arc<Node>, connection: P, handle: Arc<ConnectionHandle>) -> Self {
         Self {
             node,
             connection,
@@ -107,6 +102,16 @@ impl ClientSession {
     /// Puts a message into a queue, past every exchange. For what the process itself moves.
     pub fn put(&mut self, channel: u16, put: &Put<'_>, now: Timestamp) {
         self.turn(now, |connection, broker, out| connection.put(channel, put, now, broker, out));
+    }
+
+    /// Returns the protocol state machine.
+    pub fn protocol(&self) -> &P {
+        &self.connection
+    }
+
+    /// Returns the protocol state machine, for a protocol that takes requests as values.
+    pub fn protocol_mut(&mut self) -> &mut P {
+        &mut self.connection
     }
 
     /// What is to be written to the socket.
@@ -187,7 +192,7 @@ impl ClientSession {
     fn turn<R>(
         &mut self,
         now: Timestamp,
-        work: impl FnOnce(&mut Connection, &mut NodeBroker<'_, '_>, &mut Output) -> R,
+        work: impl FnOnce(&mut P, &mut NodeBroker<'_, '_>, &mut Output) -> R,
     ) -> R {
         let result = self.step(now, work);
         self.was_open |= self.is_open();
@@ -220,7 +225,7 @@ impl ClientSession {
     fn step<R>(
         &mut self,
         now: Timestamp,
-        work: impl FnOnce(&mut Connection, &mut NodeBroker<'_, '_>, &mut Output) -> R,
+        work: impl FnOnce(&mut P, &mut NodeBroker<'_, '_>, &mut Output) -> R,
     ) -> R {
         let mut turn = Turn::for_connection(self.handle.id, &mut self.local, now);
         let mut broker = NodeBroker::new(&self.node, &self.handle, &mut self.batches, &mut turn);

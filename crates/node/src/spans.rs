@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use leveret_engine::{Timestamp, TraceContext, TraceShare};
-use leveret_protocol::{Tap, TapEvent};
+use leveret_frontend::{Tap, TapEvent};
 use parking_lot::Mutex;
 
 use crate::node::Node;

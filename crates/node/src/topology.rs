@@ -23,7 +23,7 @@ use crate::exchanges::Replay;
 use crate::node::Node;
 use crate::operators::forgotten;
 use crate::queues::{DeliveredByKind, QueueCell, add_delivered};
-use crate::remote::TransientUpdate;
+use crate::remote::RegistryUpdate;
 use crate::timers::Timer;
 
 pub(crate) use self::deletions::{Deletion, FailedDeletions, check_delete, may_delete};
@@ -149,7 +149,7 @@ impl Node {
     pub(crate) fn change_transients(
         &self,
         now: Timestamp,
-        work: impl FnOnce(&mut TransientUpdate<'_>),
+        work: impl FnOnce(&mut RegistryUpdate<'_>),
     ) {
         if self.membership().is_some() {
             self.change_quietly(now, |topology| self.with_transients(topology, now, work));
@@ -352,7 +352,7 @@ impl Node {
     pub(crate) fn close_where(&self, text: &str, chosen: impl Fn(&ConnectionDetails) -> bool) {
         for handle in self.connections.all() {
             if handle.details().is_some_and(|shape| chosen(&shape)) {
-                handle.mailbox.post(leveret_protocol::Event::forced_close(text));
+                handle.mailbox.post(leveret_frontend::Event::forced_close(text));
             }
         }
     }

@@ -14,7 +14,7 @@ use leveret_engine::{
     BrokerError, ConnectionId, Deaths, QueueId, QueueKind, QueueMeta, QueueResidence, ResourceName,
     Seq, Stage, Timestamp, Topology,
 };
-use leveret_protocol::{ChannelInfo, Event, FlowsInfo, MessageCounters};
+use leveret_frontend::{ChannelInfo, Event, FlowsInfo, MessageCounters};
 
 use crate::connections::ConnectionHandle;
 use crate::counters::Counters;

@@ -20,7 +20,8 @@ use leveret_engine::{
     Block, Body, ChannelKey, Command, ConfirmRun, ConsumerId, ConsumerSpec, Effects, Incoming,
     NewRecord, Outcome, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
 };
-use leveret_protocol::{Event, Peer};
+use leveret_frontend::{Event, Peer};
+use leveret_protocol::Connection;
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 
 use super::{GROUP_BYTES, RecoveryError, SealedGroup};
@@ -70,7 +71,7 @@ impl Bench {
         };
         topology.apply(&Command::PutPolicy(to_dead), NOW).unwrap();
         let [main, dead] = ["main", "dead"].map(|name| declare(&mut topology, name));
-        let connection = leveret_protocol::ConnectionConfig::default();
+        let connection = leveret_frontend::ConnectionConfig::default();
         let seed = [7; 32];
         let config = NodeConfig {
             name: "rabbit@test".into(),
@@ -349,7 +350,11 @@ fn dead_letters_that_never_end_do_not_keep_a_group_from_the_disk() {
 fn confirms_of_persistent_messages_wait_for_the_disk_and_others_do_not() {
     let bench = Bench::new();
     let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
-    let _session = bench.node.connect(peer, Endpoints { local: "test".into(), tls: None }, NOW);
+    let _session = bench.node.open_session::<Connection>(
+        peer,
+        Endpoints { local: "test".into(), tls: None },
+        NOW,
+    );
     let handle = bench.node.connections.all().remove(0);
     let channel = ChannelKey { connection: handle.id, number: 1, incarnation: 1 };
     let confirmed = || {

@@ -26,7 +26,7 @@ fn node() -> Arc<Node> {
     }
     let config = NodeConfig {
         name: "rabbit@1".into(),
-        connection: leveret_protocol::ConnectionConfig::default(),
+        connection: leveret_frontend::ConnectionConfig::default(),
         seed: [1; 32],
         connection_max: None,
         login_failures_max: None,

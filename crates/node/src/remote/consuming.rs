@@ -7,7 +7,7 @@ use leveret_cluster::replication::wire::proxy::{Ask, Done, How};
 use leveret_engine::{
     Budget, ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Timestamp,
 };
-use leveret_protocol::Event;
+use leveret_frontend::Event;
 
 use super::ProxyConsumer;
 use super::requests::{PendingRequest, RequestKind};

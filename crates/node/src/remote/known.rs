@@ -13,7 +13,7 @@ use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::Tell;
 use leveret_cluster::{Done, Proposed};
 use leveret_engine::{ChannelKey, Command, QueueDeclare, Timestamp};
-use leveret_protocol::{Answer, Declared, Event};
+use leveret_frontend::{Answer, Declared, Event};
 use parking_lot::Mutex;
 
 use super::Remote;

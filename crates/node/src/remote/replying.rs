@@ -6,7 +6,7 @@ use leveret_cluster::replication::NodeId;
 use leveret_cluster::replication::wire::Frame;
 use leveret_cluster::replication::wire::proxy::Tell;
 use leveret_engine::{Block, ChannelKey};
-use leveret_protocol::Event;
+use leveret_frontend::Event;
 
 use crate::connections::ConnectionHandle;
 use crate::node::Node;

@@ -11,7 +11,7 @@ use leveret_engine::{
     BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, HandOver, Outcome, QueueDeclare,
     QueueId, QueueMeta, ResourceName, Seq, SeqRange, Timestamp,
 };
-use leveret_protocol::{Answer, Counts, Declared, Event};
+use leveret_frontend::{Answer, Counts, Declared, Event};
 use parking_lot::Mutex;
 
 use super::ProxyConsumer;

@@ -10,7 +10,7 @@ mod transient;
 use leveret_cluster::replication::{ClusterCommand, Incarnation, LEASE_MS, NodeId};
 use leveret_cluster::{Agreed, Answer as Applied, StateMachine as _};
 use leveret_engine::{BrokerError, Command, Outcome, Settlement};
-use leveret_protocol::{Answer, Call, Counts};
+use leveret_frontend::{Answer, Call, Counts};
 use support::{Client, Cluster, bodies, durable};
 
 use crate::peers::Leads;

@@ -35,7 +35,7 @@ pub(crate) struct Transients {
 }
 
 /// One change of the non-durable topology, with the topology locked.
-pub(crate) struct TransientUpdate<'a> {
+pub(crate) struct RegistryUpdate<'a> {
     node: &'a Node,
     me: Membership,
     now: Timestamp,
@@ -45,7 +45,7 @@ pub(crate) struct TransientUpdate<'a> {
     changes: Vec<Change>,
 }
 
-impl TransientUpdate<'_> {
+impl RegistryUpdate<'_> {
     /// Brings the routing table in line with the registry, and tells the peers of this node's own changes.
     pub(super) fn reconcile(&mut self) {
         let changes = self.state.registry.reconcile(self.topology, self.now);
@@ -229,12 +229,12 @@ impl Node {
         &self,
         topology: &mut Topology,
         now: Timestamp,
-        work: impl FnOnce(&mut TransientUpdate<'_>),
+        work: impl FnOnce(&mut RegistryUpdate<'_>),
     ) -> Vec<Change> {
         let Some(me) = self.membership() else { return Vec::new() };
         let state = &mut *self.remote.transients.lock();
         let mut update =
-            TransientUpdate { node: self, me, now, topology, state, changes: Vec::new() };
+            RegistryUpdate { node: self, me, now, topology, state, changes: Vec::new() };
         work(&mut update);
         update.reconcile();
         if std::mem::take(&mut update.state.gossip.owes_acks) {

@@ -17,7 +17,7 @@ use leveret_cluster::replication::{
 };
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Settlement, Table, Value};
-use leveret_protocol::{Answer, Call};
+use leveret_frontend::{Answer, Call};
 
 use super::{FRAME_BYTES_MAX, frames_of, parts};
 use crate::node::Node;

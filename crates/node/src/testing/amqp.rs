@@ -12,7 +12,8 @@ use leveret_engine::{
     BindingSpec, Command, Destination, ExchangeDeclare, QueueDeclare, QueueId, Table, Timestamp,
     Value,
 };
-use leveret_protocol::Peer;
+use leveret_frontend::Peer;
+use leveret_protocol::Connection;
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 
 use super::agreement::topology;
@@ -36,7 +37,7 @@ impl Standalone {
         }
         let config = NodeConfig {
             name: "rabbit@test".into(),
-            connection: leveret_protocol::ConnectionConfig::default(),
+            connection: leveret_frontend::ConnectionConfig::default(),
             seed: [7; 32],
             connection_max: None,
             login_failures_max: None,
@@ -137,7 +138,7 @@ pub(crate) fn bind(exchange: &str, queue: &str) -> Command {
 
 /// A connection with one open channel.
 pub(crate) struct Amqp {
-    session: ClientSession,
+    session: ClientSession<Connection>,
     /// Frames that [`Amqp::flush`] sends as one batch.
     unsent: Vec<u8>,
     /// Whether publishes are mandatory.
@@ -155,7 +156,11 @@ impl Amqp {
 
     pub(crate) fn connect(node: &Arc<Node>, now: Timestamp) -> Self {
         let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
-        let session = node.connect(peer, Endpoints { local: "test".into(), tls: None }, now);
+        let session = node.open_session::<Connection>(
+            peer,
+            Endpoints { local: "test".into(), tls: None },
+            now,
+        );
         let unsent = b"AMQP\0\0\x09\x01".to_vec();
         let mut client =
             Self { session, unsent, mandatory: false, confirms: Vec::new(), n_returned: 0 };

@@ -7,7 +7,7 @@ use leveret_engine::{
     Body, Budget, ChannelCredit, ChannelKey, ConsumerId, ConsumerSpec, Delivery, HandOver,
     NewRecord, QueueId, SeqRange, Settle, SettleOutcome, Settlement, Table, Timestamp,
 };
-use leveret_protocol::{Answer, Broker, Call, Event};
+use leveret_frontend::{Answer, Broker, Call, Event};
 
 use crate::connections::ConnectionHandle;
 use crate::effects::{LocalMail, Turn};

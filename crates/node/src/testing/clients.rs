@@ -8,7 +8,8 @@ use leveret_engine::{
     Block, Body, ChannelKey, ConfirmRun, Incoming, NewRecord, QueueId, SeqRange, Settle,
     SettleOutcome, Settlement,
 };
-use leveret_protocol::{Event, Peer};
+use leveret_frontend::{Event, Peer};
+use leveret_protocol::Connection;
 
 use super::World;
 use crate::connections::ConnectionHandle;
@@ -21,7 +22,7 @@ use crate::views::Endpoints;
 /// A client that publishes numbers with confirms to a queue of the node it is connected to.
 pub(crate) struct Publisher {
     node: Arc<Node>,
-    _session: ClientSession,
+    _session: ClientSession<Connection>,
     handle: Arc<ConnectionHandle>,
     channel: ChannelKey,
     queue: QueueId,
@@ -37,7 +38,7 @@ impl Publisher {
         let node = Arc::clone(world.node(to).unwrap());
         let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
         let endpoints = Endpoints { local: "test".into(), tls: None };
-        let session = node.connect(peer, endpoints, world.time());
+        let session = node.open_session::<Connection>(peer, endpoints, world.time());
         let handle = node.connections.all().into_iter().max_by_key(|handle| handle.id).unwrap();
         let channel = ChannelKey { connection: handle.id, number: 1, incarnation: 1 };
         let waiting = BTreeMap::new();

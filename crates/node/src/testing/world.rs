@@ -411,7 +411,7 @@ impl World {
         let door = Door::new(id);
         let config = NodeConfig {
             name: format!("rabbit@{of}").into(),
-            connection: leveret_protocol::ConnectionConfig::default(),
+            connection: leveret_frontend::ConnectionConfig::default(),
             seed: [of as u8; 32],
             connection_max: None,
             login_failures_max: None,

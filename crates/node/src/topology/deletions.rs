@@ -13,7 +13,7 @@ use leveret_engine::view::DeleteOnly;
 use leveret_engine::{
     BrokerError, Command, Queue, QueueId, QueueMeta, ResourceName, Timestamp, Topology,
 };
-use leveret_protocol::Counts;
+use leveret_frontend::Counts;
 use parking_lot::Mutex;
 
 use crate::node::Node;

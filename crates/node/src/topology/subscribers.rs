@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use leveret_engine::ConnectionId;
-use leveret_protocol::Event;
+use leveret_frontend::Event;
 
 use super::is_created_by;
 use crate::node::Node;

@@ -12,7 +12,7 @@ use leveret_engine::{
     BindingSpec, Command, ConsumerId, Destination, ExchangeDeclare, Passage, QueueDeclare, QueueId,
     Routable, Routed, Table,
 };
-use leveret_protocol::{Answer, Call};
+use leveret_frontend::{Answer, Call};
 
 use crate::testing::{Client, World};
 

@@ -8,7 +8,7 @@ use leveret_engine::limits::{DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_BYTES_MAX};
 use leveret_engine::{
     Block, Body, Command, NewRecord, Outcome, ParameterValue, QueueId, Settlement,
 };
-use leveret_protocol::{Answer, Call};
+use leveret_frontend::{Answer, Call};
 
 use super::support::{Client, Cluster, NOW, bodies, durable};
 use crate::effects::{InternalMessage, OWN_BACKLOG_BYTES_MAX, Turn};
@@ -199,7 +199,7 @@ fn direct_replies_on_a_full_link_hold_their_publisher_back() {
     let (mut server, mut caller) = (cluster.client(1), cluster.client(2));
     cluster.flow();
     let channel = caller.channel;
-    let token = caller.broker(|broker| leveret_protocol::Broker::open_reply(broker, channel));
+    let token = caller.broker(|broker| leveret_frontend::Broker::open_reply(broker, channel));
     let block = block_of(MIB);
     let handle = cluster.node(1).connections.get(server.channel.connection).unwrap();
     let mut n = 0;

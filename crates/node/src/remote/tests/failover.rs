@@ -3,7 +3,7 @@
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, ConsumerId, ConsumerSpec, Delivery, QueueId, Settlement, Table};
-use leveret_protocol::{Answer, Call};
+use leveret_frontend::{Answer, Call};
 
 use super::support::{Cluster, NOW, durable};
 use crate::testing::{Client, World, bodies};

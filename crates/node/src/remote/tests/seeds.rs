@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use leveret_engine::{Delivery, QueueId, Settlement};
-use leveret_protocol::Answer;
+use leveret_frontend::Answer;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -236,7 +236,7 @@ fn config(me: Membership, metadata: Metadata, seat: Seat) -> NodeConfig {
     }
     NodeConfig {
         name: format!("rabbit@{}", me.node).into(),
-        connection: leveret_protocol::ConnectionConfig::default(),
+        connection: leveret_frontend::ConnectionConfig::default(),
         seed: [me.node.0 as u8; 32],
         connection_max: None,
         login_failures_max: None,

@@ -8,7 +8,7 @@ use leveret_engine::command::QueueDeclare;
 use leveret_engine::{
     BindingSpec, Body, Command, Destination, NewRecord, Outcome, QueueId, Settlement, Table,
 };
-use leveret_protocol::{Answer, Broker as _, Call};
+use leveret_frontend::{Answer, Broker as _, Call};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

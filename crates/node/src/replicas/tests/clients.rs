@@ -2,7 +2,7 @@
 
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{ConsumerSpec, Delivery, QueueId, Settlement, Table};
-use leveret_protocol::{Answer, Call};
+use leveret_frontend::{Answer, Call};
 
 use super::{led_again, mirrored, text, whole};
 use crate::testing::{Client, World, bodies};

@@ -4,7 +4,7 @@ use leveret_cluster::replication::Bug;
 use std::collections::BTreeMap;
 
 use leveret_engine::parameter::ParameterValue;
-use leveret_protocol::{Answer, Call};
+use leveret_frontend::{Answer, Call};
 use rand::Rng;
 
 use super::{led_again, mirrored, publish, whole};

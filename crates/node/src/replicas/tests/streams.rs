@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_engine::{Delivery, QueueId, Settlement, StreamOffset, Table, Value};
-use leveret_protocol::Answer;
+use leveret_frontend::Answer;
 use rand::Rng;
 
 use super::{led_again, publish, whole};

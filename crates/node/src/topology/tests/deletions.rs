@@ -1,7 +1,7 @@
 //! Clients that use a queue or an exchange between the decision to delete it and the commit of the deletion.
 
 use leveret_engine::{BrokerError, HandOver};
-use leveret_protocol::Broker as _;
+use leveret_frontend::Broker as _;
 
 use super::*;
 

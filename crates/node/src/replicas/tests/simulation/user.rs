@@ -1,7 +1,7 @@
 //! The client of each machine, and what it does.
 
 use leveret_engine::{ConsumerId, Delivery, HandOver, QueueId, Seq, Settlement, StreamOffset};
-use leveret_protocol::{Answer, Call};
+use leveret_frontend::{Answer, Call};
 use rand::Rng;
 
 use super::Run;
