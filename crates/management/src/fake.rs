@@ -134,12 +134,13 @@ impl Fake {
         send(router(self.state()), request.body(body).unwrap()).await
     }
 
-    pub(crate) async fn metrics(self: &Arc<Self>) -> String {
-        let request = Request::get("/metrics").body(Body::empty()).unwrap();
+    /// Returns the body of a Prometheus endpoint.
+    pub(crate) async fn scrape(self: &Arc<Self>, path: &str) -> String {
+        let request = Request::get(path).body(Body::empty()).unwrap();
         let response = metrics_router(self.state(), "/metrics").oneshot(request).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK);
-        let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
-        String::from_utf8(bytes.to_vec()).unwrap()
+        let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        String::from_utf8(bytes.into()).unwrap()
     }
 }
 

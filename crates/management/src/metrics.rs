@@ -1,8 +1,14 @@
 //! The Prometheus endpoint, with RabbitMQ's metric names.
 //!
 //! Each node reports only its own values, so the sum over all nodes is the cluster total.
+//!
+//! `node`, `objects`, `flows`, `global`, `cluster` and `leveret` define the metrics and add them to
+//! a [`Scrape`]. It wraps each family in a `collector` and encodes it with the `prometheus` crate.
 
 mod cluster;
+mod collector;
+mod compat;
+mod definition;
 mod flows;
 mod global;
 mod leveret;
@@ -18,9 +24,11 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use collector::Labels;
 use leveret_engine::auth::Pattern;
 use leveret_engine::{BrokerError, Timestamp};
 use prometheus::TEXT_FORMAT;
+use prometheus::process_collector::ProcessCollector;
 use scrape::Scrape;
 use std::sync::Arc;
 
@@ -47,7 +55,7 @@ async fn per_object(extract::State(state): App) -> impl IntoResponse {
     render(&state, &Selection::all("per-object"))
 }
 
-/// Reports per-object metrics of the groups named by `group` parameters, and no others.
+/// Reports per-object metrics of the groups named by `family` parameters, and no others.
 async fn detailed(
     extract::State(state): App,
     Query(pairs): Query<Vec<(String, String)>>,
@@ -84,7 +92,7 @@ async fn memory_breakdown(extract::State(state): App) -> impl IntoResponse {
     for (name, help, bytes) in Memory::of(&state).gauges() {
         scrape.gauge(name, help, bytes);
     }
-    ([(CONTENT_TYPE, TEXT_FORMAT)], scrape.text())
+    ([(CONTENT_TYPE, TEXT_FORMAT)], scrape.finish())
 }
 
 // rabbitmq: the response for an unknown registry
@@ -101,13 +109,13 @@ fn render(state: &State, selection: &Selection) -> impl IntoResponse + use<> {
     flows::collect(state, selection, &totals, &mut scrape);
     cluster::topology(state, selection, &mut scrape);
     if selection.groups.is_none() {
-        scrape.process();
+        scrape.add(&ProcessCollector::for_self());
         node::process(state, &totals, &mut scrape);
         global::collect(state, &totals, &mut scrape);
         leveret::collect(state, &totals, &mut scrape);
         cluster::collect(state, &mut scrape);
     }
-    ([(CONTENT_TYPE, TEXT_FORMAT)], scrape.text())
+    ([(CONTENT_TYPE, TEXT_FORMAT)], scrape.finish())
 }
 
 /// The endpoint being scraped, and the filters in its query.
@@ -155,7 +163,7 @@ impl Selection {
     }
 
     /// Returns the labels of each object, or `None` on the aggregated endpoint.
-    fn labels<T>(&self, objects: &[T], label: impl Fn(&T) -> String) -> Option<Vec<String>> {
+    fn labels<T>(&self, objects: &[T], label: impl Fn(&T) -> Labels) -> Option<Vec<Labels>> {
         self.is_per_object().then(|| objects.iter().map(label).collect())
     }
 

@@ -871,7 +871,7 @@ async fn metrics_use_rabbitmq_names() {
     expect(&fake, "PUT", "/api/queues/%2F/q", Some(json!({})), 201).await;
     fake.fill("q", 4, 4);
     fake.alarms.lock().unwrap().push(Alarm::Disk);
-    let text = fake.metrics().await;
+    let text = fake.scrape("/metrics").await;
     for line in [
         "rabbitmq_identity_info{rabbitmq_node=\"rabbit@test\",rabbitmq_cluster=\"rabbit@test\",rabbitmq_cluster_permanent_id=\"rabbit@test\",rabbitmq_endpoint=\"aggregated\"} 1",
         "rabbitmq_queues 1",

@@ -2,7 +2,9 @@
 //! cluster-wide `rabbitmq_cluster_*`.
 
 use super::Selection;
-use super::scrape::{Kind, Scrape, labels};
+use super::collector::{Labels, labels};
+use super::definition::Kind;
+use super::scrape::Scrape;
 use crate::State;
 use crate::caller::read;
 use leveret_engine::Exchange;
@@ -20,7 +22,7 @@ pub(super) fn topology(state: &State, selection: &Selection, scrape: &mut Scrape
             seen.map(|vhost| (labels(&[("vhost", vhost.name())]), 1)).collect()
         });
         let help = "Whether a given vhost is running";
-        scrape.lines(Kind::Gauge, "rabbitmq_cluster_vhost_status", help, vhosts);
+        scrape.series(Kind::Gauge, "rabbitmq_cluster_vhost_status", help, vhosts);
     }
     let (bindings, itself): (Count, Count) =
         (|vhost, exchange| vhost.bindings_from(&exchange.name).count(), |_, _| 1);
@@ -40,22 +42,22 @@ pub(super) fn topology(state: &State, selection: &Selection, scrape: &mut Scrape
         ),
     ] {
         if selection.has_cluster_group(group) {
-            scrape.lines(Kind::Gauge, name, help, exchanges(state, selection, count));
+            scrape.series(Kind::Gauge, name, help, exchanges(state, selection, count));
         }
     }
 }
 
-fn exchanges(state: &State, selection: &Selection, count: Count) -> Vec<(String, usize)> {
+fn exchanges(state: &State, selection: &Selection, count: Count) -> Vec<(Labels, u64)> {
     read(&*state.registry, |topology| {
         let seen = topology.vhosts().filter(|vhost| selection.includes_vhost(vhost.name()));
-        let lines = seen.flat_map(|vhost| {
+        let series = seen.flat_map(|vhost| {
             vhost.exchanges().map(move |exchange| {
                 let (name, kind) = (&*exchange.name, exchange.kind.name());
                 let labels = labels(&[("vhost", vhost.name()), ("exchange", name), ("type", kind)]);
-                (labels, count(vhost, exchange))
+                (labels, count(vhost, exchange) as u64)
             })
         });
-        lines.collect()
+        series.collect()
     })
 }
 

@@ -1,7 +1,9 @@
 //! Message flow metrics per exchange and queue pair, and per channel and exchange or queue.
 
 use super::Selection;
-use super::scrape::{Metric, Scrape, labels};
+use super::collector::{Labels, labels};
+use super::definition::Metric;
+use super::scrape::Scrape;
 use crate::State;
 use leveret_engine::ChannelKey;
 use leveret_engine::view::{ChannelFlows, MessageStats, RoutedTotals, Totals};
@@ -87,10 +89,10 @@ pub(super) fn channel_name(channel: ChannelKey) -> String {
 /// Adds the selected flow metrics.
 pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
     if !selection.is_per_object() {
-        scrape.of(&QUEUE_EXCHANGE, &totals.routed);
-        scrape.of(&CHANNEL_EXCHANGE, &totals.messages);
-        scrape.of(&CHANNEL_QUEUE, &totals.messages);
-        return scrape.of(&CHANNEL_QUEUE_EXCHANGE, &totals.routed);
+        scrape.object(&QUEUE_EXCHANGE, &totals.routed);
+        scrape.object(&CHANNEL_EXCHANGE, &totals.messages);
+        scrape.object(&CHANNEL_QUEUE, &totals.messages);
+        return scrape.object(&CHANNEL_QUEUE_EXCHANGE, &totals.routed);
     }
     if selection.has("queue_exchange_metrics") {
         let all = state.registry.routed().into_iter().filter(|one| is_selected(selection, one));
@@ -153,9 +155,9 @@ fn is_selected(selection: &Selection, routed: &RoutedTotals) -> bool {
 /// Adds `metrics` with one series per labelled item.
 fn add_labelled<T>(
     metrics: &[Metric<T>],
-    counted: impl Iterator<Item = (String, T)>,
+    counted: impl Iterator<Item = (Labels, T)>,
     scrape: &mut Scrape,
 ) {
-    let (labels, counted): (Vec<String>, Vec<T>) = counted.unzip();
-    scrape.put(metrics, &counted, Some(&labels));
+    let (labels, counted): (Vec<Labels>, Vec<T>) = counted.unzip();
+    scrape.objects(metrics, &counted, Some(&labels));
 }

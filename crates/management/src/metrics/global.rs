@@ -1,9 +1,12 @@
 //! `rabbitmq_global_*`: message counters since the node started, by protocol and queue type.
 
-use super::scrape::{Kind, Metric, Scrape, labels};
+use super::collector::labels;
+use super::compat::MESSAGE_SIZE_BOUNDS;
+use super::definition::{Kind, Metric};
+use super::scrape::Scrape;
 use crate::State;
 use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
-use leveret_engine::view::{MessageStats, Totals};
+use leveret_engine::view::{Distribution, MessageStats, Totals};
 use leveret_engine::{DeathReason, Deaths};
 
 /// The `protocol` label. All traffic is AMQP 0-9-1.
@@ -88,7 +91,7 @@ const DELIVERED: [Metric<MessageStats>; 8] = [
 
 pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
     let protocol = [labels(&[PROTOCOL])];
-    scrape.put(&PUBLISHED, &[totals.messages], Some(&protocol));
+    scrape.objects(&PUBLISHED, &[totals.messages], Some(&protocol));
     delivered(totals, scrape);
     dead_letters(&state.registry.deaths(), scrape);
     let channels = state.registry.channels();
@@ -97,11 +100,25 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
         ("global_publishers", "Current number of publishers", publishers),
         ("global_consumers", "Current number of consumers", totals.consumers),
     ] {
-        scrape.lines(Kind::Gauge, name, help, [(labels(&[PROTOCOL]), n)]);
+        scrape.series(Kind::Gauge, name, help, [(labels(&[PROTOCOL]), n)]);
     }
     let help = "Size of messages received from publishers";
-    scrape.message_sizes(help, PROTOCOL.1, &totals.published_sizes, totals.published_bytes);
+    scrape.histogram("message_size_bytes", help, labels(&[PROTOCOL]), &message_sizes(totals));
     streams(scrape);
+}
+
+/// Converts the node's per-bucket message size counts to a cumulative distribution.
+fn message_sizes(totals: &Totals) -> Distribution {
+    let mut cumulative = 0;
+    let buckets = MESSAGE_SIZE_BOUNDS.iter().zip(&totals.published_sizes).map(|((bound, _), n)| {
+        cumulative += n;
+        (*bound, cumulative)
+    });
+    Distribution {
+        buckets: buckets.collect(),
+        count: totals.published_sizes.iter().sum(),
+        sum: totals.published_bytes as f64,
+    }
 }
 
 fn delivered(totals: &Totals, scrape: &mut Scrape) {
@@ -110,7 +127,7 @@ fn delivered(totals: &Totals, scrape: &mut Scrape) {
     let kinds = QueueKind::ALL.map(QueueKind::module).into_iter().chain(["rabbit_volatile_queue"]);
     let all: Vec<_> = totals.delivered.into_iter().chain([replies]).collect();
     let labels: Vec<_> = kinds.map(|kind| labels(&[PROTOCOL, ("queue_type", kind)])).collect();
-    scrape.put(&DELIVERED, &all, Some(&labels));
+    scrape.objects(&DELIVERED, &all, Some(&labels));
 }
 
 fn dead_letters(deaths: &[Deaths], scrape: &mut Scrape) {
@@ -135,9 +152,9 @@ fn dead_letters(deaths: &[Deaths], scrape: &mut Scrape) {
     ] {
         let word = reason.map_or("confirmed", DeathReason::as_str);
         let name = format!("global_messages_dead_lettered_{word}_total");
-        let lines = deaths.iter().filter(|deaths| deaths.reason == reason);
-        let lines = lines.map(|deaths| (labels(&of_deaths(deaths)), deaths.n));
-        scrape.lines(Kind::Counter, &name, help, lines);
+        let series = deaths.iter().filter(|deaths| deaths.reason == reason);
+        let series = series.map(|deaths| (labels(&of_deaths(deaths)), deaths.n));
+        scrape.series(Kind::Counter, &name, help, series);
     }
 }
 

@@ -1,5 +1,6 @@
 //! `leveret_*` metrics of message latency, dropped messages and the store, which RabbitMQ lacks.
 
+use super::collector::Labels;
 use super::scrape::Scrape;
 use super::{OLDEST_MESSAGE_AGE, age_seconds};
 use crate::State;
@@ -19,7 +20,7 @@ pub(super) fn collect(state: &State, totals: &Totals, scrape: &mut Scrape) {
             "Time from delivery to consumer acknowledgement (sampled)",
         ),
     ] {
-        scrape.histogram(name, help, &state.registry.times(stage));
+        scrape.histogram(name, help, Labels::new(), &state.registry.times(stage));
     }
     drops(&state.registry.drops(), scrape);
     if let Some(view) = state.node.store() {
@@ -41,12 +42,21 @@ fn drops(totals: &[DropTotal], scrape: &mut Scrape) {
 
 fn store(store: &StoreView, scrape: &mut Scrape) {
     let name = "leveret_store_sync_seconds";
-    scrape.histogram(name, "Duration of the fsync of a group commit", &store.sync_seconds);
+    scrape.histogram(
+        name,
+        "Duration of the fsync of a group commit",
+        Labels::new(),
+        &store.sync_seconds,
+    );
     let name = "leveret_store_group_bytes";
-    scrape.histogram(name, "Size of a group commit in bytes", &store.group_bytes);
+    scrape.histogram(name, "Size of a group commit in bytes", Labels::new(), &store.group_bytes);
     for (name, help, n) in [
         ("leveret_store_groups_total", "Group commits written", store.groups),
-        ("leveret_store_slow_writes_total", "Store writes that were stalled", store.slow_writes),
+        (
+            "leveret_store_slow_writes_total",
+            "Store writes that took 100 ms or longer",
+            store.slow_writes,
+        ),
     ] {
         scrape.counter(name, help, n);
     }

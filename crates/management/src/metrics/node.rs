@@ -1,7 +1,9 @@
 //! Node metrics: churn, resource use, disk I/O, authentication attempts and Raft.
 
 use super::Selection;
-use super::scrape::{Kind, Metric, Scrape, labels};
+use super::collector::labels;
+use super::definition::{Kind, Metric};
+use super::scrape::Scrape;
 use crate::State;
 use crate::counters::login_protocol;
 use leveret_engine::auth::LoginCounts;
@@ -54,7 +56,7 @@ const DISK: [Metric<StoreView>; 8] = [
         s.chunk_read_bytes
     }),
     Metric::counter("io_write_ops_total", "Total number of I/O write operations", |s| s.groups),
-    Metric::fraction(
+    Metric::float(
         Kind::Counter,
         "io_write_bytes_total",
         "Total number of I/O bytes written",
@@ -63,7 +65,7 @@ const DISK: [Metric<StoreView>; 8] = [
     Metric::counter("io_sync_ops_total", "Total number of I/O sync operations", |s| {
         s.sync_seconds.count
     }),
-    Metric::fraction(Kind::Counter, "io_sync_time_seconds_total", "Total I/O sync time", |s| {
+    Metric::float(Kind::Counter, "io_sync_time_seconds_total", "Total I/O sync time", |s| {
         s.sync_seconds.sum
     }),
     Metric::counter("msg_store_read_total", "Total number of Message Store read operations", |s| {
@@ -110,7 +112,7 @@ const RAFT: [Metric<AgreementView>; 7] = [
         |a| a.last_written,
     ),
     Metric::counter("raft_snapshot_index", "The current snapshot index.", |a| a.snapshot),
-    Metric::fraction(
+    Metric::float(
         Kind::Gauge,
         "raft_commit_latency_seconds",
         "Approximate time taken from an entry being written to the log until it is committed.",
@@ -125,7 +127,7 @@ const RAFT_LEGACY: [Metric<AgreementView>; 6] = [
     Metric::gauge("raft_log_last_applied_index", "Raft log last applied index", |a| a.last_applied),
     Metric::gauge("raft_log_commit_index", "Raft log commit index", |a| a.last_applied),
     Metric::gauge("raft_log_last_written_index", "Raft log last written index", |a| a.last_written),
-    Metric::fraction(
+    Metric::float(
         Kind::Gauge,
         "raft_entry_commit_latency_seconds",
         "Time taken for a log entry to be committed",
@@ -136,31 +138,31 @@ const RAFT_LEGACY: [Metric<AgreementView>; 6] = [
 /// Adds the selected node metric groups.
 pub(super) fn collect(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
     if selection.has("connection_churn_metrics") {
-        scrape.of(&CHURN, totals);
+        scrape.object(&CHURN, totals);
     }
     let resources = state.node.resources();
     if selection.has("node_coarse_metrics") {
-        scrape.of(&USED, &resources);
+        scrape.object(&USED, &resources);
     }
     if selection.has("node_metrics") {
-        scrape.of(&LIMITS, &resources);
+        scrape.object(&LIMITS, &resources);
         let uptime = state.node.uptime_ms() as f64 / 1000.0;
-        scrape.one(Kind::Gauge, "erlang_uptime_seconds", "Node uptime", uptime);
+        scrape.value(Kind::Gauge, "erlang_uptime_seconds", "Node uptime", uptime);
     }
     if selection.has("node_persister_metrics") {
-        scrape.of(&DISK, &state.node.store().unwrap_or_default());
+        scrape.object(&DISK, &state.node.store().unwrap_or_default());
     }
     if selection.has("auth_attempt_metrics") {
         let logins = state.registry.login_counts();
         let label = |one: &LoginCounts| labels(&[("protocol", login_protocol(one.protocol))]);
         let labels: Vec<_> = logins.iter().map(label).collect();
-        scrape.put(&LOGINS, &logins, Some(&labels));
+        scrape.objects(&LOGINS, &logins, Some(&labels));
     }
     if selection.has("ra_metrics")
         && let Some(agreement) = state.node.agreement()
     {
-        scrape.put(&RAFT, &[agreement], Some(&[labels(&GROUP)]));
-        scrape.of(&RAFT_LEGACY, &agreement);
+        scrape.objects(&RAFT, &[agreement], Some(&[labels(&GROUP)]));
+        scrape.object(&RAFT_LEGACY, &agreement);
     }
 }
 
@@ -190,7 +192,7 @@ pub(super) fn process(state: &State, totals: &Totals, scrape: &mut Scrape) {
             Alarm::Memory,
         ),
     ] {
-        scrape.one(Kind::Untyped, name, help, u8::from(alarms.contains(&alarm)));
+        scrape.value(Kind::Untyped, name, help, f64::from(alarms.contains(&alarm)));
     }
 }
 
@@ -205,7 +207,7 @@ pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape) {
         ("product_version", env!("CARGO_PKG_VERSION")),
     ]);
     let help = "RabbitMQ & Erlang/OTP version info";
-    scrape.lines(Kind::Untyped, "rabbitmq_build_info", help, [(build, 1)]);
+    scrape.series(Kind::Untyped, "rabbitmq_build_info", help, [(build, 1)]);
     // Every panel of RabbitMQ's dashboards joins on this series.
     let cluster = node.cluster_name();
     let identity = labels(&[
@@ -215,5 +217,5 @@ pub(super) fn identity(state: &State, endpoint: &str, scrape: &mut Scrape) {
         ("rabbitmq_endpoint", endpoint),
     ]);
     let help = "RabbitMQ node & cluster identity info";
-    scrape.lines(Kind::Untyped, "rabbitmq_identity_info", help, [(identity, 1)]);
+    scrape.series(Kind::Untyped, "rabbitmq_identity_info", help, [(identity, 1)]);
 }

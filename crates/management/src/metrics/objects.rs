@@ -3,8 +3,10 @@
 //! Aggregated gauges are sums over the objects. Aggregated counters come from node-wide totals, so
 //! they do not decrease when an object is deleted.
 
+use super::collector::{Labels, labels};
+use super::definition::{Kind, Metric};
 use super::flows::channel_name;
-use super::scrape::{Kind, Metric, Scrape, labels};
+use super::scrape::Scrape;
 use super::{OLDEST_MESSAGE_AGE, Selection, age_seconds};
 use crate::State;
 use crate::caller::read;
@@ -29,7 +31,7 @@ impl Queue {
         if self.meta.durable { n } else { 0 }
     }
 
-    fn labels(&self) -> String {
+    fn labels(&self) -> Labels {
         labels(&[("vhost", &self.meta.vhost), ("queue", &self.meta.name)])
     }
 }
@@ -54,8 +56,8 @@ const QUEUE_CONSUMERS: [Metric<QueueCounts>; 1] =
     [Metric::gauge("queue_consumers", "Consumers on a queue", |q| u64::from(q.consumers))];
 
 const QUEUE: [Metric<Queue>; 12] = [
-    Metric::fraction(Kind::Gauge, "queue_consumer_capacity", "Consumer capacity", |q| q.capacity),
-    Metric::fraction(Kind::Gauge, "queue_consumer_utilisation", "Same as consumer capacity", |q| {
+    Metric::float(Kind::Gauge, "queue_consumer_capacity", "Consumer capacity", |q| q.capacity),
+    Metric::float(Kind::Gauge, "queue_consumer_utilisation", "Same as consumer capacity", |q| {
         q.capacity
     }),
     Metric::gauge(
@@ -100,7 +102,7 @@ const QUEUE: [Metric<Queue>; 12] = [
     ),
 ];
 
-const QUEUE_HEAD: [Metric<Queue>; 1] = [Metric::fraction(
+const QUEUE_HEAD: [Metric<Queue>; 1] = [Metric::float(
     Kind::Gauge,
     "queue_head_message_timestamp",
     "Timestamp of the first message in the queue, if any",
@@ -267,24 +269,24 @@ fn queues(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Sc
     let labels = labels.as_deref();
     let counts: Vec<_> = queues.iter().map(|queue| queue.figures.counts).collect();
     if coarse {
-        scrape.put(&QUEUE_COARSE, &counts, labels);
+        scrape.objects(&QUEUE_COARSE, &counts, labels);
     }
     if consumers || all {
-        scrape.put(&QUEUE_CONSUMERS, &counts, labels);
+        scrape.objects(&QUEUE_CONSUMERS, &counts, labels);
     }
     if all {
-        scrape.put(&QUEUE, &queues, labels);
+        scrape.objects(&QUEUE, &queues, labels);
         disk_and_age(state, &queues, labels, scrape);
     }
     if delivery {
         let mut all = MessageStats::default();
         totals.delivered.iter().for_each(|kind| all.add(kind));
         let messages = selection.counted(all, &queues, |queue| queue_messages(&queue.figures));
-        scrape.put(&QUEUE_DELIVERY, &messages, labels);
+        scrape.objects(&QUEUE_DELIVERY, &messages, labels);
     }
     if labels.is_some() {
         let help = "A metric with a constant '1' value and labels that provide some queue details";
-        scrape.lines(Kind::Gauge, "queue_info", help, queues.iter().map(|queue| (info(queue), 1)));
+        scrape.series(Kind::Gauge, "queue_info", help, queues.iter().map(|queue| (info(queue), 1)));
     }
 }
 
@@ -310,29 +312,31 @@ fn find_queues(state: &State, selection: &Selection, all: bool) -> Vec<Queue> {
 }
 
 /// Adds the queues' disk metrics and, per object, the age of their oldest message.
-fn disk_and_age(state: &State, queues: &[Queue], labels: Option<&[String]>, scrape: &mut Scrape) {
+fn disk_and_age(state: &State, queues: &[Queue], labels: Option<&[Labels]>, scrape: &mut Scrape) {
     let segments = queues.iter().map(|queue| queue.residence.segments);
     let help = "Total number of stream segment files";
     let Some(labels) = labels else {
         scrape.counter("stream_segments", help, segments.sum());
         let store = state.node.store().unwrap_or_default();
         let (disk_reads, disk_writes) = (store.chunk_reads, store.groups);
-        return scrape
-            .of(&QUEUE_DISK, &QueueResidence { disk_reads, disk_writes, ..Default::default() });
+        return scrape.object(
+            &QUEUE_DISK,
+            &QueueResidence { disk_reads, disk_writes, ..Default::default() },
+        );
     };
     let streams = segments.zip(labels).filter(|(segments, _)| *segments > 0);
     let streams = streams.map(|(segments, labels)| (labels.clone(), segments));
-    scrape.lines(Kind::Counter, "stream_segments", help, streams);
-    scrape.put(&QUEUE_HEAD, queues, Some(labels));
+    scrape.series(Kind::Counter, "stream_segments", help, streams);
+    scrape.objects(&QUEUE_HEAD, queues, Some(labels));
     let residences: Vec<_> = queues.iter().map(|queue| queue.residence).collect();
-    scrape.put(&QUEUE_DISK, &residences, Some(labels));
+    scrape.objects(&QUEUE_DISK, &residences, Some(labels));
     let now = state.propose.now();
     let ages = queues.iter().map(|queue| age_seconds(queue.figures.oldest_ready, now));
     let help = "Age of the oldest ready message in the queue";
-    scrape.lines(Kind::Gauge, OLDEST_MESSAGE_AGE, help, labels.iter().cloned().zip(ages));
+    scrape.series(Kind::Gauge, OLDEST_MESSAGE_AGE, help, labels.iter().cloned().zip(ages));
 }
 
-fn info(queue: &Queue) -> String {
+fn info(queue: &Queue) -> Labels {
     labels(&[
         ("vhost", &queue.meta.vhost),
         ("queue", &queue.meta.name),
@@ -346,7 +350,7 @@ fn channels(state: &State, selection: &Selection, scrape: &mut Scrape) {
         let channels = state.registry.channels();
         let labels =
             selection.labels(&channels, |one| labels(&[("channel", &channel_name(one.key))]));
-        scrape.put(&CHANNEL, &channels, labels.as_deref());
+        scrape.objects(&CHANNEL, &channels, labels.as_deref());
     }
 }
 
@@ -365,7 +369,7 @@ fn exchanges(state: &State, selection: &Selection, totals: &Totals, scrape: &mut
         drop_unroutable: one.dropped,
         ..MessageStats::default()
     });
-    scrape.put(&EXCHANGE, &messages, labels.as_deref());
+    scrape.objects(&EXCHANGE, &messages, labels.as_deref());
 }
 
 fn connections(state: &State, selection: &Selection, totals: &Totals, scrape: &mut Scrape) {
@@ -386,10 +390,10 @@ fn connections(state: &State, selection: &Selection, totals: &Totals, scrape: &m
         sent_packets: connection.sent_packets,
     });
     if selection.has("connection_coarse_metrics") {
-        scrape.put(&CONNECTION_COARSE, &traffic, labels.as_deref());
+        scrape.objects(&CONNECTION_COARSE, &traffic, labels.as_deref());
     }
     if selection.has("connection_metrics") {
-        scrape.put(&CONNECTION, &traffic, labels.as_deref());
-        scrape.put(&CONNECTION_CHANNELS, &connections, labels.as_deref());
+        scrape.objects(&CONNECTION, &traffic, labels.as_deref());
+        scrape.objects(&CONNECTION_CHANNELS, &connections, labels.as_deref());
     }
 }

@@ -1,80 +1,21 @@
-//! A page of figures in the text format of Prometheus. Written by hand: the library has no figures without a type, of
-//! which RabbitMQ has some, and ten thousand queues are some hundred thousand lines, each of them written once.
+//! Builds the response to one scrape from collectors.
+//!
+//! Each family is encoded as soon as it is added. A per-object scrape of 10,000 queues has about
+//! 300,000 series, and holding them all as protocol values would take far more memory than the text.
 
+use super::collector::{HistogramCollector, Labels, ValueCollector, labels};
+use super::compat;
+use super::definition::{Kind, Metric};
 use leveret_engine::view::Distribution;
-use prometheus::TextEncoder;
-use prometheus::core::Collector as _;
-use prometheus::process_collector::ProcessCollector;
-use std::borrow::Cow;
+use prometheus::core::Collector;
 use std::collections::HashSet;
-use std::fmt::{Display, Write as _};
-use std::ops::Add;
 
-/// What RabbitMQ has no figure for begins with this.
-const OWN: &str = "leveret_";
-
-#[derive(Clone, Copy)]
-pub(super) enum Kind {
-    Counter,
-    Gauge,
-    Histogram,
-    Untyped,
-}
-
-impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Histogram => "histogram",
-            Self::Untyped => "untyped",
-        }
-    }
-}
-
-/// One figure of an object: how it is called, and how it is read.
-pub(super) struct Metric<T> {
-    name: &'static str,
-    kind: Kind,
-    help: &'static str,
-    read: Read<T>,
-}
-
-enum Read<T> {
-    Whole(fn(&T) -> u64),
-    Fraction(fn(&T) -> f64),
-}
-
-impl<T> Metric<T> {
-    /// A number that only goes up.
-    pub(super) const fn counter(
-        name: &'static str,
-        help: &'static str,
-        read: fn(&T) -> u64,
-    ) -> Self {
-        Self { name, kind: Kind::Counter, help, read: Read::Whole(read) }
-    }
-
-    pub(super) const fn gauge(name: &'static str, help: &'static str, read: fn(&T) -> u64) -> Self {
-        Self { name, kind: Kind::Gauge, help, read: Read::Whole(read) }
-    }
-
-    /// A number that need not be whole.
-    pub(super) const fn fraction(
-        kind: Kind,
-        name: &'static str,
-        help: &'static str,
-        read: fn(&T) -> f64,
-    ) -> Self {
-        Self { name, kind, help, read: Read::Fraction(read) }
-    }
-}
-
+/// A scrape response under construction.
 pub(super) struct Scrape {
-    /// What RabbitMQ's names begin with.
+    /// The prefix for RabbitMQ's metric names, which depends on the endpoint.
     prefix: &'static str,
     text: String,
-    /// The names that are on the page: some figures belong to several families and are told once.
+    /// The families added so far. A family may appear only once, so the first one wins.
     seen: HashSet<String>,
 }
 
@@ -83,175 +24,169 @@ impl Scrape {
         Self { prefix, text: String::new(), seen: HashSet::new() }
     }
 
-    /// What the system says of the process, under the names that every exporter uses.
-    pub(super) fn process(&mut self) {
-        let groups = ProcessCollector::for_self().collect();
-        match TextEncoder::new().encode_to_string(&groups) {
-            Ok(text) => self.text.push_str(&text),
-            Err(error) => tracing::error!(%error, "the figures of the process cannot be shown"),
+    /// Encodes the families of `collector`, except those that were already added.
+    pub(super) fn add(&mut self, collector: &dyn Collector) {
+        for family in collector.collect() {
+            if self.seen.insert(family.name().to_owned())
+                && let Err(error) = compat::encode(family, &mut self.text)
+            {
+                tracing::error!(%error, "cannot encode metric family");
+            }
         }
     }
 
-    /// Figures of one object.
-    pub(super) fn of<T>(&mut self, figures: &[Metric<T>], object: &T) {
-        self.put(figures, std::slice::from_ref(object), None);
+    /// Adds `metrics` for one object, without labels.
+    pub(super) fn object<T>(&mut self, metrics: &[Metric<T>], object: &T) {
+        self.objects(metrics, std::slice::from_ref(object), None);
     }
 
-    /// Figures of objects: of each with its labels, or else their sums.
-    pub(super) fn put<T>(
+    /// Adds `metrics` with one series per object. Without `labels`, adds their sum instead.
+    pub(super) fn objects<T>(
         &mut self,
-        figures: &[Metric<T>],
+        metrics: &[Metric<T>],
         objects: &[T],
-        labels: Option<&[String]>,
+        labels: Option<&[Labels]>,
     ) {
-        for figure in figures {
-            if !self.head(figure.kind, figure.name, figure.help) {
-                continue;
-            }
-            match figure.read {
-                Read::Whole(read) => self.values(figure.name, objects.iter().map(read), labels),
-                Read::Fraction(read) => self.values(figure.name, objects.iter().map(read), labels),
+        for metric in metrics {
+            let Metric { kind, name, help, .. } = *metric;
+            let values = objects.iter().map(|object| metric.value(object));
+            match labels {
+                Some(labels) => self.family(kind, name, help, labels, &values.collect::<Vec<_>>()),
+                // `sum` returns -0.0 for an empty iterator, which is encoded as "-0".
+                None => self.value(kind, name, help, values.fold(0.0, |sum, value| sum + value)),
             }
         }
     }
 
-    /// A line for each value, or one for their sum.
-    fn values<N: Add<Output = N> + Default + Display>(
-        &mut self,
-        name: &str,
-        values: impl Iterator<Item = N>,
-        labels: Option<&[String]>,
-    ) {
-        let Some(labels) = labels else {
-            return self.line(name, "", values.fold(N::default(), N::add));
-        };
-        values.zip(labels).for_each(|(value, labels)| self.line(name, labels, value));
-    }
-
-    /// A figure by itself.
-    pub(super) fn one(&mut self, kind: Kind, name: &str, help: &str, value: impl Display) {
-        self.lines(kind, name, help, [(String::new(), value)]);
+    /// Adds a metric with a single series and no labels.
+    pub(super) fn value(&mut self, kind: Kind, name: &str, help: &str, value: f64) {
+        self.family(kind, name, help, &[Labels::new()], &[value]);
     }
 
     pub(super) fn gauge(&mut self, name: &str, help: &str, value: u64) {
-        self.one(Kind::Gauge, name, help, value);
+        self.value(Kind::Gauge, name, help, value as f64);
     }
 
     pub(super) fn counter(&mut self, name: &str, help: &str, value: u64) {
-        self.one(Kind::Counter, name, help, value);
+        self.value(Kind::Counter, name, help, value as f64);
     }
 
-    /// One counter for each value of a label.
+    /// Adds a counter with one series per value of `label`.
     pub(super) fn counters(&mut self, name: &str, help: &str, label: &str, counts: &[(&str, u64)]) {
-        let lines = counts.iter().map(|(value, count)| (labels(&[(label, value)]), count));
-        self.lines(Kind::Counter, name, help, lines);
+        let series = counts.iter().map(|(value, count)| (labels(&[(label, value)]), *count));
+        self.series(Kind::Counter, name, help, series);
     }
 
-    /// A figure with its labels and values.
-    pub(super) fn lines(
+    /// Adds a metric with the given series.
+    pub(super) fn series(
         &mut self,
         kind: Kind,
         name: &str,
         help: &str,
-        lines: impl IntoIterator<Item = (String, impl Display)>,
+        series: impl IntoIterator<Item = (Labels, u64)>,
     ) {
-        if self.head(kind, name, help) {
-            lines.into_iter().for_each(|(labels, value)| self.line(name, &labels, value));
-        }
+        let (labels, values): (Vec<_>, Vec<_>) =
+            series.into_iter().map(|(labels, value)| (labels, value as f64)).unzip();
+        self.family(kind, name, help, &labels, &values);
     }
 
-    /// Values in buckets that somebody else counted.
-    pub(super) fn histogram(&mut self, name: &str, help: &str, values: &Distribution) {
-        let bucket = |(bound, below): &(f64, u64)| (bound.to_string(), *below);
-        let buckets: Vec<_> = values.buckets.iter().map(bucket).collect();
-        self.buckets(name, help, &[], &buckets, (values.count, values.sum));
+    /// Adds a histogram whose buckets the broker has already counted.
+    pub(super) fn histogram(&mut self, name: &str, help: &str, labels: Labels, of: &Distribution) {
+        self.add_valid(HistogramCollector::new(self.full_name(name), help, labels, of));
     }
 
-    /// How large messages are.
-    pub(super) fn message_sizes(&mut self, help: &str, protocol: &str, sizes: &[u64], sum: u64) {
-        // RabbitMQ's dashboard compares bounds as texts, in Erlang's form.
-        const BOUNDS: [&str; 8] =
-            ["100.0", "1000.0", "10000.0", "100000.0", "1e+06", "1e+07", "5e+07", "1e+08"];
-        let mut below = 0;
-        let buckets = BOUNDS.iter().zip(sizes).map(|(bound, n)| {
-            below += n;
-            ((*bound).to_owned(), below)
-        });
-        let buckets: Vec<_> = buckets.collect();
-        let count = sizes.iter().sum();
-        let labels = [("protocol", protocol)];
-        self.buckets("message_size_bytes", help, &labels, &buckets, (count, sum as f64));
-    }
-
-    /// A histogram: upper bounds with how much is at or below each, then the count and the sum of all.
-    fn buckets(
-        &mut self,
-        name: &str,
-        help: &str,
-        own: &[(&str, &str)],
-        buckets: &[(String, u64)],
-        (count, sum): (u64, f64),
-    ) {
-        if !self.head(Kind::Histogram, name, help) {
-            return;
-        }
-        let rest = ("+Inf".to_owned(), count);
-        for (bound, below) in buckets.iter().chain([&rest]) {
-            let labels = labels(&[own, &[("le", bound.as_str())]].concat());
-            self.line(&format!("{name}_bucket"), &labels, below);
-        }
-        self.line(&format!("{name}_sum"), &labels(own), sum);
-        self.line(&format!("{name}_count"), &labels(own), count);
-    }
-
-    /// Begins a figure; `false` if it is on the page already.
-    fn head(&mut self, kind: Kind, name: &str, help: &str) -> bool {
-        let (prefix, kind) = (self.prefix_of(name), kind.name());
-        if !self.seen.insert(name.to_owned()) {
-            return false;
-        }
-        let _infallible =
-            writeln!(self.text, "# HELP {prefix}{name} {help}\n# TYPE {prefix}{name} {kind}");
-        true
-    }
-
-    fn line(&mut self, name: &str, labels: &str, value: impl Display) {
-        for part in [self.prefix_of(name), name, labels, " "] {
-            self.text.push_str(part);
-        }
-        let _infallible = writeln!(self.text, "{value}");
-    }
-
-    /// RabbitMQ's names have a prefix that depends on the page; our own, and those that are given in full, have none.
-    fn prefix_of(&self, name: &str) -> &'static str {
-        if name.starts_with(OWN) || name.starts_with("rabbitmq_") { "" } else { self.prefix }
-    }
-
-    pub(super) fn text(self) -> String {
+    /// Returns the response body.
+    pub(super) fn finish(self) -> String {
         self.text
     }
+
+    fn family(&mut self, kind: Kind, name: &str, help: &str, labels: &[Labels], values: &[f64]) {
+        self.add_valid(ValueCollector::new(kind, self.full_name(name), help, labels, values));
+    }
+
+    /// Adds a collector, or logs why its definition is invalid. The scrape continues either way.
+    fn add_valid(&mut self, collector: prometheus::Result<impl Collector>) {
+        match collector {
+            Ok(collector) => self.add(&collector),
+            Err(error) => tracing::error!(%error, "invalid metric definition"),
+        }
+    }
+
+    /// Prepends the endpoint's prefix, unless the name already has a namespace.
+    fn full_name(&self, name: &str) -> String {
+        let has_namespace = name.starts_with("leveret_") || name.starts_with("rabbitmq_");
+        if has_namespace { name.to_owned() } else { format!("{}{name}", self.prefix) }
+    }
 }
 
-/// Labels as they stand behind a name; nothing if there are none.
-pub(super) fn labels(labels: &[(&str, &str)]) -> String {
-    let mut text = String::new();
-    for (at, (name, value)) in labels.iter().enumerate() {
-        text.push(if at == 0 { '{' } else { ',' });
-        text.push_str(name);
-        text.push_str("=\"");
-        text.push_str(&escaped(value));
-        text.push('"');
-    }
-    if !labels.is_empty() {
-        text.push('}');
-    }
-    text
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The value of a label.
-fn escaped(value: &str) -> Cow<'_, str> {
-    if !value.contains(['\\', '"', '\n']) {
-        return Cow::Borrowed(value);
+    const LENGTH: [Metric<u64>; 1] = [Metric::gauge("length", "Length", |n| *n)];
+    const LENGTH_HEADER: &str = "# HELP rabbitmq_length Length\n# TYPE rabbitmq_length gauge\n";
+
+    fn encoded(fill: impl FnOnce(&mut Scrape)) -> String {
+        let mut scrape = Scrape::new("rabbitmq_");
+        fill(&mut scrape);
+        scrape.finish()
     }
-    Cow::Owned(value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+
+    #[test]
+    fn family_without_series_is_still_declared() {
+        assert_eq!(encoded(|scrape| scrape.objects(&LENGTH, &[], Some(&[]))), LENGTH_HEADER);
+    }
+
+    #[test]
+    fn sums_are_plain_integers() {
+        for (objects, sum) in [(&[][..], "0"), (&[1 << 52, 1], "4503599627370497")] {
+            let text = encoded(|scrape| scrape.objects(&LENGTH, objects, None));
+            assert_eq!(text, format!("{LENGTH_HEADER}rabbitmq_length {sum}\n"));
+        }
+    }
+
+    #[test]
+    fn labels_keep_their_order_and_are_escaped() {
+        let labels = [labels(&[("vhost", "/"), ("queue", "a\"b\\c\nü")])];
+        let text = encoded(|scrape| scrape.objects(&LENGTH, &[3], Some(&labels)));
+        let series = r#"rabbitmq_length{vhost="/",queue="a\"b\\c\nü"} 3"#;
+        assert_eq!(text, format!("{LENGTH_HEADER}{series}\n"));
+    }
+
+    #[test]
+    fn untyped_metric_keeps_its_type() {
+        let text = encoded(|scrape| scrape.value(Kind::Untyped, "alarm", "A gauge", 1.0));
+        let expected =
+            "# HELP rabbitmq_alarm A gauge\n# TYPE rabbitmq_alarm untyped\nrabbitmq_alarm 1\n";
+        assert_eq!(text, expected);
+    }
+
+    #[test]
+    fn repeated_or_invalid_family_is_skipped() {
+        let text = encoded(|scrape| {
+            scrape.gauge("not a name", "Invalid", 0);
+            scrape.object(&LENGTH, &1);
+            scrape.object(&LENGTH, &2);
+        });
+        assert_eq!(text, format!("{LENGTH_HEADER}rabbitmq_length 1\n"));
+    }
+
+    #[test]
+    fn only_message_sizes_use_erlang_notation_for_bounds() {
+        let sizes = Distribution { buckets: vec![(1e2, 1), (1e6, 2)], count: 3, sum: 7.0 };
+        let text = encoded(|scrape| {
+            scrape.histogram("message_size_bytes", "Sizes", Labels::new(), &sizes);
+            scrape.histogram("leveret_bytes", "Sizes", Labels::new(), &sizes);
+        });
+        for line in [
+            "# TYPE rabbitmq_message_size_bytes histogram",
+            "rabbitmq_message_size_bytes_bucket{le=\"100.0\"} 1",
+            "rabbitmq_message_size_bytes_bucket{le=\"1e+06\"} 2",
+            "rabbitmq_message_size_bytes_bucket{le=\"+Inf\"} 3",
+            "rabbitmq_message_size_bytes_sum 7",
+            "leveret_bytes_bucket{le=\"1000000\"} 2",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+    }
 }
