@@ -1,6 +1,7 @@
 //! Tests of the HTTP API through the router, against a real topology.
 
 mod alarms;
+mod cluster;
 mod messages;
 mod redrives;
 

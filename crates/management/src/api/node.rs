@@ -266,9 +266,13 @@ fn insert_membership(value: &mut Value, member: &MemberView) {
         "address": &*member.address,
         "role": if member.witness { "witness" } else { "data" },
         "state": member.state.name(),
+        "voter": member.votes,
+        "raft_leader": member.leads_agreement,
+        "queues_led": member.leads,
+        "replicas": member.copies,
+        // Aliases of `voter`, `raft_leader` and `replicas`, for existing clients.
         "votes": member.votes,
         "leads_agreement": member.leads_agreement,
-        "queues_led": member.leads,
         "copies": member.copies,
     });
 }

@@ -72,6 +72,7 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape) {
     if members.is_empty() {
         return;
     }
+    let raft_leader = count(|one| one.here && one.leads_agreement);
     for (name, help, n) in [
         ("leveret_cluster_nodes", "Number of cluster members", members.len() as u64),
         (
@@ -81,10 +82,11 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape) {
         ),
         ("leveret_cluster_voters", "Members that are Raft voters", count(|one| one.votes)),
         (
-            "leveret_cluster_leads_agreement",
+            "leveret_cluster_raft_leader",
             "1 if this node is the Raft leader, otherwise 0",
-            count(|one| one.here && one.leads_agreement),
+            raft_leader,
         ),
+        ("leveret_cluster_leads_agreement", "Alias of leveret_cluster_raft_leader", raft_leader),
         (
             "leveret_cluster_feature_level",
             "Cluster feature level that this node has applied",
@@ -99,8 +101,13 @@ pub(super) fn collect(state: &State, scrape: &mut Scrape) {
         scrape.gauge(name, help, n);
     }
     queues(state, scrape);
-    let help = "Cluster events that this node has observed";
-    scrape.counters("leveret_cluster_notices_total", help, "event", &state.cluster.notices());
+    let events = state.cluster.notices();
+    for (name, help) in [
+        ("leveret_cluster_events_total", "Cluster events that this node has observed"),
+        ("leveret_cluster_notices_total", "Alias of leveret_cluster_events_total"),
+    ] {
+        scrape.counters(name, help, "event", &events);
+    }
 }
 
 /// Adds the metrics of queue leadership, and of the followers of queues that this node leads.
