@@ -2,6 +2,7 @@
 
 mod alarms;
 mod cluster;
+mod docs;
 mod messages;
 mod redrives;
 
