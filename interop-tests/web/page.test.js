@@ -19,7 +19,7 @@ async function withQueue(name, body) {
 
 test('a wrong password is refused with a reason, the right one opens the overview', () => withPage(async (page) => {
   await logIn(page, 'guest', 'wrong');
-  await page.getByRole('alert').getByText('does not know this user').waitFor();
+  await page.getByRole('alert').getByText('Incorrect user name or password').waitFor();
   await logIn(page, 'guest', 'guest');
   await page.getByRole('heading', { level: 1 }).first().waitFor();
   assert.match(await page.title(), /overview/);
@@ -63,7 +63,7 @@ test('the topology shows what goes from an exchange to a queue now', () => withQ
       const drawing = page.getByRole('img', { name: 'Topology of /' });
       // Rates are there once the broker has looked at its counters twice.
       await drawing.getByText(/^way\.# · [\d.]+\/s$/).waitFor({ timeout: 30_000 });
-      await drawing.getByText('nobody consumes').waitFor();
+      await drawing.getByText('no consumers').waitFor();
       await drawing.getByText('page.entrance').first().waitFor();
       await picture(page, 'topology-of-test');
       await drawing.getByRole('link', { name: 'page.way' }).click();
@@ -80,9 +80,32 @@ test('every page says which node is short of what, and which is gone', () => log
   await page.route('**/api/nodes', (route) => route.fulfill({ json: nodes }));
   await go(page, 'Policies');
   const alert = (text) => page.getByRole('alert').getByText(text).waitFor();
-  await alert('rabbit@one is short of memory: it uses 9.0 GB, the alarm is at 8.0 GB');
-  await alert('rabbit@one is short of disk: 40 MB are free');
-  await alert('rabbit@two does not run');
+  await alert('rabbit@one has a memory alarm: 9.0 GB used, high watermark 8.0 GB');
+  await alert('rabbit@one has a disk alarm: 40 MB free');
+  await alert('rabbit@two is down or unreachable');
+}));
+
+test('node pages use the cluster fields, or their aliases from an older node', () => loggedIn(async (page) => {
+  const member = (name, fields) => ({ name, running: true, uptime: 0, leveret_cluster: { state: 'up', role: 'data', ...fields } });
+  const nodes = [
+    member('new-leader', { voter: true, raft_leader: true, replicas: 71 }),
+    member('new-learner', { voter: false, raft_leader: false, replicas: 72 }),
+    member('old-leader', { votes: true, leads_agreement: true, copies: 73 }),
+    member('old-learner', { votes: false, leads_agreement: false, copies: 74 }),
+  ];
+  await page.route('**/api/nodes', (route) => route.fulfill({ json: nodes }));
+  for (const [n, node] of nodes.entries()) {
+    const leads = node.name.endsWith('leader');
+    await page.route(`**/api/nodes/${node.name}`, (route) => route.fulfill({ json: node }));
+    await go(page, 'Nodes');
+    const row = page.getByRole('row', { name: node.name });
+    await row.getByText(leads ? 'Raft leader' : 'non-voter').waitFor();
+    await row.getByRole('cell', { name: `${71 + n}` }).waitFor();
+    await row.getByRole('link').click();
+    const fact = (name) => page.locator(`dt:text-is("${name}") + dd`).innerText();
+    assert.strictEqual(await fact('Raft voter'), leads ? 'yes' : 'no');
+    assert.strictEqual(await fact('Queue replicas'), `${71 + n}`);
+  }
 }));
 
 test('a message is published, looked at without being taken, and purged', () => withQueue('page.messages', async (channel) => {
@@ -92,8 +115,8 @@ test('a message is published, looked at without being taken, and purged', () => 
     const publish = await unfold(page, 'Publish a message');
     await publish.getByLabel('Payload').fill('seen by a person');
     await publish.getByRole('button', { name: 'Publish' }).click();
-    await page.getByRole('status').getByText('Published.').waitFor();
-    const look = await unfold(page, 'Look at messages');
+    await page.getByRole('status').getByText('Message published.').waitFor();
+    const look = await unfold(page, 'Get messages');
     await look.getByRole('button', { name: 'Show messages' }).click();
     await look.getByText('seen by a person').waitFor();
     const message = await channel.get('page.messages');
@@ -101,7 +124,7 @@ test('a message is published, looked at without being taken, and purged', () => 
     channel.nack(message);
     assert.strictEqual((await channel.checkQueue('page.messages')).messageCount, 1);
     await page.getByRole('button', { name: 'Purge' }).click();
-    await page.getByRole('status').getByText('Purged.').waitFor();
+    await page.getByRole('status').getByText('Queue purged.').waitFor();
     assert.strictEqual((await channel.checkQueue('page.messages')).messageCount, 0);
   });
 }));
@@ -113,7 +136,7 @@ test('a queue is added and deleted, and wrong arguments get the broker\'s reason
     await add.getByLabel('Name').fill('page.added');
     await add.getByLabel('Arguments').fill('x-max-priority: 3');
     await add.getByRole('button', { name: 'Add queue' }).click();
-    await add.getByRole('status').getByText('Write it like this: {"').waitFor();
+    await add.getByRole('status').getByText('Example: {"').waitFor();
     await add.getByLabel('Arguments').fill('{"x-max-priority": 300}');
     await add.getByRole('button', { name: 'Add queue' }).click();
     await page.getByRole('status').getByText('x-max-priority').waitFor();
@@ -133,8 +156,8 @@ test('messages are moved to another queue', () => withQueue('page.from', (channe
     await go(page, 'Queues');
     await page.getByRole('link', { name: 'page.from' }).click();
     const move = await unfold(page, 'Move messages');
-    await move.getByLabel('To queue').fill('page.to');
-    await move.getByLabel('only count').uncheck();
+    await move.getByLabel('Target queue').fill('page.to');
+    await move.getByLabel('dry run').uncheck();
     await move.getByRole('button').first().click();
     await picture(page, 'moving');
     await move.getByText('20; to page.to: 20').waitFor();
@@ -149,7 +172,7 @@ test('policies are set and deleted, and take effect on a queue that is there', (
   await set.getByLabel('Pattern').fill('^page.policed$');
   await set.getByLabel('Definition').fill('{"max-length": 7}');
   await set.getByRole('button', { name: 'Set policy' }).click();
-  await page.getByRole('row', { name: 'page-policy' }).getByRole('button', { name: 'Change' }).click();
+  await page.getByRole('row', { name: 'page-policy' }).getByRole('button', { name: 'Edit' }).click();
   assert.strictEqual(await set.getByLabel('Pattern').inputValue(), '^page.policed$');
   await set.getByLabel('Definition').fill('{"max-length": 8}');
   await set.getByRole('button', { name: 'Set policy' }).click();
@@ -164,7 +187,7 @@ test('policies are set and deleted, and take effect on a queue that is there', (
 
 test('whoever changes the tags of a user leaves the password as it is', () => loggedIn(async (page) => {
   await go(page, 'Users');
-  const form = await unfold(page, 'Add a user or change one');
+  const form = await unfold(page, 'Add or update a user');
   const set = async (password, tags) => {
     await form.getByLabel('Name').fill('page-user');
     await form.getByLabel('Password').fill(password);

@@ -24,11 +24,11 @@ export class ApiError extends Error {
 
 // What RabbitMQ's API says in its own way.
 const WORDS = {
-  "Not Found": "This is not there (any more).", "Object Not Found": "This is not there (any more).", queue_not_found: "There is no such queue.",
-  vhost_not_found: "There is no such virtual host.", vhost_or_user_not_found: "There is no such user or virtual host.",
-  failed_to_parse_json: "These are no definitions.", "to is the queue itself": "The messages are in this queue already: name another one.",
-  "Not administrator user": "Only users with the tag administrator may see or do this.", "Not monitor user": "Only users with the tag monitoring may see this.",
-  "Not management user": "This user may not use the page: it needs the tag management.", Not_Authorized: "The broker does not know this user and password.",
+  "Not Found": "This object does not exist.", "Object Not Found": "This object does not exist.", queue_not_found: "Queue not found.",
+  vhost_not_found: "Virtual host not found.", vhost_or_user_not_found: "User or virtual host not found.",
+  failed_to_parse_json: "The file does not contain valid definitions.", "the target queue must differ from the source queue": "The target queue must differ from the source queue.",
+  "Not administrator user": "This requires the administrator tag.", "Not monitor user": "This requires the monitoring tag.",
+  "Not management user": "This user needs the management tag to use the web UI.", Not_Authorized: "Incorrect user name or password.",
 };
 
 // Erlang's texts are lists of characters.
@@ -37,7 +37,7 @@ const text = (value) => (Array.isArray(value) ? String.fromCharCode(...value) : 
 function inWords(reason) {
   if (!Array.isArray(reason)) return WORDS[reason] ?? String(reason).replace(/<<"(.*?)">>/g, '"$1"');
   const [word, what, [letters, at] = []] = reason;
-  if (word === "invalid_regexp") return `“${text(what)}” is not a regular expression: ${text(letters)}, at character ${at}.`;
+  if (word === "invalid_regexp") return `“${text(what)}” is not a valid regular expression: ${text(letters)}, at character ${at}.`;
   return `${what}: ${word}`.replaceAll("_", " ");
 }
 
@@ -53,7 +53,7 @@ export async function ask(method, path, body) {
       body: body === undefined ? undefined : JSON.stringify(body),
     });
   } catch {
-    throw new ApiError(0, "The broker does not answer.");
+    throw new ApiError(0, "The broker is not responding.");
   }
   const text = await response.text();
   let json = null;

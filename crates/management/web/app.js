@@ -72,9 +72,9 @@ function frame(who) {
     h("header", { class: "bar" },
       h("a", { class: "brand", href: "#/" }, h("img", { src: "web/icon.svg", alt: "" }), "leveret"), cluster, health, h("span", { class: "grow" }),
       h("span", { class: "soft user" }, who.name),
-      h("button", { class: "plain", type: "button", onclick: toggle, title: "Dark or light", "aria-label": "Dark or light" }, "◐"),
+      h("button", { class: "plain", type: "button", onclick: toggle, title: "Toggle dark mode", "aria-label": "Toggle dark mode" }, "◐"),
       h("button", { class: "plain", type: "button", onclick: () => { logOut(); login(); } }, "Log out")),
-    h("div", { class: "side" }, h("nav", { "aria-label": "Places" }, places.map(link).filter(Boolean))), main));
+    h("div", { class: "side" }, h("nav", { "aria-label": "Main menu" }, places.map(link).filter(Boolean))), main));
 }
 
 // #/queue/%2F/jobs?x=y: the view, its names and what else is asked.
@@ -129,7 +129,7 @@ async function refresh() {
     // Of what is not there, nothing can be shown or done.
     current.node.hidden = error.status === 404;
     warn([error.message]);
-    if (error.status === 0) feel(false, "no answer");
+    if (error.status === 0) feel(false, "no response");
   }
   if (mine === round) timer = setTimeout(refresh, document.hidden ? 5 * REFRESH_MS : REFRESH_MS);
 }
@@ -152,17 +152,17 @@ async function alarmed() {
   main.classList.toggle("alone", nodes.length === 1);
   const found = nodes.flatMap(wrong);
   if (!watches) {
-    await get("health/checks/alarms").catch((error) => error.status === 503 && found.push("An alarm is on: memory or disk is short. Clients that publish wait until it is over."));
+    await get("health/checks/alarms").catch((error) => error.status === 503 && found.push("A memory or disk alarm is active. Publishers are blocked until it clears."));
   }
   return found;
 }
 
 function wrong(node) {
-  const waiting = "Clients that publish wait until it is over.";
+  const waiting = "Publishers are blocked until the alarm clears.";
   return [
-    !node.running && `${node.name} does not run, or nobody reaches it.`,
-    node.mem_alarm && `${node.name} is short of memory: it uses ${bytes(node.mem_used)}, the alarm is at ${bytes(node.mem_limit)}. ${waiting}`,
-    node.disk_free_alarm && `${node.name} is short of disk: ${bytes(node.disk_free)} are free, the alarm is at ${bytes(node.disk_free_limit)}. ${waiting}`,
+    !node.running && `${node.name} is down or unreachable.`,
+    node.mem_alarm && `${node.name} has a memory alarm: ${bytes(node.mem_used)} used, high watermark ${bytes(node.mem_limit)}. ${waiting}`,
+    node.disk_free_alarm && `${node.name} has a disk alarm: ${bytes(node.disk_free)} free, low watermark ${bytes(node.disk_free_limit)}. ${waiting}`,
   ].filter(Boolean);
 }
 

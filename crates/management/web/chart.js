@@ -80,9 +80,9 @@ export function chart(title, series) {
 
 const stats = (key) => (data) => data.message_stats?.[`${key}_details`];
 
-export const rates = (pairs, title = "Messages per second") => chart(title, pairs.map(([key, name]) => ({ name, details: stats(key), counted: true })));
+export const rates = (pairs, title = "Message rates") => chart(title, pairs.map(([key, name]) => ({ name, details: stats(key), counted: true })));
 
-export const lengths = () => chart("Messages waiting", [
+export const lengths = () => chart("Queued messages", [
   { name: "ready", details: (data) => (data.queue_totals ?? data).messages_ready_details },
   { name: "unacknowledged", details: (data) => (data.queue_totals ?? data).messages_unacknowledged_details },
 ]);

@@ -13,31 +13,31 @@ export function connections(_names, query) {
     { title: "Virtual host", sort: "vhost", minor: true, cell: (c) => c.vhost },
     { title: "State", sort: "state", cell: (c) => state(c.state) },
     { title: "TLS", sort: "ssl", minor: true, cell: (c) => (c.ssl ? "yes" : "no") },
-    { title: "Library", minor: true, cell: (c) => [c.client_properties?.product, c.client_properties?.version].filter(Boolean).join(" ") },
+    { title: "Client library", minor: true, cell: (c) => [c.client_properties?.product, c.client_properties?.version].filter(Boolean).join(" ") },
     { title: "Channels", sort: "channels", number: true, minor: true, cell: (c) => number(c.channels) },
     { title: "From client", sort: "recv_oct_details.rate", number: true, cell: (c) => `${bytes(c.recv_oct_details?.rate)}/s` },
     { title: "To client", sort: "send_oct_details.rate", number: true, minor: true, cell: (c) => `${bytes(c.send_oct_details?.rate)}/s` },
-    { title: "Since", sort: "connected_at", minor: true, cell: (c) => duration(Date.now() - c.connected_at) },
-  ], null, { query, empty: "No client is connected that this user may see." });
+    { title: "Connected for", sort: "connected_at", minor: true, cell: (c) => duration(Date.now() - c.connected_at) },
+  ], null, { query, empty: "No connections are visible to this user." });
 }
 
 export function connection([name]) {
   const title = h("h1", {}, name);
   const about = h("div");
-  const list = table(channelColumns, { empty: "It has no channel." });
+  const list = table(channelColumns, { empty: "No channels." });
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/connections" }, "Connections"), title, h("span", { class: "grow" }),
-      danger("Close", "Close this connection? Most clients connect again by themselves.", async () => { await ask("DELETE", `connections/${path(name)}`); location.hash = "#/connections"; return "Closed."; })),
-    h("section", { class: "box" }, h("h2", {}, "About"), about), h("section", { class: "box flush" }, list.node));
+      danger("Close", "Close this connection? Most clients reconnect automatically.", async () => { await ask("DELETE", `connections/${path(name)}`); location.hash = "#/connections"; return "Connection closed."; })),
+    h("section", { class: "box" }, h("h2", {}, "Details"), about), h("section", { class: "box flush" }, list.node));
   async function update() {
     const [c, channels] = await Promise.all([get(`connections/${path(name)}`), get(`connections/${path(name)}/channels`)]);
     const { capabilities, ...client } = c.client_properties ?? {};
     title.textContent = c.user_provided_name || name;
     about.replaceChildren(facts([
-      ["From and to", name], ["User", c.user], ["Virtual host", c.vhost], ["State", state(c.state)], ["Protocol", c.protocol], ["Login", c.auth_mechanism],
-      ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected", new Date(c.connected_at).toLocaleString()], ["Heartbeat", `${c.timeout} s`],
-      ["Largest frame", bytes(c.frame_max)], ["Received", bytes(c.recv_oct)], ["Sent", bytes(c.send_oct)], ["Client", pairs(client)],
-      ["Understands", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name.replaceAll("_", " ")))],
+      ["Addresses", name], ["User", c.user], ["Virtual host", c.vhost], ["State", state(c.state)], ["Protocol", c.protocol], ["Authentication", c.auth_mechanism],
+      ["TLS", c.ssl ? `${c.ssl_protocol} ${c.ssl_cipher}` : "no"], ["Connected at", new Date(c.connected_at).toLocaleString()], ["Heartbeat", `${c.timeout} s`],
+      ["Maximum frame size", bytes(c.frame_max)], ["Received", bytes(c.recv_oct)], ["Sent", bytes(c.send_oct)], ["Client properties", pairs(client)],
+      ["Capabilities", Object.keys(capabilities ?? {}).filter((name) => capabilities[name]).map((name) => tag(name.replaceAll("_", " ")))],
       ["Consumes from", await consumed(channels)],
     ]));
     list.show(channels);
@@ -50,7 +50,7 @@ async function consumed(channels) {
   const asked = channels.filter((channel) => channel.consumer_count > 0).slice(0, 10);
   const consumers = (await Promise.all(asked.map((channel) => get(`channels/${path(channel.name)}`)))).flatMap((channel) => channel.consumer_details ?? []);
   const queues = new Map(consumers.map(({ queue }) => [path(queue.vhost, queue.name), queue]));
-  return queues.size ? [...queues.values()].map((queue) => h("div", {}, queueLink(queue.vhost, queue.name))) : "no queue";
+  return queues.size ? [...queues.values()].map((queue) => h("div", {}, queueLink(queue.vhost, queue.name))) : "none";
 }
 
 const channelColumns = [
@@ -66,5 +66,5 @@ const channelColumns = [
 ];
 
 export function channels(_names, query) {
-  return paged("Channels", "channels", channelColumns, null, { query, empty: "There is no channel that this user may see." });
+  return paged("Channels", "channels", channelColumns, null, { query, empty: "No channels are visible to this user." });
 }

@@ -67,7 +67,7 @@ export function stat(name, value, { unit, href } = {}) {
 // A table whose rows can be replaced. Columns: { title, cell(row), number, sort, minor, nodes }; minor ones are left out on
 // a small screen, and those about nodes where there is one alone. With `cards`, nothing is left out: there each row is a
 // card, with a line for each column.
-export function table(columns, { empty = "Nothing here.", onsort, cards } = {}) {
+export function table(columns, { empty = "No items.", onsort, cards } = {}) {
   const body = h("tbody");
   const kind = (column) => [column.number && "number", column.minor && "minor", column.nodes && "nodes"].filter(Boolean).join(" ") || null;
   const heads = columns.map((column) => {
@@ -131,7 +131,7 @@ function entered(input) {
     if (value && typeof value === "object" && !Array.isArray(value)) return value;
   } catch { /* The same is wrong with it. */ }
   input.focus();
-  throw new Error(`“${input.value}” is not an object in JSON. Write it like this: ${example}`);
+  throw new Error(`“${input.value}” is not a JSON object. Example: ${example}`);
 }
 
 // A button that puts these values into a folded form, for whoever wants to change them.
@@ -142,7 +142,7 @@ export function change(part, values) {
     for (const [name, value] of Object.entries(values)) if (elements[name]) elements[name].value = value;
     part.scrollIntoView({ block: "nearest" });
     elements[0].focus();
-  } }, "Change");
+  } }, "Edit");
 }
 
 export const fold = (title, ...children) => h("details", { class: "box" }, h("summary", {}, title), ...children);

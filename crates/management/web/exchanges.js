@@ -23,12 +23,12 @@ export function list(_names, query, refresh) {
   ];
   const add = form([
     { name: "vhost", label: "Virtual host", value: "/" }, { name: "name", label: "Name", required: true }, { name: "type", label: "Type", options: KINDS },
-    { name: "arguments", label: "Arguments, as JSON", json: '{"alternate-exchange": "unrouted"}', wide: true },
-    { name: "durable", label: "survives a restart", type: "checkbox", value: true }, { name: "internal", label: "internal", type: "checkbox" },
+    { name: "arguments", label: "Arguments (JSON)", json: '{"alternate-exchange": "unrouted"}', wide: true },
+    { name: "durable", label: "durable", type: "checkbox", value: true }, { name: "internal", label: "internal", type: "checkbox" },
   ], "Add exchange", async ({ vhost, name, ...rest }) => {
     await ask("PUT", `exchanges/${path(vhost, name)}`, rest);
     refresh();
-    return `Exchange ${name} is there.`;
+    return `Exchange ${name} declared.`;
   });
   return paged("Exchanges", "exchanges", columns, "name,vhost,type,durable,auto_delete,internal,arguments,policy,message_stats", { query, extra: fold("Add an exchange", add) });
 }
@@ -39,25 +39,25 @@ export function one([vhost, segment], _query, refresh) {
   const head = h("span");
   const about = h("div");
   const drawing = h("div", { class: "bindings" });
-  const traffic = rates([["publish_in", "in"], ["publish_out", "out, to queues"]]);
+  const traffic = rates([["publish_in", "in"], ["publish_out", "out (to queues)"]]);
   const bind = form([
-    { name: "kind", label: "To", options: ["queue", "exchange"] }, { name: "destination", label: "Name", required: true }, { name: "key", label: "Key" },
-    { name: "arguments", label: "Arguments, as JSON", json: '{"x-match": "all"}' },
+    { name: "kind", label: "Destination type", options: ["queue", "exchange"] }, { name: "destination", label: "Name", required: true }, { name: "key", label: "Routing key" },
+    { name: "arguments", label: "Arguments (JSON)", json: '{"x-match": "all"}' },
   ], "Bind", async ({ kind, destination, key, arguments: args }) => {
     await ask("POST", `bindings/${path(vhost)}/e/${path(name)}/${kind[0]}/${path(destination)}`, { routing_key: key, arguments: args });
     refresh();
-    return "Bound.";
+    return "Binding added.";
   });
   const node = h("div", {},
     h("div", { class: "head" }, h("a", { class: "link", href: "#/exchanges" }, "Exchanges"), h("h1", {}, shownName(name)), head, h("span", { class: "grow" }),
-      name && !name.startsWith("amq.") ? danger("Delete", `Delete ${name} and its bindings?`, async () => { await ask("DELETE", here); location.hash = "#/exchanges"; }) : ""),
-    h("section", { class: "box" }, h("h2", {}, "What leads here, and where it leads"), drawing),
-    h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "About"), about), traffic.node),
-    name ? fold("Bind", bind) : "", fold("Publish a message", publishForm(vhost, segment, "", refresh)));
+      name && !name.startsWith("amq.") ? danger("Delete", `Delete exchange ${name} and its bindings?`, async () => { await ask("DELETE", here); location.hash = "#/exchanges"; }) : ""),
+    h("section", { class: "box" }, h("h2", {}, "Bindings"), drawing),
+    h("div", { class: "row" }, h("section", { class: "box" }, h("h2", {}, "Details"), about), traffic.node),
+    name ? fold("Add a binding", bind) : "", fold("Publish a message", publishForm(vhost, segment, "", refresh)));
   async function update() {
     const [exchange, from, to] = await Promise.all([get(`${here}?${RANGE}`), get(`${here}/bindings/source`), name ? get(`${here}/bindings/destination`) : []]);
     head.replaceChildren(...features(exchange));
-    about.replaceChildren(facts([["Virtual host", vhost], ["Type", exchange.type], ["Arguments", pairs(exchange.arguments)], ["Policy", exchange.policy || "none"], ["Made by", exchange.user_who_performed_action]]));
+    about.replaceChildren(facts([["Virtual host", vhost], ["Type", exchange.type], ["Arguments", pairs(exchange.arguments)], ["Policy", exchange.policy || "none"], ["Declared by", exchange.user_who_performed_action]]));
     traffic.update(exchange);
     await flow(drawing, vhost, exchange, to, from);
   }

@@ -11,12 +11,13 @@ function meter(used, limit, over) {
 
 // How a node is: what it says of itself, or what the others know of it.
 function state(node) {
-  const { state, role, votes, leads_agreement: leads } = node.leveret_cluster ?? {};
-  const alarms = [node.mem_alarm && tag("memory", "bad"), node.disk_free_alarm && tag("disk", "bad")];
-  const cut = (node.partitions ?? []).map((other) => tag(`does not reach ${other}`, "bad"));
+  // A node that runs an older version sends only the aliases: votes, leads_agreement and copies.
+  const { state, role, votes, leads_agreement, voter = votes, raft_leader: leads = leads_agreement } = node.leveret_cluster ?? {};
+  const alarms = [node.mem_alarm && tag("memory alarm", "bad"), node.disk_free_alarm && tag("disk alarm", "bad")];
+  const cut = (node.partitions ?? []).map((other) => tag(`cannot reach ${other}`, "bad"));
   const kind = { up: "good", draining: "warn", stopped: "warn" }[state] ?? "bad";
-  const shown = node.running ? state ?? "up" : state === "up" ? "does not answer" : state ?? "down";
-  return [tag(shown, node.running ? (state ? kind : "good") : "bad"), role === "witness" && tag(role), leads ? tag("leads the cluster") : votes === false && tag("no vote", "warn"), alarms, cut].flat().filter(Boolean);
+  const shown = node.running ? state ?? "up" : state === "up" ? "not responding" : state ?? "down";
+  return [tag(shown, node.running ? (state ? kind : "good") : "bad"), role === "witness" && tag(role), leads ? tag("Raft leader") : voter === false && tag("non-voter", "warn"), alarms, cut].flat().filter(Boolean);
 }
 
 export function list() {
@@ -24,18 +25,18 @@ export function list() {
   const nodes = table([
     { title: "Name", cell: (n) => h("a", { href: `#/node/${path(n.name)}` }, n.name) },
     { title: "State", cell: state },
-    { title: "Leads", number: true, nodes: true, cell: (n) => number(n.leveret_cluster?.queues_led) },
-    { title: "Copies", number: true, nodes: true, cell: (n) => number(n.leveret_cluster?.copies) },
+    { title: "Queue leaders", number: true, nodes: true, cell: (n) => number(n.leveret_cluster?.queues_led) },
+    { title: "Replicas", number: true, nodes: true, cell: (n) => number(n.leveret_cluster?.replicas ?? n.leveret_cluster?.copies) },
     { title: "Connections", number: true, cell: (n) => number(n.sockets_used) },
     { title: "Memory", number: true, cell: (n) => (n.running ? bytes(n.mem_used) : "") },
     { title: "Disk free", number: true, cell: (n) => (n.running ? bytes(n.disk_free) : "") },
-    { title: "Up for", number: true, cell: (n) => (n.running ? duration(n.uptime) : "") },
+    { title: "Uptime", number: true, cell: (n) => (n.running ? duration(n.uptime) : "") },
   ], { cards: true });
   const node = h("div", {}, h("div", { class: "head" }, h("h1", {}, "Nodes"), count), h("div", { class: "box flush" }, nodes.node));
   async function update() {
     const all = await get("nodes");
     const running = all.filter((one) => one.running).length;
-    count.textContent = all.length === 1 ? "" : `${running} of ${all.length} run`;
+    count.textContent = all.length === 1 ? "" : `${running} of ${all.length} running`;
     nodes.show(all);
   }
   return { node, update };
@@ -53,22 +54,22 @@ export function one([wanted]) {
     const one = await get(`nodes/${path(wanted)}`);
     how.replaceChildren(...state(one));
     const cluster = one.leveret_cluster;
-    place.replaceChildren(cluster ? box("In the cluster", facts([
-      ["Number", number(cluster.number)], ["Address for nodes", cluster.address], ["Role", cluster.role], ["Votes", cluster.votes ? "yes" : "no"],
-      ["Leads queues", number(cluster.queues_led)], ["Copies of queues", number(cluster.copies)],
-    ]), one.running ? "" : h("p", { class: "soft" }, "It does not answer. Queues with a mirror in sync go on without it; those whose only copy it has wait for it.")) : "");
+    place.replaceChildren(cluster ? box("Cluster membership", facts([
+      ["Node number", number(cluster.number)], ["Cluster address", cluster.address], ["Role", cluster.role], ["Raft voter", (cluster.voter ?? cluster.votes) ? "yes" : "no"],
+      ["Queue leaders", number(cluster.queues_led)], ["Queue replicas", number(cluster.replicas ?? cluster.copies)],
+    ]), one.running ? "" : h("p", { class: "soft" }, "This node is not responding. Queues with an in-sync follower can fail over; queues whose only replica is on this node are unavailable until it returns.")) : "");
     rows.hidden = !one.running;
     if (!one.running) return;
-    areas[0].replaceChildren(facts([["Used", bytes(one.mem_used)], ["Alarm above", bytes(one.mem_limit)]]), meter(one.mem_used, one.mem_limit, one.mem_alarm));
-    areas[1].replaceChildren(facts([["Free", bytes(one.disk_free)], ["Alarm below", bytes(one.disk_free_limit)]]), meter(one.disk_free_limit, one.disk_free, one.disk_free_alarm));
+    areas[0].replaceChildren(facts([["Used", bytes(one.mem_used)], ["High watermark", bytes(one.mem_limit)]]), meter(one.mem_used, one.mem_limit, one.mem_alarm));
+    areas[1].replaceChildren(facts([["Free", bytes(one.disk_free)], ["Low watermark", bytes(one.disk_free_limit)]]), meter(one.disk_free_limit, one.disk_free, one.disk_free_alarm));
     areas[2].replaceChildren(facts([
-      ["Up for", duration(one.uptime)], ["Process", one.os_pid], ["Cores", number(one.processors)], ["File descriptors", `${number(one.fd_used)} of ${number(one.fd_total)}`],
-      ["Sockets", `${number(one.sockets_used)} of ${number(one.sockets_total)}`], ["Data", one.db_dir],
+      ["Uptime", duration(one.uptime)], ["Process ID", one.os_pid], ["Cores", number(one.processors)], ["File descriptors", `${number(one.fd_used)} of ${number(one.fd_total)}`],
+      ["Sockets", `${number(one.sockets_used)} of ${number(one.sockets_total)}`], ["Data directory", one.db_dir],
     ]));
     const store = one.leveret_store;
     areas[3].replaceChildren(store ? facts([
-      ["Group commits", number(store.groups)], ["Mean sync", `${(store.sync_micros_mean / 1000).toFixed(1)} ms`], ["In the log", `${bytes(store.window_bytes)} in ${number(store.window_records)} records`],
-      ["Chunks", number(store.chunks)], ["On disk", bytes(store.disk_bytes)], ["Memory of the database", bytes(store.memory_bytes)], ["Slow writes", number(store.slow_writes)],
+      ["Group commits", number(store.groups)], ["Mean fsync time", `${(store.sync_micros_mean / 1000).toFixed(1)} ms`], ["Commit log", `${bytes(store.window_bytes)} in ${number(store.window_records)} records`],
+      ["Chunks", number(store.chunks)], ["On disk", bytes(store.disk_bytes)], ["Store memory", bytes(store.memory_bytes)], ["Slow writes", number(store.slow_writes)],
     ]) : "");
   }
   return { node, update };

@@ -10,8 +10,8 @@ function trouble(queue) {
   const grows = queue.type === "stream" ? 0 : queue.messages_details?.rate ?? 0;
   return [
     queue.type === "stream" && tag("stream"),
-    nobodyConsumes(queue) && tag("nobody consumes", "bad"),
-    grows >= 1 && tag(`grows by ${rate(grows)}/s`, "warn"),
+    nobodyConsumes(queue) && tag("no consumers", "bad"),
+    grows >= 1 && tag(`growing by ${rate(grows)}/s`, "warn"),
   ].filter(Boolean);
 }
 
@@ -20,7 +20,7 @@ export function view() {
   const version = h("span", { class: "soft" });
   const waiting = lengths();
   const traffic = rates([["publish", "published"], ["deliver_get", "delivered"], ["ack", "acknowledged"], ["confirm", "confirmed"]]);
-  const odd = rates([["redeliver", "redelivered"], ["return_unroutable", "returned, unroutable"], ["drop_unroutable", "dropped, unroutable"], ["get_empty", "got from an empty queue"]], "Problems per second");
+  const odd = rates([["redeliver", "redelivered"], ["return_unroutable", "unroutable (returned)"], ["drop_unroutable", "unroutable (dropped)"], ["get_empty", "empty gets"]], "Redeliveries, unroutable messages and empty gets");
   const longest = table([
     { title: "Queue", cell: (q) => queueLink(q.vhost, q.name) },
     { title: "Virtual host", minor: true, cell: (q) => q.vhost },
@@ -30,19 +30,19 @@ export function view() {
     { title: "Out /s", number: true, minor: true, cell: (q) => rate(q.message_stats?.deliver_get_details?.rate) },
     { title: "Consumers", number: true, minor: true, cell: (q) => number(q.consumers) },
     { title: "", cell: trouble },
-  ], { empty: "There are no queues yet: the first client that declares one makes it." });
+  ], { empty: "No queues have been declared yet." });
   const listeners = table([
     { title: "Node", minor: true, cell: (l) => l.node },
     { title: "Protocol", cell: (l) => l.protocol },
     { title: "Address", cell: (l) => l.ip_address },
     { title: "Port", number: true, cell: (l) => l.port },
-  ], { empty: "Only users with the tag monitoring see this." });
+  ], { empty: "This requires the monitoring tag." });
   const listening = h("section", { class: "box flush" }, listeners.node);
   const node = h("div", {},
     h("div", { class: "head" }, h("h1", {}, "Overview"), version), stats,
     h("div", { class: "row" }, waiting.node, traffic.node),
     box("Longest queues", h("div", { class: "box flush" }, longest.node)),
-    h("div", { class: "row" }, odd.node, h("section", { class: "box" }, h("h2", {}, "Where clients connect"), listening)));
+    h("div", { class: "row" }, odd.node, h("section", { class: "box" }, h("h2", {}, "Listeners"), listening)));
   async function update() {
     const [all, page] = await Promise.all([
       get(`overview?${RANGE}`),

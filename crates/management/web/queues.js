@@ -41,7 +41,7 @@ export function paged(title, resource, columns, wanted, { empty, extra, query = 
     });
     if (answer === null) { state.page = 1; return update(); }
     total = answer.filtered_count;
-    list.show(answer.items, answer.total_count ? "Nothing fits the search." : empty);
+    list.show(answer.items, answer.total_count ? "No matches." : empty);
     list.sorted(state.sort, state.reverse);
     count.textContent = total === answer.total_count ? number(total) : `${number(total)} of ${number(answer.total_count)}`;
     at.textContent = total ? `${number((state.page - 1) * SIZE + 1)} to ${number(Math.min(state.page * SIZE, total))}` : "";
@@ -95,17 +95,17 @@ export function view(_names, query, refresh) {
     { title: "Unacked", sort: "messages_unacknowledged", number: true, minor: true, cell: (q) => number(q.messages_unacknowledged) },
     { title: "In /s", sort: "message_stats.publish_details.rate", number: true, minor: true, cell: (q) => rate(q.message_stats?.publish_details?.rate) },
     { title: "Out /s", sort: "message_stats.deliver_get_details.rate", number: true, minor: true, cell: (q) => rate(q.message_stats?.deliver_get_details?.rate) },
-    { title: "Consumers", sort: "consumers", number: true, cell: (q) => (nobodyConsumes(q) ? tag("nobody", "bad") : number(q.consumers)) },
+    { title: "Consumers", sort: "consumers", number: true, cell: (q) => (nobodyConsumes(q) ? tag("none", "bad") : number(q.consumers)) },
   ];
   const add = form([
     { name: "vhost", label: "Virtual host", value: "/" }, { name: "name", label: "Name", required: true },
     { name: "type", label: "Type", options: ["classic", "quorum", "stream"] },
-    { name: "arguments", label: "Arguments, as JSON", json: '{"x-max-length": 1000}', wide: true },
-    { name: "durable", label: "survives a restart", type: "checkbox", value: true },
+    { name: "arguments", label: "Arguments (JSON)", json: '{"x-max-length": 1000}', wide: true },
+    { name: "durable", label: "durable", type: "checkbox", value: true },
   ], "Add queue", async ({ vhost, name, type, arguments: args, durable }) => {
     await ask("PUT", `queues/${path(vhost, name)}`, { durable, arguments: { ...args, "x-queue-type": type } });
     refresh();
-    return `Queue ${name} is there.`;
+    return `Queue ${name} declared.`;
   });
-  return paged("Queues", "queues", columns, COLUMNS, { query, empty: "There are no queues yet: clients declare them, or you add one below.", extra: fold("Add a queue", add) });
+  return paged("Queues", "queues", columns, COLUMNS, { query, empty: "No queues yet. Declare one from a client, or add one below.", extra: fold("Add a queue", add) });
 }

@@ -13,16 +13,16 @@ export function policies(_names, _query, refresh) {
       danger("Delete", `Delete policy ${p.name}?`, async () => { await ask("DELETE", `${kind}/${path(p.vhost, p.name)}`); refresh(); }),
     ] },
   ];
-  const own = table(columns("policies"), { cards: true, empty: "There are no policies. They give many queues or exchanges the same settings, also those that are there already." });
-  const operator = table(columns("operator-policies"), { cards: true, empty: "There are no operator policies. They hold limits that clients and other policies cannot exceed." });
+  const own = table(columns("policies"), { cards: true, empty: "No policies. A policy applies settings to all matching queues or exchanges, including existing ones." });
+  const operator = table(columns("operator-policies"), { cards: true, empty: "No operator policies. An operator policy sets limits that clients and other policies cannot exceed." });
   const set = fold("Set a policy", form([
     { name: "kind", label: "Kind", options: ["policies", "operator-policies"] }, { name: "vhost", label: "Virtual host", value: "/" }, { name: "name", label: "Name", required: true },
     { name: "pattern", label: "Pattern", value: "^" }, { name: "apply-to", label: "Applies to", options: ["queues", "exchanges", "all", "classic_queues", "quorum_queues", "streams"] },
-    { name: "priority", label: "Priority", type: "number", value: 0 }, { name: "definition", label: "Definition, as JSON", type: "textarea", json: '{"max-length": 100000}', required: true, wide: true },
+    { name: "priority", label: "Priority", type: "number", value: 0 }, { name: "definition", label: "Definition (JSON)", type: "textarea", json: '{"max-length": 100000}', required: true, wide: true },
   ], "Set policy", async ({ kind, vhost, name, priority, ...rest }) => {
     await ask("PUT", `${kind}/${path(vhost, name)}`, { ...rest, priority: Number(priority) });
     refresh();
-    return `Policy ${name} is set.`;
+    return `Policy ${name} saved.`;
   }));
   const node = h("div", {}, h("div", { class: "head" }, h("h1", {}, "Policies")), h("div", { class: "box flush" }, own.node),
     box("Operator policies", h("div", { class: "box flush" }, operator.node)), set);
@@ -35,7 +35,7 @@ export function policies(_names, _query, refresh) {
 }
 
 function exported(text) {
-  try { return JSON.parse(text); } catch { throw new Error("This file is not JSON. Choose one that was downloaded here or exported by RabbitMQ."); }
+  try { return JSON.parse(text); } catch { throw new Error("This file is not valid JSON. Choose a definitions file exported by leveret or RabbitMQ."); }
 }
 
 export function definitions() {
@@ -50,17 +50,17 @@ export function definitions() {
   const upload = h("button", { class: "main", type: "button", onclick: () => tell(async () => {
     if (!file.files.length) throw new Error("Choose a file first.");
     await ask("POST", "definitions", exported(await file.files[0].text()));
-    note("Imported. What was there already stayed as it was.");
+    note("Definitions imported.");
     await update();
   }) }, "Import");
   const node = h("div", {}, h("div", { class: "head" }, h("h1", {}, "Definitions")),
     box("Export", summary, h("button", { type: "button", onclick: () => tell(download) }, "Download")),
-    box("Import", h("p", { class: "soft" }, "A file that RabbitMQ or leveret exported: virtual hosts, users, permissions, policies, exchanges, queues and bindings."), h("div", { class: "head" }, file, upload)));
+    box("Import", h("p", { class: "soft" }, "Import a file exported by RabbitMQ or leveret. Existing queues and exchanges are not changed. Virtual host settings, users, permissions and policies in the file replace those of the same name."), h("div", { class: "head" }, file, upload)));
   async function update() {
     const all = await get("definitions");
     const names = { vhosts: "virtual hosts", users: "users", permissions: "permissions", policies: "policies", exchanges: "exchanges", queues: "queues", bindings: "bindings" };
     const counted = Object.entries(names).filter(([key]) => all[key]?.length).map(([key, name]) => `${name} (${number(all[key].length)})`);
-    summary.textContent = `Everything but messages: ${counted.join(", ")}.`;
+    summary.textContent = `The export contains no messages. It includes: ${counted.join(", ")}.`;
   }
   return { node, update };
 }

@@ -25,7 +25,7 @@ export function view(_names, query) {
     waiting = setTimeout(() => { state.name = search.value; tell(update); }, 250);
   } });
   const node = h("div", {}, h("div", { class: "head" }, h("h1", {}, "Topology"), count, h("span", { class: "grow" }), vhosts, search), area,
-    h("p", { class: "soft" }, "Exchanges and the queues to which they lead, the busiest first. A number on an arrow is what its queue gets a second; where several exchanges lead to a queue, they bring it together."));
+    h("p", { class: "soft" }, "The busiest queues and the exchanges bound to them. The rate on an arrow is the queue's total incoming rate, from all exchanges together."));
 
   // What leads to a queue or an exchange.
   const known = new Map();
@@ -49,7 +49,7 @@ export function view(_names, query) {
     if (state.name) asked.set("name", state.name);
     const { items: shown, total_count: total } = await get(`queues/${path(state.vhost)}?${asked}`);
     count.textContent = shown.length < total ? `${number(shown.length)} of ${number(total)} queues` : "";
-    if (shown.length === 0) return area.replaceChildren(h("p", { class: "empty" }, total ? "No queue fits." : "There are no queues yet."));
+    if (shown.length === 0) return area.replaceChildren(h("p", { class: "empty" }, total ? "No matching queues." : "No queues yet."));
     const arrows = (await Promise.all(shown.map(async (queue) => arrowsTo(queue, await leading("queue", queue.name))))).flat();
     const exchanges = await exchangesBefore(arrows);
     const about = new Map((await get(`exchanges/${path(state.vhost)}?columns=name,type,message_stats`)).map((exchange) => [exchange.name, exchange]));
@@ -99,6 +99,6 @@ export const exchangeBox = (vhost, name, { type = "exchange", message_stats: sta
 export function queueBox(vhost, queue) {
   const stuck = nobodyConsumes(queue);
   const consumers = queue.consumers === 1 ? "1 consumer" : `${number(queue.consumers)} consumers`;
-  const note = queue.messages_ready === undefined ? "" : `${number(queue.messages_ready)} ready · ${stuck ? "nobody consumes" : consumers}`;
+  const note = queue.messages_ready === undefined ? "" : `${number(queue.messages_ready)} ready · ${stuck ? "no consumers" : consumers}`;
   return { id: `queue/${queue.name}`, name: queue.name, note, href: `#/queue/${path(vhost, queue.name)}`, kind: stuck ? "stuck" : "" };
 }
