@@ -1,5 +1,6 @@
-//! A broker for the length of one test: a process of its own with free ports and a data folder of its own,
-//! ended by its own handle. Its log is shown when the test fails; a panic in it fails the test.
+//! Runs a broker process for one test, with free ports and its own data directory. Dropping the
+//! handle kills the process. The log is printed if the test fails, and a panic in the broker fails
+//! the test.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -17,36 +18,36 @@ use crate::memory::Memory;
 use crate::network::{INSIDE, Machine};
 use crate::ports::free_address;
 
-/// How long a broker may take from its start to the first accepted connection, and to its end.
+/// The timeout for startup (until a connection is accepted) and for exit.
 const LIMIT: Duration = PATIENCE;
 
-/// How often a broker is started anew because another program took one of its ports.
+/// The number of start attempts when another program takes one of the ports.
 const ATTEMPTS: u32 = 5;
 
-/// Lines of the log that are shown when a test fails.
+/// The number of log lines printed when a test fails.
 const LOG_LINES: usize = 40;
 
-/// Descriptors that one test may need: some thousand sockets.
+/// The file descriptors that a test may need, for a few thousand sockets.
 const DESCRIPTORS: u64 = 8_192;
 
-/// How a broker is to be started.
+/// Options for starting a broker.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Configuration keys as the environment has them, such as `LEVERET_AMQP_HEARTBEAT`.
+    /// Environment variables, such as `LEVERET_AMQP_HEARTBEAT`.
     pub environment: Vec<(&'static str, OsString)>,
-    /// The data folder; its own by default.
+    /// The data directory; a temporary one by default.
     pub data_dir: Option<PathBuf>,
-    /// Whether it listens for TLS as well. The certificates are in `environment`.
+    /// Whether to open a TLS listener too. The certificates are set in `environment`.
     pub tls: bool,
-    /// The node's name; `leveret@localhost` by default.
+    /// The node name; `leveret@localhost` by default.
     pub node_name: Option<String>,
-    /// The machine on which it runs; this one by default.
+    /// The network namespace to run in; the test's own by default.
     pub machine: Option<Machine>,
 }
 
-/// What a broker listens for.
+/// A listener and its default port.
 #[derive(Clone, Copy)]
-enum Port {
+enum Listener {
     Amqp = 5672,
     Amqps = 5671,
     Management = 15672,
@@ -54,15 +55,15 @@ enum Port {
 }
 
 impl Options {
-    /// The options with one more configuration key.
+    /// Adds an environment variable.
     #[must_use]
     pub fn set(mut self, key: &'static str, value: impl Into<OsString>) -> Self {
         self.environment.push((key, value.into()));
         self
     }
 
-    /// Where it is to listen: at the usual port of a machine of its own, or at a free one of this machine.
-    fn address(&self, port: Port) -> SocketAddr {
+    /// Returns the listen address: the default port in a separate namespace, otherwise a free port.
+    fn address(&self, port: Listener) -> SocketAddr {
         self.machine.map_or_else(free_address, |machine| machine.at(port as u16))
     }
 }
@@ -77,10 +78,10 @@ pub struct Broker {
     process: Option<Process>,
 }
 
-/// How a broker ended, and what it logged.
+/// A broker's exit status and log.
 pub type Ended = (ExitStatus, String);
 
-/// The process of a broker that this test started.
+/// A broker process started by this test.
 #[derive(Debug)]
 struct Process {
     child: Child,
@@ -88,36 +89,36 @@ struct Process {
     log: PathBuf,
 }
 
-/// The binary under test.
+/// Returns the path of the binary under test.
 ///
 /// # Panics
-/// When there is none, naming the command that builds it.
+/// If the binary is missing. The message names the build command.
 #[must_use]
 pub fn leveret() -> PathBuf {
     if let Some(path) = std::env::var_os("LEVERET_BIN") {
         return path.into();
     }
-    // Test executables are in `deps`, the binary is beside that folder.
+    // Test executables are in `deps`; the binary is in its parent directory.
     let found = std::env::current_exe().ok().and_then(|this| {
         this.ancestors().skip(1).take(2).map(|dir| dir.join("leveret")).find(|path| path.is_file())
     });
     found.unwrap_or_else(|| {
         panic!(
-            "there is no leveret in the target folder of the tests: build it with \
+            "no leveret binary in the target directory: build it with \
              `cargo build -p leveret-server --bin leveret` (same profile and target folder)"
         )
     })
 }
 
-/// Lets this process, and those that it starts, have as many descriptors as the system permits.
+/// Raises the file descriptor limit of this process and its children to the hard limit.
 ///
 /// # Panics
-/// When that is less than a test needs.
+/// If the hard limit is too low for the tests.
 pub fn allow_descriptors() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current < limit.maximum {
         let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-        // What is permitted is checked below.
+        // The resulting limit is checked below.
         let _ = setrlimit(Resource::Nofile, raised);
     }
     let now = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -128,28 +129,28 @@ pub fn allow_descriptors() {
 }
 
 impl Broker {
-    /// The broker that the environment names, or one of its own.
+    /// Returns the external broker named by the environment, or starts one.
     ///
     /// # Panics
-    /// When it cannot be reached or does not start.
+    /// If the broker is unreachable or fails to start.
     #[must_use]
     pub fn start() -> Self {
         Self::with(&Options::default())
     }
 
-    /// The broker that the environment names, whatever `options` say, or one of its own with `options`.
+    /// Like [`Broker::start`], with `options`. An external broker ignores them.
     ///
     /// # Panics
-    /// As [`Broker::start`].
+    /// Same as [`Broker::start`].
     #[must_use]
     pub fn with(options: &Options) -> Self {
         Self::external().unwrap_or_else(|| Self::launch(options))
     }
 
-    /// A broker that several tests of one executable use at the same time. It ends with its last user.
+    /// Returns a broker shared by the tests of this process. It stops with its last user.
     ///
     /// # Panics
-    /// As [`Broker::start`].
+    /// Same as [`Broker::start`].
     #[must_use]
     pub fn shared() -> Arc<Self> {
         static SHARED: Mutex<Weak<Broker>> = Mutex::new(Weak::new());
@@ -162,16 +163,18 @@ impl Broker {
         broker
     }
 
-    /// A broker of its own with `options`; `None` where the environment names one, and says so.
+    /// Starts a broker with `options`. Returns `None` and prints a notice if the environment names
+    /// an external broker.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If the broker fails to start.
     #[must_use]
     pub fn own(options: &Options) -> Option<Self> {
         Self::may_start().then(|| Self::launch(options))
     }
 
-    /// Whether tests may start brokers of their own; says so where the environment names one that is there already.
+    /// Returns whether tests may start brokers. Prints a notice if the environment names an
+    /// external broker.
     #[must_use]
     pub fn may_start() -> bool {
         let external = std::env::var_os("LEVERET_TEST_AMQP").is_some();
@@ -195,21 +198,21 @@ impl Broker {
 
     fn launch(options: &Options) -> Self {
         Self::try_launch(options).unwrap_or_else(|(status, log)| {
-            panic!("leveret ended while it started ({status}):\n{log}")
+            panic!("leveret exited during startup ({status}):\n{log}")
         })
     }
 
-    /// A broker of its own with `options`, which may end while it starts.
+    /// Starts a broker with `options`, allowing for a failed startup.
     ///
     /// # Errors
-    /// How it ended and what it logged.
+    /// Returns the exit status and log if the broker exits during startup.
     ///
     /// # Panics
-    /// When it neither listens nor ends.
+    /// If the broker neither listens nor exits.
     pub fn try_launch(options: &Options) -> Result<Self, Ended> {
         for _ in 0..ATTEMPTS {
             let mut broker = Self::begin(options);
-            match broker.listens() {
+            match broker.wait_until_listening() {
                 Ok(true) => return Ok(broker),
                 Ok(false) => {}
                 Err(ended) => return Err(ended),
@@ -218,20 +221,20 @@ impl Broker {
         panic!("leveret found its ports taken {ATTEMPTS} times")
     }
 
-    /// A broker of its own that has begun to start, and may never accept a client.
+    /// Spawns a broker without waiting for it to accept clients.
     #[must_use]
     pub fn begin(options: &Options) -> Self {
-        let amqp = options.address(Port::Amqp);
-        let tls = options.tls.then(|| options.address(Port::Amqps));
-        let management = options.address(Port::Management);
+        let amqp = options.address(Listener::Amqp);
+        let tls = options.tls.then(|| options.address(Listener::Amqps));
+        let management = options.address(Listener::Management);
         let process = Process::spawn(options, amqp, tls, management);
         let pid = Some(process.child.id());
         Self { amqp, tls, management: Some(management), pid, process: Some(process) }
     }
 
-    /// Waits until it accepts clients and serves HTTP, which it opens after AMQP; `false` when it ended because a port
-    /// was taken.
-    fn listens(&mut self) -> Result<bool, Ended> {
+    /// Waits until the AMQP listener and then the HTTP listener accept connections. Returns `false`
+    /// if the broker exited because a port was in use.
+    fn wait_until_listening(&mut self) -> Result<bool, Ended> {
         let deadline = Deadline::after(LIMIT);
         let (amqp, management) = (self.amqp, self.management);
         let open = |address: &SocketAddr| {
@@ -252,81 +255,81 @@ impl Broker {
         Ok(true)
     }
 
-    /// Where it speaks AMQP.
+    /// Returns the AMQP address.
     #[must_use]
     pub fn amqp(&self) -> SocketAddr {
         self.amqp
     }
 
-    /// Where it speaks AMQP over TLS.
+    /// Returns the AMQP over TLS address.
     ///
     /// # Panics
-    /// When it was started without.
+    /// If the broker was started without TLS.
     #[must_use]
     pub fn amqp_tls(&self) -> SocketAddr {
         self.tls.unwrap_or_else(|| panic!("this broker was started without TLS"))
     }
 
-    /// Where its management API is.
+    /// Returns the management API address.
     ///
     /// # Panics
-    /// When the environment names a broker without one.
+    /// If the broker is external and `LEVERET_TEST_MANAGEMENT` is not set.
     #[must_use]
     pub fn management(&self) -> SocketAddr {
         self.management.unwrap_or_else(|| panic!("LEVERET_TEST_MANAGEMENT is not set"))
     }
 
-    /// An address for ordinary clients, of the vhost `/`.
+    /// Returns the AMQP URI of the vhost `/`.
     #[must_use]
     pub fn uri(&self) -> String {
         format!("amqp://guest:guest@{}/%2f", self.amqp)
     }
 
-    /// Whether the test started it, so that it is leveret and nobody else uses it.
+    /// Returns whether this test started the broker. If so, it is leveret and has no other users.
     #[must_use]
     pub fn is_own(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Its memory from now on; `None` where its process is not known.
+    /// Starts measuring the broker's memory. Returns `None` if its process id is unknown.
     #[must_use]
     pub fn memory(&self) -> Option<Memory> {
         self.pid.map(Memory::watch)
     }
 
-    /// What it has logged.
+    /// Returns the broker's log.
     ///
     /// # Panics
-    /// When the test did not start it.
+    /// If the broker is external.
     #[must_use]
     pub fn log(&self) -> String {
-        self.process.as_ref().map(Process::log).unwrap_or_else(|| panic!("not our broker"))
+        self.process.as_ref().map(Process::log).unwrap_or_else(|| panic!("the broker is external"))
     }
 
-    /// Its data folder.
+    /// Returns the default data directory.
     ///
     /// # Panics
-    /// When the test did not start it.
+    /// If the broker is external.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
-        let process = self.process.as_ref().unwrap_or_else(|| panic!("not our broker"));
+        let process = self.process.as_ref().unwrap_or_else(|| panic!("the broker is external"));
         process.scratch.join("data")
     }
 
-    /// Whether its process is still there.
+    /// Returns whether the process is still running.
     ///
     /// # Panics
-    /// When the test did not start it.
+    /// If the broker is external.
     #[must_use]
     pub fn is_alive(&mut self) -> bool {
-        let process = self.process.as_mut().unwrap_or_else(|| panic!("not our broker"));
+        let process = self.process.as_mut().unwrap_or_else(|| panic!("the broker is external"));
         process.child.try_wait().ok().flatten().is_none()
     }
 
-    /// Ends it as `kill -9` does, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Panics
-    /// When it is not this test's own, or ends well.
+    /// If the broker is external or exits successfully.
     #[track_caller]
     pub fn kill(self) {
         self.signal(Signal::KILL);
@@ -334,25 +337,25 @@ impl Broker {
         assert!(!status.success(), "{log}");
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the broker.
     ///
     /// # Panics
-    /// When the test did not start it, or it is gone.
+    /// If the broker is external or has exited.
     pub fn signal(&self, signal: Signal) {
-        let process = self.process.as_ref().unwrap_or_else(|| panic!("not our broker"));
+        let process = self.process.as_ref().unwrap_or_else(|| panic!("the broker is external"));
         kill_process(Pid::from_child(&process.child), signal)
-            .unwrap_or_else(|error| panic!("leveret takes no signal: {error}"));
+            .unwrap_or_else(|error| panic!("cannot signal leveret: {error}"));
     }
 
-    /// Waits for it to end by itself, and answers with how it ended and what it logged.
+    /// Waits for the broker to exit and returns its status and log.
     ///
     /// # Panics
-    /// When the test did not start it, or it runs on.
+    /// If the broker is external or does not exit in time.
     #[must_use]
     pub fn wait(mut self) -> Ended {
-        let mut process = self.process.take().unwrap_or_else(|| panic!("not our broker"));
+        let mut process = self.process.take().unwrap_or_else(|| panic!("the broker is external"));
         let status =
-            eventually("the broker ends", LIMIT, || process.child.try_wait().unwrap_or_default());
+            eventually("the broker exits", LIMIT, || process.child.try_wait().unwrap_or_default());
         let log = process.log();
         let _ = fs::remove_dir_all(&process.scratch);
         (status, log)
@@ -377,14 +380,14 @@ impl Process {
         command.arg("serve").arg("--data-dir").arg(data_dir);
         command.args(["--amqp-listen", &amqp.to_string()]);
         command.args(["--management-listen", &management.to_string()]);
-        command.args(["--prometheus-listen", &options.address(Port::Prometheus).to_string()]);
+        command.args(["--prometheus-listen", &options.address(Listener::Prometheus).to_string()]);
         if let Some(tls) = tls {
             command.args(["--amqp-tls-listen", &tls.to_string()]);
         }
         let name = options.node_name.as_deref().unwrap_or("leveret@localhost");
         command.args(["--node-name", name]);
         command.envs(options.environment.iter().map(|(key, value)| (key, value)));
-        // Ours; the broker would warn that it does not know it.
+        // These variables belong to the harness; the broker would warn about unknown keys.
         command.env_remove("LEVERET_BIN").env_remove(INSIDE);
         command.stdin(Stdio::null()).stdout(file).stderr(errors);
         let child = command
@@ -400,13 +403,13 @@ impl Process {
     }
 }
 
-/// A new folder for one broker.
+/// Creates a temporary directory for one broker.
 fn scratch_dir() -> PathBuf {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let name = format!("leveret-tests-{}-{number}", std::process::id());
     let path: &Path = &std::env::temp_dir().join(name);
-    // Left by a process of the same number that was killed.
+    // A killed process with the same id may have left the directory behind.
     let _ = fs::remove_dir_all(path);
     fs::create_dir_all(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     path.to_owned()
@@ -416,7 +419,7 @@ impl Drop for Broker {
     fn drop(&mut self) {
         let Some(mut process) = self.process.take() else { return };
         let ended = process.child.try_wait().ok().flatten();
-        // Both fail only when it has already ended.
+        // Both calls fail only if the process has already exited.
         let _ = process.child.kill();
         let _ = process.child.wait();
         let log = process.log();
@@ -428,7 +431,7 @@ impl Drop for Broker {
         }
         let _ = fs::remove_dir_all(&process.scratch);
         if let Some(status) = ended {
-            panic!("the broker ended during the test ({status}):\n{log}");
+            panic!("the broker exited during the test ({status}):\n{log}");
         }
         if let Some(line) = log.lines().find(|line| line.contains("panicked at")) {
             panic!("the broker panicked during the test: {line}");

@@ -1,5 +1,5 @@
-//! A client that has nothing to do with what a test does to the broker, and must not notice it: it
-//! publishes with confirms and consumes, one message after another, until the test is over.
+//! A background client that must be unaffected by the test. It publishes with confirms and
+//! consumes, one message at a time, until the test ends.
 
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
@@ -9,34 +9,33 @@ use crate::broker::Broker;
 use crate::client::{Client, Outgoing};
 use crate::clock::Stopwatch;
 
-/// The pause between two messages: many within a test, little load.
+/// The pause between messages: many round trips per test, with little load.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// How long one message may take, confirmed and delivered. A broker that is busy with something else for
-/// this long has been disturbed.
+/// The timeout for one message to be confirmed and delivered. Exceeding it fails the test.
 const ROUND_LIMIT: Duration = Duration::from_secs(5);
 
-/// The running bystander.
+/// A running bystander client.
 #[derive(Debug)]
 pub struct Bystander {
     stop: SyncSender<()>,
-    thread: JoinHandle<Served>,
+    thread: JoinHandle<BystanderStats>,
 }
 
-/// How a bystander was served.
+/// A bystander's statistics.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Served {
-    /// Messages confirmed and delivered.
+pub struct BystanderStats {
+    /// The number of messages confirmed and delivered.
     pub messages: u64,
-    /// The longest that one of them took.
+    /// The slowest round trip.
     pub slowest: Duration,
 }
 
 impl Bystander {
-    /// Connects and starts.
+    /// Connects and starts publishing.
     ///
     /// # Panics
-    /// When the broker refuses.
+    /// If the broker refuses.
     #[must_use]
     pub fn start(broker: &Broker) -> Self {
         let mut client = Client::connect(broker);
@@ -46,39 +45,39 @@ impl Bystander {
         client.consume(1, &queue, "bystander", false);
         let (stop, stopped) = sync_channel(1);
         let thread = std::thread::spawn(move || {
-            let mut served = Served::default();
+            let mut stats = BystanderStats::default();
             loop {
                 let last = !matches!(stopped.recv_timeout(PAUSE), Err(RecvTimeoutError::Timeout));
                 let round = Stopwatch::start();
-                served.messages += 1;
-                exchange(&mut client, &queue, served.messages);
-                served.slowest = served.slowest.max(round.elapsed());
+                stats.messages += 1;
+                round_trip(&mut client, &queue, stats.messages);
+                stats.slowest = stats.slowest.max(round.elapsed());
                 if last {
                     client.close();
-                    return served;
+                    return stats;
                 }
             }
         });
         Self { stop, thread }
     }
 
-    /// Lets it send one more message and answers with how it was served.
+    /// Stops the bystander after one more message and returns its statistics.
     ///
     /// # Panics
-    /// When it was not.
+    /// If any round trip failed.
     #[track_caller]
-    pub fn finish(self) -> Served {
-        // It has failed if it does not listen; the join tells.
+    pub fn finish(self) -> BystanderStats {
+        // The send fails only if the thread has panicked, which the join reports.
         let _ = self.stop.send(());
         match self.thread.join() {
-            Ok(served) => served,
-            Err(_) => panic!("a bystander was disturbed; what happened to it is written above"),
+            Ok(stats) => stats,
+            Err(_) => panic!("the bystander failed; see its panic message above"),
         }
     }
 }
 
-/// One message there and back.
-fn exchange(client: &mut Client, queue: &str, number: u64) {
+/// Publishes one message, then receives and acks it.
+fn round_trip(client: &mut Client, queue: &str, number: u64) {
     client.publish(1, &Outgoing::number(queue, number));
     assert_eq!(client.next_confirm(1), (number, false, true));
     let message = client.next_message(1);

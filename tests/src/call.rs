@@ -1,31 +1,31 @@
-//! Which answer belongs to which method, so that a call gives back the answer's own type.
+//! Maps each synchronous AMQP method to its response type, so that calls are typed.
 
 use leveret_codec::amqp::{AMQPClass, basic, channel, confirm, connection, exchange, queue, tx};
 
-/// A method of a client that the broker answers.
+/// A client method that has a response.
 pub trait Call {
-    /// What the broker answers.
-    type Answer;
+    /// The broker's response.
+    type Response;
 
-    /// The method for the wire.
+    /// Converts the call to its wire representation.
     fn method(self) -> AMQPClass;
 
-    /// The answer in it, if it is that.
-    fn answer(method: AMQPClass) -> Option<Self::Answer>;
+    /// Extracts the response, if `method` is the expected one.
+    fn response(method: AMQPClass) -> Option<Self::Response>;
 }
 
 macro_rules! calls {
-    ($($class:ident: $module:ident { $($call:ident => $answer:ident),* $(,)? })*) => {$($(
+    ($($class:ident: $module:ident { $($call:ident => $response:ident),* $(,)? })*) => {$($(
         impl Call for $module::$call {
-            type Answer = $module::$answer;
+            type Response = $module::$response;
 
             fn method(self) -> AMQPClass {
                 AMQPClass::$class($module::AMQPMethod::$call(self))
             }
 
-            fn answer(method: AMQPClass) -> Option<Self::Answer> {
+            fn response(method: AMQPClass) -> Option<Self::Response> {
                 match method {
-                    AMQPClass::$class($module::AMQPMethod::$answer(answer)) => Some(answer),
+                    AMQPClass::$class($module::AMQPMethod::$response(response)) => Some(response),
                     _ => None,
                 }
             }

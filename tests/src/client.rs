@@ -1,6 +1,6 @@
-//! An AMQP client over one blocking socket that does exactly what a test tells it, and can be as rude as a
-//! test needs. This file has the socket, calls and closes; `handshake` logs in, `reading` makes events of
-//! what arrives, `content` publishes and settles.
+//! A blocking AMQP test client that sends exactly what the test specifies, including invalid input.
+//! This file has the socket, calls and closes. `handshake` logs in, `reading` decodes events, and
+//! `content` publishes and settles messages.
 
 mod content;
 mod handshake;
@@ -25,18 +25,18 @@ pub use handshake::Login;
 use reading::Partial;
 pub use reading::{Event, Message};
 
-/// One client.
+/// A client connection.
 #[derive(Debug)]
 pub struct Client {
     stream: Stream,
     splitter: Splitter,
-    /// Bytes that have arrived; what is before `read` is used up.
+    /// Received bytes; those before `read` are consumed.
     input: Vec<u8>,
     read: usize,
     output: BytesMut,
-    /// Events that somebody else waits for.
+    /// Events received while waiting for a different event.
     inbox: VecDeque<Event>,
-    /// Content that is not whole yet, by channel.
+    /// Incomplete messages, by channel.
     partial: BTreeMap<u16, Partial>,
     frame_max: u32,
     patience: Duration,
@@ -44,10 +44,10 @@ pub struct Client {
     server_properties: FieldTable,
 }
 
-/// Why and what the broker closed.
+/// A channel or connection close sent by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Closed {
-    /// The channel, 0 for the connection.
+    /// The channel, or 0 for the connection.
     pub channel: u16,
     /// The reply code.
     pub code: u16,
@@ -55,7 +55,7 @@ pub struct Closed {
     pub text: String,
 }
 
-/// A table of arguments.
+/// Builds an argument table.
 #[must_use]
 pub fn arguments<const N: usize>(pairs: [(&str, AMQPValue); N]) -> FieldTable {
     let mut table = FieldTable::default();
@@ -65,7 +65,7 @@ pub fn arguments<const N: usize>(pairs: [(&str, AMQPValue); N]) -> FieldTable {
     table
 }
 
-/// A text as clients send it in tables.
+/// Builds a long string table value.
 #[must_use]
 pub fn text(value: &str) -> AMQPValue {
     AMQPValue::LongString(value.into())
@@ -84,10 +84,10 @@ impl Client {
         client
     }
 
-    /// Connects and says nothing.
+    /// Opens a TCP connection without sending anything.
     ///
     /// # Panics
-    /// When there is nobody.
+    /// If the connection fails.
     #[track_caller]
     #[must_use]
     pub fn mute(address: SocketAddr) -> Self {
@@ -100,7 +100,7 @@ impl Client {
     pub(crate) fn over(stream: Stream) -> Self {
         Self {
             stream,
-            // The broker's frames are bounded by what was agreed; before that, by anything.
+            // There is no frame size limit until `frame_max` is negotiated.
             splitter: Splitter::new(0),
             input: Vec::new(),
             read: 0,
@@ -114,30 +114,30 @@ impl Client {
         }
     }
 
-    /// Waits that long at most from now on, wherever it waits: for an answer, or for the broker to read.
+    /// Sets the timeout for all later reads and writes.
     ///
     /// # Panics
-    /// When the time is zero.
+    /// If the timeout is zero.
     pub fn set_patience(&mut self, patience: Duration) {
         self.patience = patience;
         if let Err(error) = self.stream.socket().set_write_timeout(Some(patience)) {
-            panic!("no limit of {patience:?}: {error}");
+            panic!("cannot set timeout {patience:?}: {error}");
         }
     }
 
-    /// What the broker said of itself.
+    /// Returns the server properties from `connection.start`.
     #[must_use]
     pub fn server_properties(&self) -> &FieldTable {
         &self.server_properties
     }
 
-    /// Heartbeats that have arrived.
+    /// Returns the number of heartbeats received.
     #[must_use]
     pub fn heartbeats(&self) -> u64 {
         self.heartbeats
     }
 
-    /// Bytes of the largest frame agreed on.
+    /// Returns the negotiated maximum frame size in bytes.
     #[must_use]
     pub fn frame_max(&self) -> u32 {
         self.frame_max
@@ -152,81 +152,81 @@ impl Client {
         self.call(channel, channel::Open::default());
     }
 
-    /// Opens channel 1 in confirm mode.
+    /// Enables publisher confirms on a channel.
     ///
     /// # Panics
-    /// When the broker refuses.
+    /// If the broker refuses.
     #[track_caller]
     pub fn confirms(&mut self, channel: u16) {
         self.call(channel, leveret_codec::amqp::confirm::Select::default());
     }
 
-    /// Sends a method and waits for its answer. Everything else that arrives is kept for later.
+    /// Sends a method and waits for its response. Other events are buffered.
     ///
     /// # Panics
-    /// When something else is answered, or nothing.
+    /// If the response is unexpected or times out.
     #[track_caller]
-    pub fn call<C: Call>(&mut self, channel: u16, call: C) -> C::Answer {
+    pub fn call<C: Call>(&mut self, channel: u16, call: C) -> C::Response {
         let method = call.method();
         let name = format!("{method:?}");
         self.send_method(channel, &method);
         match self.next_method(channel) {
-            Ok(answer) => match C::answer(answer.clone()) {
-                Some(answer) => answer,
-                None => panic!("{name} was answered with {answer:?}"),
+            Ok(response) => match C::response(response.clone()) {
+                Some(response) => response,
+                None => panic!("{name} was answered with {response:?}"),
             },
             Err(closed) => panic!("{name} was refused: {closed:?}"),
         }
     }
 
-    /// Sends a method that the broker refuses, and answers with why. The close is acknowledged.
+    /// Sends a method that must be refused, acknowledges the close and returns it.
     ///
     /// # Panics
-    /// When it is not refused.
+    /// If the method succeeds.
     #[track_caller]
     pub fn refused<C: Call>(&mut self, channel: u16, call: C) -> Closed {
         let method = call.method();
         self.send_method(channel, &method);
         match self.next_method(channel) {
-            Ok(answer) => panic!("{method:?} was answered with {answer:?}"),
+            Ok(response) => panic!("{method:?} was answered with {response:?}"),
             Err(closed) => closed,
         }
     }
 
-    /// Sends a method and waits for nothing.
+    /// Sends a method without waiting for its response.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn send<C: Call>(&mut self, channel: u16, call: C) {
         self.send_method(channel, &call.method());
     }
 
-    /// As [`Client::send`], for methods without an answer.
+    /// Like [`Client::send`], for methods that have no response.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn send_method(&mut self, channel: u16, method: &AMQPClass) {
         put_method(&mut self.output, channel, method);
         self.flush();
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn send_bytes(&mut self, bytes: &[u8]) {
         if let Err(error) = self.try_send_bytes(bytes) {
-            panic!("the broker takes no bytes: {error}");
+            panic!("cannot write to the broker: {error}");
         }
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     ///
     /// # Errors
-    /// When the socket takes no bytes, as when the broker has closed it.
+    /// If the write fails, for example because the broker closed the socket.
     pub fn try_send_bytes(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.stream.write(bytes)
     }
@@ -237,8 +237,8 @@ impl Client {
         self.send_bytes(&output);
     }
 
-    /// The next method on the channel, or why the broker closed the channel or the connection. A method
-    /// that answers no call is kept for later.
+    /// Returns the next method on the channel, or the close of the channel or connection. Other
+    /// events are buffered.
     #[track_caller]
     fn next_method(&mut self, channel: u16) -> Result<AMQPClass, Closed> {
         let deadline = Deadline::after(self.patience);
@@ -249,20 +249,20 @@ impl Client {
                 Some(Event::Closed(closed)) if closed.channel == channel || closed.channel == 0 => {
                     break Err(closed);
                 }
-                Some(Event::End) => panic!("the broker closed the socket instead of an answer"),
+                Some(Event::End) => panic!("the broker closed the socket instead of responding"),
                 Some(other) => others.push_back(other),
-                None => panic!("no answer on channel {channel} within {:?}", self.patience),
+                None => panic!("no response on channel {channel} within {:?}", self.patience),
             }
         };
         self.inbox.append(&mut others);
         result
     }
 
-    /// Waits until the broker closes `channel` (0 is the connection) and compares. The close is acknowledged;
-    /// what arrives before it is thrown away.
+    /// Waits until the broker closes `channel` (0 is the connection) and checks the code and text.
+    /// Acknowledges the close and discards earlier events.
     ///
     /// # Panics
-    /// When nothing is closed, or with another code or text.
+    /// If no close arrives, or a different one.
     #[track_caller]
     pub fn expect_close(&mut self, channel: u16, code: u16, text: &str) {
         let closed = self.closed();
@@ -270,40 +270,40 @@ impl Client {
         assert_eq!(closed, expected);
     }
 
-    /// What the broker closes next. The close is acknowledged.
+    /// Waits for the next close and acknowledges it.
     ///
     /// # Panics
-    /// When nothing is closed.
+    /// If no close arrives.
     #[track_caller]
     pub fn closed(&mut self) -> Closed {
         let deadline = Deadline::after(self.patience);
         loop {
             match self.next_event_by(deadline) {
                 Some(Event::Closed(closed)) => return closed,
-                Some(Event::End) => panic!("the broker closed the socket without a word"),
+                Some(Event::End) => panic!("the broker closed the socket without a close method"),
                 Some(_) => {}
                 None => panic!("the broker closed nothing within {:?}", self.patience),
             }
         }
     }
 
-    /// Waits until the broker closes the socket without a method before.
+    /// Waits until the broker closes the socket without sending a method.
     ///
     /// # Panics
-    /// When it says something, or does not close within `limit`.
+    /// If an event arrives, or the socket is still open after `limit`.
     #[track_caller]
     pub fn expect_silent_end(&mut self, limit: Duration) {
         match self.next_event_by(Deadline::after(limit)) {
             Some(Event::End) => {}
-            Some(other) => panic!("the broker said {other:?} instead of closing the socket"),
+            Some(other) => panic!("the broker sent {other:?} instead of closing the socket"),
             None => panic!("the broker did not close the socket within {limit:?}"),
         }
     }
 
-    /// Waits until the broker closes the socket; what arrives before is thrown away.
+    /// Waits until the broker closes the socket, discarding earlier events.
     ///
     /// # Panics
-    /// When it does not close within the client's patience.
+    /// On timeout.
     #[track_caller]
     pub fn expect_end(&mut self) {
         let deadline = Deadline::after(self.patience);
@@ -316,30 +316,30 @@ impl Client {
         }
     }
 
-    /// Closes a channel and waits for the answer.
+    /// Closes a channel and waits for `close-ok`.
     ///
     /// # Panics
-    /// When it is not answered.
+    /// If `close-ok` does not arrive.
     #[track_caller]
     pub fn close_channel(&mut self, channel: u16) {
-        let goodbye = channel::Close { reply_code: 200, ..channel::Close::default() };
-        self.call(channel, goodbye);
+        let close = channel::Close { reply_code: 200, ..channel::Close::default() };
+        self.call(channel, close);
     }
 
-    /// Closes the connection and waits for the answer.
+    /// Closes the connection and waits for `close-ok`.
     ///
     /// # Panics
-    /// When it is not answered.
+    /// If `close-ok` does not arrive.
     #[track_caller]
     pub fn close(mut self) {
-        let goodbye = connection::Close { reply_code: 200, ..connection::Close::default() };
-        self.call(0, goodbye);
+        let close = connection::Close { reply_code: 200, ..connection::Close::default() };
+        self.call(0, close);
     }
 
-    /// Starts a consumer that acks nothing by itself.
+    /// Starts a consumer. The client never acks automatically.
     ///
     /// # Panics
-    /// When the broker refuses.
+    /// If the broker refuses.
     #[track_caller]
     pub fn consume(&mut self, channel: u16, queue: &str, tag: &str, no_ack: bool) {
         let consume = basic::Consume {
@@ -351,10 +351,10 @@ impl Client {
         self.call(channel, consume);
     }
 
-    /// Limits the unacked messages of the consumers that start on the channel from now on.
+    /// Sets the prefetch count for consumers started later on the channel.
     ///
     /// # Panics
-    /// When the broker refuses.
+    /// If the broker refuses.
     #[track_caller]
     pub fn prefetch(&mut self, channel: u16, count: u16) {
         self.call(channel, basic::Qos { prefetch_count: count, global: false });

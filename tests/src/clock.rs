@@ -1,51 +1,51 @@
-//! Real time, in one place: limits on waiting, and polling instead of sleeping. Nothing here waits without
-//! a limit.
+//! The harness's only access to real time: deadlines, a stopwatch and polling. Every wait has a
+//! timeout.
 
 use std::time::{Duration, Instant};
 
-/// How long anything may take that the broker is expected to do at once. Far more than it needs, since
-/// test machines are busy; a test that wants to say something about time says so itself.
+/// The timeout for operations that should complete immediately. It is generous because test
+/// machines are busy; a test about timing sets its own limit.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The pause between two attempts of [`eventually`].
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A point in time after which waiting ends.
+/// A point in time at which waiting ends.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline(Instant);
 
 impl Deadline {
-    /// A deadline `limit` from now.
+    /// Creates a deadline `limit` from now.
     #[must_use]
     pub fn after(limit: Duration) -> Self {
         Self(now() + limit)
     }
 
-    /// What is left of the time; nothing when it is over.
+    /// Returns the remaining time; zero once the deadline has passed.
     #[must_use]
     pub fn left(&self) -> Duration {
         self.0.saturating_duration_since(now())
     }
 
-    /// Whether the time is over.
+    /// Returns whether the deadline has passed.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.left().is_zero()
     }
 }
 
-/// Measures how long something takes.
+/// Measures elapsed time.
 #[derive(Clone, Copy, Debug)]
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// Starts it.
+    /// Starts the stopwatch.
     #[must_use]
     pub fn start() -> Self {
         Self(now())
     }
 
-    /// The time since its start.
+    /// Returns the time since the start.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         now().saturating_duration_since(self.0)
@@ -57,19 +57,19 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Lets `time` pass: between two attempts, or where a test's subject is that time passes.
+/// Sleeps. Use it only between polls, or when the test is about time passing.
 #[expect(
     clippy::disallowed_methods,
-    reason = "a pause between attempts, never instead of an event"
+    reason = "sleeps between polls, never instead of waiting for an event"
 )]
 pub fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// The first value that `attempt` gives.
+/// Polls `attempt` until it returns a value.
 ///
 /// # Panics
-/// When there is none after `limit`, naming `what` was waited for.
+/// If there is none after `limit`. The message includes `what`.
 #[track_caller]
 pub fn eventually<T>(what: &str, limit: Duration, mut attempt: impl FnMut() -> Option<T>) -> T {
     let deadline = Deadline::after(limit);
@@ -77,7 +77,7 @@ pub fn eventually<T>(what: &str, limit: Duration, mut attempt: impl FnMut() -> O
         if let Some(value) = attempt() {
             return value;
         }
-        assert!(!deadline.is_over(), "not within {} s: {what}", limit.as_secs_f32());
+        assert!(!deadline.is_over(), "timed out after {} s waiting for: {what}", limit.as_secs_f32());
         pause(PAUSE);
     }
 }

@@ -1,6 +1,6 @@
-//! Scenarios of raw frames, played against a broker and compared with what RabbitMQ answered to the same
-//! frames. A scenario is a text file under `tests/differential`; beside it lies RabbitMQ's answer as text.
-//! Nothing here knows a rule of the broker: what is right is what was recorded.
+//! Differential testing: plays scenarios of raw frames against a broker and compares the transcript
+//! with RabbitMQ's. Scenarios and recordings are text files under `tests/differential`. This module
+//! knows no broker rules; the recordings define correct behaviour.
 
 mod answers;
 mod catalogue;

@@ -1,19 +1,19 @@
-//! A folder that outlives the brokers of a test and goes with the test.
+//! A temporary directory that survives broker restarts and is removed when the test ends.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::{Broker, Options};
 
-/// An empty folder of this test's own; brokers keep their data in `data` in it.
+/// A test's temporary directory. Brokers keep their data in its `data` subdirectory.
 #[derive(Debug)]
 pub struct Folder(PathBuf);
 
 impl Folder {
-    /// Makes one. The name is for people who look.
+    /// Creates an empty directory. `name` helps to identify it when debugging.
     ///
     /// # Panics
-    /// When the system refuses.
+    /// If the directory cannot be created.
     #[must_use]
     pub fn new(name: &str) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -27,31 +27,31 @@ impl Folder {
         Self(path)
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// The data directory in it, which is there once a broker was.
+    /// Returns the data directory, which the first broker creates.
     #[must_use]
     pub fn data(&self) -> PathBuf {
         self.0.join("data")
     }
 
-    /// A broker with its data here; `None` where the tests run against one that is there already.
+    /// Starts a broker on the data directory. Returns `None` if the tests use an external broker.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If the broker fails to start.
     #[must_use]
     pub fn broker(&self, options: Options) -> Option<Broker> {
         Broker::own(&Options { data_dir: Some(self.data()), ..options })
     }
 
-    /// The same with the usual options.
+    /// Like [`Folder::broker`], with default options.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If the broker fails to start.
     #[must_use]
     pub fn open(&self) -> Option<Broker> {
         self.broker(Options::default())

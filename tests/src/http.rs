@@ -1,6 +1,6 @@
-//! Requests to the management API, played against a broker and compared with what RabbitMQ answered to
-//! the same requests. They stand, with the recorded answers, in text files under `tests/http`.
-//! Nothing here knows a rule of the API: what is right is what was recorded.
+//! Plays management API requests against a broker and compares the responses with RabbitMQ's.
+//! Requests and recorded responses are text files under `tests/http`. This module knows no API
+//! rules; the recordings define correct behaviour.
 
 mod compare;
 mod differences;

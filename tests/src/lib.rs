@@ -1,18 +1,19 @@
-//! The harness of the black-box tests: a broker in a process of its own, an AMQP client that can be as rude
-//! as a test needs, and waiting with a limit. It knows the broker only by its binary and its sockets.
+//! The black-box test harness: broker processes, an AMQP client that can send invalid input, and
+//! waits with timeouts. It uses the broker only through its binary and its sockets.
 //!
-//! The tests run the binary `leveret` that lies beside them in the target folder (or the one that
-//! `LEVERET_BIN` names); it is not rebuilt by building the tests:
+//! The tests run the `leveret` binary in their target directory, or the one named by `LEVERET_BIN`.
+//! Building the tests does not rebuild it:
 //!
 //! ```text
 //! cargo build -p leveret-server --bin leveret && cargo test -p leveret-tests
 //! ```
 //!
-//! With `LEVERET_TEST_AMQP=HOST:PORT` (and `LEVERET_TEST_MANAGEMENT=HOST:PORT`, `LEVERET_TEST_PID=PID` of a
-//! process on this machine whose memory is measured) the same tests run against a broker that is there
-//! already, which may be RabbitMQ. Tests that need a configuration or a process of their own then do nothing.
+//! With `LEVERET_TEST_AMQP=HOST:PORT`, the tests run against an external broker, which may be
+//! RabbitMQ. `LEVERET_TEST_MANAGEMENT=HOST:PORT` names its management API, and
+//! `LEVERET_TEST_PID=PID` the local process whose memory is measured. Tests that need their own
+//! configuration or process are then skipped.
 //!
-//! What surprises a test ends it: the functions here panic, and say what they waited for.
+//! The helpers panic on unexpected results, with a message that names the expected event.
 
 #![forbid(unsafe_code)]
 

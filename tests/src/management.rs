@@ -1,4 +1,4 @@
-//! The management API, asked as guest.
+//! A client for the management API.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,15 +8,15 @@ use serde_json::Value;
 use crate::clock::PATIENCE;
 use crate::request::Request;
 
-/// The management API of a broker, asked as guest.
+/// A broker's management API. Requests are sent as guest by default.
 #[derive(Clone, Copy, Debug)]
 pub struct Management(pub SocketAddr);
 
 impl Management {
-    /// Asks, and answers with the status and the JSON, `Null` where there is no body.
+    /// Sends a request. Returns the status and the JSON body, or `Null` if there is no body.
     ///
     /// # Panics
-    /// When there is no answer, or it is not HTTP.
+    /// If there is no valid HTTP response.
     #[must_use]
     #[track_caller]
     pub fn request(&self, verb: &str, path: &str, body: &str) -> (u16, Value) {
@@ -24,10 +24,10 @@ impl Management {
         answered.unwrap_or_else(|error| panic!("{error}, on {}", self.0))
     }
 
-    /// Asks as somebody else: `name:password`, or a bearer token.
+    /// Sends a request as `user`: `name:password` or a bearer token.
     ///
     /// # Panics
-    /// When there is no answer, or it is not HTTP.
+    /// If there is no valid HTTP response.
     #[must_use]
     #[track_caller]
     pub fn request_as(&self, user: &str, verb: &str, path: &str) -> (u16, Value) {
@@ -35,10 +35,10 @@ impl Management {
         request.send().unwrap_or_else(|error| panic!("{error}, on {}", self.0))
     }
 
-    /// The JSON at a path.
+    /// Returns the JSON body of a GET request.
     ///
     /// # Panics
-    /// When the status is not 200.
+    /// If the status is not 200.
     #[must_use]
     #[track_caller]
     pub fn get(&self, path: &str) -> Value {
@@ -47,10 +47,10 @@ impl Management {
         json
     }
 
-    /// Asks with a limit of its own, and answers with the status.
+    /// Sends a request with the timeout `limit` and returns the status.
     ///
     /// # Errors
-    /// When there is no answer within `limit`, or it is not HTTP.
+    /// If there is no valid HTTP response in time.
     pub(crate) fn status(
         &self,
         verb: &str,

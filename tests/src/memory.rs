@@ -1,8 +1,8 @@
-//! The memory that a broker's process occupies, and how far it rose. Read from `/proc`.
+//! Reads a broker's resident memory and its peak from `/proc`.
 
 use std::fs;
 
-/// What one process occupies, from a point in time on.
+/// The memory use of a process, relative to a baseline.
 #[derive(Debug)]
 pub struct Memory {
     pid: u32,
@@ -10,49 +10,50 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Starts watching: the present size is the base, and the peak is forgotten.
+    /// Takes the current resident size as the baseline and resets the peak.
     ///
     /// # Panics
-    /// When there is no such process.
+    /// If the process does not exist.
     #[must_use]
     pub fn watch(pid: u32) -> Self {
-        // Resets the peak. A process of another user refuses; its peak then counts from its start.
+        // Resets the peak. This fails for another user's process, whose peak then counts from its
+        // start.
         let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
         Self { pid, base_kib: field(pid, "VmRSS:") }
     }
 
-    /// The size when the watch began, in KiB.
+    /// Returns the baseline in KiB.
     #[must_use]
     pub fn base_kib(&self) -> u64 {
         self.base_kib
     }
 
-    /// What it occupies now without the program's own file, in KiB: a build for tests has more code in memory
-    /// than what users run.
+    /// Returns the anonymous resident memory in KiB. It excludes code, of which a test build has
+    /// more than a release build.
     ///
     /// # Panics
-    /// When the broker is gone.
+    /// If the broker has exited.
     #[must_use]
     pub fn own_kib(&self) -> u64 {
         field(self.pid, "RssAnon:")
     }
 
-    /// The present size in KiB.
+    /// Returns the current resident size in KiB.
     #[must_use]
     pub fn now_kib(&self) -> u64 {
         field(self.pid, "VmRSS:")
     }
 
-    /// How far the size has risen above the base at its highest, in KiB.
+    /// Returns the peak growth above the baseline in KiB.
     #[must_use]
     pub fn peak_growth_kib(&self) -> u64 {
         field(self.pid, "VmHWM:").saturating_sub(self.base_kib)
     }
 
-    /// Writes how far the size rose, for `docs/bad-input.md`, and compares.
+    /// Prints the peak growth and checks it against a limit.
     ///
     /// # Panics
-    /// When it was more than `limit_mib`.
+    /// If the growth exceeds `limit_mib`.
     #[track_caller]
     pub fn check_peak(&self, what: &str, limit_mib: u64) {
         let kib = self.peak_growth_kib();

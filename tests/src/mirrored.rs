@@ -1,5 +1,6 @@
-//! A mirrored queue under load: a publisher with confirms and a consumer with acks on each of three nodes, which connect again
-//! wherever they are let in, and the ledger that says what went wrong. What happens to the nodes, each test says itself.
+//! Load for a mirrored queue: a publisher with confirms and a consumer with acks on each of three
+//! nodes. They reconnect to any available node, and a ledger checks the results. Each test injects
+//! its own faults.
 #![allow(
     clippy::unwrap_used,
     clippy::missing_panics_doc,
@@ -29,47 +30,49 @@ use crate::node::Node;
 use crate::{PATIENCE, eventually};
 use pika::Pika;
 
-/// The queue.
+/// The queue name.
 pub const QUEUE: &str = "mirrored";
 
-/// Its policy, as it is set by the scripts that people have.
+/// The mirroring policy, as existing deployment scripts set it.
 pub const POLICY: &str = r#"{"pattern":"^mirrored","apply-to":"queues","definition":
     {"ha-mode":"all","ha-sync-mode":"automatic","ha-promote-on-failure":true}}"#;
 
-/// Publishers, and consumers: lapin on each node, and pika.
+/// The number of publishers, and of consumers: one lapin client per node, plus pika.
 const CLIENTS: usize = 4;
 
-/// What one publisher has under way.
+/// The maximum number of unconfirmed publishes per publisher.
 const WINDOW: u64 = 50;
 
-/// What clients did and were told.
+/// The record of publishes, confirms and deliveries.
 #[derive(Default)]
 struct Ledger {
-    /// By publisher, how many it has published.
+    /// The publish count of each publisher.
     published: [u64; CLIENTS],
-    /// By publisher, the first that it published on each of its connections. Only what comes on one of them is in order: a node
-    /// may still be passing on what it got when the publisher has long gone on elsewhere.
+    /// For each publisher, the first message number on each of its connections. Order holds only
+    /// within a connection: a node may still forward messages after the publisher has reconnected
+    /// elsewhere.
     connections: [BTreeSet<u64>; CLIENTS],
     confirmed: BTreeSet<(usize, u64)>,
-    /// How often each was delivered, and how often that was said to be the first time.
+    /// For each message, the total deliveries and the deliveries without `redelivered`.
     delivered: BTreeMap<(usize, u64), (u32, u32)>,
-    /// By consumer and publisher, the last that came for the first time since it is connected.
+    /// For each consumer and publisher, the last first-time delivery on the consumer's current
+    /// connection.
     last: BTreeMap<(usize, usize), u64>,
-    wrong: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl Ledger {
-    /// A publisher has a new connection.
+    /// Records that a publisher has reconnected.
     fn connect(&mut self, from: usize) {
         self.connections[from].insert(self.published[from]);
     }
 
-    /// So has a consumer.
+    /// Records that a consumer has reconnected.
     fn consume(&mut self, at: usize) {
         self.last.retain(|(to, _), _| *to != at);
     }
 
-    /// Numbers the next message of a publisher.
+    /// Returns the number of a publisher's next message.
     fn publish(&mut self, from: usize) -> u64 {
         self.published[from] += 1;
         self.published[from] - 1
@@ -77,7 +80,7 @@ impl Ledger {
 
     fn confirm(&mut self, from: usize, number: u64) {
         if !self.confirmed.insert((from, number)) {
-            self.wrong.push(format!("{from}-{number} was confirmed twice"));
+            self.violations.push(format!("{from}-{number} was confirmed twice"));
         }
     }
 
@@ -86,31 +89,31 @@ impl Ledger {
         let parts =
             text.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
         let Some(id @ (from, number)) = parts.filter(|(from, _)| *from < CLIENTS) else {
-            return self.wrong.push(format!("{text} was never published"));
+            return self.violations.push(format!("{text} was never published"));
         };
         let (times, firsts) = self.delivered.entry(id).or_default();
         *times += 1;
         *firsts += u32::from(!redelivered);
         if *firsts > 1 {
-            self.wrong.push(format!("{text} came {times} times, {firsts} times as new"));
+            self.violations.push(format!("{text} was delivered {times} times, {firsts} without `redelivered`"));
         }
         if redelivered {
             return;
         }
         let last = self.last.insert((to, from), number).unwrap_or(0);
         if last > number && self.connections[from].range(number + 1..=last).next().is_none() {
-            self.wrong.push(format!("{text} came late to {to}, after {last}"));
+            self.violations.push(format!("{text} reached consumer {to} out of order, after {last}"));
         }
     }
 
-    /// What was wrong, now that all is over.
-    fn closed(&mut self) -> Vec<String> {
-        let mut wrong = std::mem::take(&mut self.wrong);
-        // Only now: pika's word that it publishes may come after its message.
+    /// Runs the final checks and returns all violations.
+    fn finish(&mut self) -> Vec<String> {
+        let mut violations = std::mem::take(&mut self.violations);
+        // Checked last, because pika may report a publish after the message was delivered.
         let unknown = self.delivered.keys().filter(|(from, n)| *n >= self.published[*from]);
-        wrong.extend(unknown.map(|(from, number)| format!("{from}-{number} was never published")));
+        violations.extend(unknown.map(|(from, number)| format!("{from}-{number} was never published")));
         let lost = self.confirmed.iter().filter(|id| !self.delivered.contains_key(id));
-        wrong.extend(
+        violations.extend(
             lost.map(|(from, number)| format!("{from}-{number} was confirmed and is lost")),
         );
         eprintln!(
@@ -120,11 +123,11 @@ impl Ledger {
             self.delivered.len(),
             self.delivered.values().filter(|(times, _)| *times > 1).count(),
         );
-        wrong
+        violations
     }
 }
 
-/// The clients of all nodes.
+/// The running clients.
 pub struct Load {
     shared: Arc<Shared>,
     publishers: Vec<JoinHandle<()>>,
@@ -133,21 +136,21 @@ pub struct Load {
     runtime: Runtime,
 }
 
-/// What the clients have in common.
+/// The state shared by the clients.
 struct Shared {
     ledger: Mutex<Ledger>,
-    /// Where the nodes are that are not known to be down; one that starts again may be elsewhere.
+    /// The addresses of the nodes that are not known to be down. A restart may change an address.
     addresses: Mutex<[Option<SocketAddr>; 3]>,
     publishing: AtomicBool,
     consuming: AtomicBool,
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> Result<T> {
-    tokio::time::timeout(PATIENCE, future).await.context("nothing happened")
+    tokio::time::timeout(PATIENCE, future).await.context("timed out")
 }
 
 impl Load {
-    /// Starts the clients of these nodes.
+    /// Starts the lapin clients.
     #[must_use]
     pub fn start(nodes: &[Node]) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread();
@@ -168,19 +171,20 @@ impl Load {
         load
     }
 
-    /// The same with a program in Python beside them. For nodes on machines of their own, which keep their addresses.
+    /// Starts the lapin clients and pika. The nodes must run in their own network namespaces, so
+    /// that their addresses are stable.
     #[must_use]
     pub fn in_two_languages(nodes: &[Node]) -> Self {
         let load = Self::start(nodes);
         Self { pika: Some(Pika::start(&load.shared, nodes)), ..load }
     }
 
-    /// A node is down.
+    /// Marks a node as down.
     pub fn down(&self, at: usize) {
         self.shared.addresses.lock().unwrap()[at] = None;
     }
 
-    /// A node is up.
+    /// Marks a node as up.
     pub fn up(&self, at: usize, node: &Node) {
         self.shared.addresses.lock().unwrap()[at] = Some(node.broker().amqp());
     }
@@ -189,16 +193,17 @@ impl Load {
         self.shared.ledger.lock().unwrap().confirmed.len()
     }
 
-    /// Waits until more is confirmed.
+    /// Waits for more than 100 further confirms.
     #[track_caller]
     pub fn goes_on(&self) {
         let before = self.n_confirmed();
-        eventually("more is confirmed", PATIENCE, || {
+        eventually("more publishes are confirmed", PATIENCE, || {
             (self.n_confirmed() > before + 100).then_some(())
         });
     }
 
-    /// Ends the publishers, waits until all is consumed, and makes sure that nothing was wrong.
+    /// Stops the publishers, waits until the queue is empty, and asserts that there were no
+    /// violations.
     #[track_caller]
     pub fn end(mut self, nodes: &[Node]) {
         self.pika.iter_mut().for_each(Pika::publish_no_more);
@@ -206,7 +211,7 @@ impl Load {
         eventually("publishers have ended", PATIENCE * 2, || {
             self.publishers.iter().all(JoinHandle::is_finished).then_some(())
         });
-        eventually("all is consumed", PATIENCE, || {
+        eventually("the queue is empty", PATIENCE, || {
             let queue = nodes[0].http().get(&format!("/api/queues/%2f/{QUEUE}"));
             (queue["messages"] == 0).then_some(())
         });
@@ -218,29 +223,29 @@ impl Load {
             pika.end();
         }
         self.runtime.shutdown_background();
-        let wrong = self.shared.ledger.lock().unwrap().closed();
-        assert!(wrong.is_empty(), "{}\n{wrong:#?}", wrong.len());
+        let violations = self.shared.ledger.lock().unwrap().finish();
+        assert!(violations.is_empty(), "{}\n{violations:#?}", violations.len());
     }
 }
 
-/// A client that has just lost its connection, or got none, waits so long.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// The delay before a reconnect attempt.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
-/// How long a node may take to let a client in before it tries the next one.
-const LET_IN_WITHIN: Duration = Duration::from_secs(10);
+/// The connect timeout, after which a client tries the next node.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn publisher(shared: Arc<Shared>, at: usize) {
     let mut first = at;
     while shared.publishing.load(Ordering::Relaxed) {
         if let Ok((connection, channel)) = shared.open(first).await {
             first = at;
-            // A connection that is lost is made anew.
+            // After an error, the loop reconnects.
             let _ = shared.publish(at, &channel).await;
             let _ = within(connection.close(200, "done".into())).await;
         } else {
             first += 1;
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
@@ -254,12 +259,12 @@ async fn consumer(shared: Arc<Shared>, at: usize) {
         } else {
             first += 1;
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
 impl Shared {
-    /// Connects to a node, or to the next one that is up.
+    /// Connects to node `first`, or to the next node that is up.
     async fn open(&self, first: usize) -> Result<(Connection, Channel)> {
         let address = {
             let addresses = self.addresses.lock().unwrap();
@@ -271,7 +276,7 @@ impl Shared {
             let channel = connection.create_channel().await?;
             Ok((connection, channel))
         };
-        tokio::time::timeout(LET_IN_WITHIN, opened).await.context("not let in")?
+        tokio::time::timeout(CONNECT_TIMEOUT, opened).await.context("connect timed out")?
     }
 
     async fn publish(&self, at: usize, channel: &Channel) -> Result<()> {
@@ -321,7 +326,7 @@ impl Shared {
     }
 }
 
-/// Sets the policy and declares the queue, with both mirrors in sync.
+/// Sets the policy, declares the queue and waits until both mirrors are in sync.
 #[track_caller]
 pub fn declare(nodes: &[Node]) {
     let (status, answer) = nodes[0].http().request("PUT", "/api/policies/%2f/ha", POLICY);
@@ -330,7 +335,7 @@ pub fn declare(nodes: &[Node]) {
     in_sync(nodes);
 }
 
-/// Who leads the queue and how many mirrors are in sync, as a node sees it.
+/// Returns the queue leader and the number of in-sync mirrors, as reported by node `by`.
 #[must_use]
 pub fn seen(nodes: &[Node], by: usize) -> (Option<usize>, usize) {
     let (status, queue) = nodes[by].http().request("GET", &format!("/api/queues/%2f/{QUEUE}"), "");
@@ -341,7 +346,7 @@ pub fn seen(nodes: &[Node], by: usize) -> (Option<usize>, usize) {
     (leader, queue["synchronised_slave_nodes"].as_array().map_or(0, Vec::len))
 }
 
-/// Waits until both mirrors are in sync as every node sees it, and says who leads.
+/// Waits until every node reports both mirrors in sync, and returns the leader.
 #[track_caller]
 pub fn in_sync(nodes: &[Node]) -> usize {
     eventually("both mirrors are in sync", PATIENCE, || {
@@ -351,10 +356,10 @@ pub fn in_sync(nodes: &[Node]) -> usize {
     })
 }
 
-/// Waits until another node leads than one that is gone.
+/// Waits until a node other than `old_leader` leads the queue.
 #[track_caller]
-pub fn led_by_another(nodes: &[Node], than: usize) {
+pub fn led_by_another(nodes: &[Node], old_leader: usize) {
     eventually("another node leads", PATIENCE, || {
-        seen(nodes, (than + 1) % 3).0.filter(|leader| *leader != than)
+        seen(nodes, (old_leader + 1) % 3).0.filter(|leader| *leader != old_leader)
     });
 }

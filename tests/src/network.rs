@@ -1,8 +1,8 @@
-//! Machines on a network of their own, for tests that cut it or fill a disk.
+//! Simulated machines for tests that partition the network or fill a disk.
 //!
-//! Each is a network namespace of Linux. The test runs in a process of its own, which sees these namespaces, its mounts and
-//! the brokers that it has started, and nobody else does: all of it goes with that process, however it ends. That takes no
-//! rights beyond those of whoever runs the tests, where the system lets people make namespaces.
+//! Each machine is a Linux network namespace. The test re-runs itself in a separate process with
+//! private namespaces, mounts and brokers, all of which disappear when that process exits. No
+//! privileges are needed if the system allows user namespaces.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,33 +12,34 @@ use rustix::fs::statvfs;
 
 use crate::{Broker, Folder, PATIENCE, eventually};
 
-/// Set in the process that is on the network.
+/// The environment variable that is set in the namespaced process.
 pub(crate) const INSIDE: &str = "LEVERET_TEST_NETWORK";
 
-/// How many machines there are.
+/// The number of machines.
 pub const MACHINES: usize = 3;
 
-/// What makes the namespaces: the system's own, and the user as root in them.
-const APART: [&str; 7] =
+/// The `unshare` flags: private network, mount and PID namespaces, with the user mapped to root.
+const UNSHARE_FLAGS: [&str; 7] =
     ["--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
-/// The network of a test: [`MACHINES`] machines, and the test itself, which reaches all of them whatever is cut.
+/// A test network of [`MACHINES`] machines. The test process reaches all of them during any
+/// partition.
 #[derive(Debug)]
 pub struct Network {
     /// The machines.
     pub machines: [Machine; MACHINES],
 }
 
-/// One machine. A broker on it has the usual ports.
+/// A simulated machine. A broker on it uses the default ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Machine(u8);
 
 impl Network {
-    /// The network on which `test` runs, which is the test that calls this. `None`: it has run in a process of its own and
-    /// passed, or cannot run here, which is said.
+    /// Returns the network for `test`, which must be the calling test. Returns `None` in the outer
+    /// process, after the test has passed in its namespaces or was reported as not run.
     ///
     /// # Panics
-    /// When the test has failed there.
+    /// If the test fails in its namespaces.
     #[must_use]
     pub fn of<T: Fn()>(test: T) -> Option<Self> {
         if std::env::var_os(INSIDE).is_some() {
@@ -47,39 +48,39 @@ impl Network {
         if !Broker::may_start() {
             return None;
         }
-        if let Err(reason) = can_be_made() {
+        if let Err(reason) = check_support() {
             eprintln!("NOT RUN: this test needs network namespaces and nftables: {reason}");
             return None;
         }
         crate::mirrored::pika::prepare();
-        run_apart(test);
+        run_in_namespaces(test);
         None
     }
 
     fn new() -> Self {
-        // `ip` keeps the names of namespaces there.
-        does("mount", "-t tmpfs leveret-tests /run");
-        does("ip", "link set lo up");
-        does("ip", "link add lan type bridge");
-        does("ip", "address add 10.0.0.254/24 dev lan");
-        does("ip", "link set lan up");
+        // `ip` stores namespace names under `/run`.
+        run("mount", "-t tmpfs leveret-tests /run");
+        run("ip", "link set lo up");
+        run("ip", "link add lan type bridge");
+        run("ip", "address add 10.0.0.254/24 dev lan");
+        run("ip", "link set lan up");
         let machines = [1, 2, 3].map(Machine);
         machines.into_iter().for_each(Machine::plug_in);
         Self { machines }
     }
 
-    /// Nothing that `from` sends reaches `to` any more.
+    /// Drops all packets from `from` to `to`.
     pub fn cut(&self, from: Machine, to: Machine) {
         to.nft(&format!("add rule inet cuts in ip saddr {} counter drop", from.ip()));
     }
 
-    /// Neither hears the other any more.
-    pub fn part(&self, one: Machine, other: Machine) {
+    /// Drops all packets between two machines, in both directions.
+    pub fn partition(&self, one: Machine, other: Machine) {
         self.cut(one, other);
         self.cut(other, one);
     }
 
-    /// Everybody hears everybody again. Says how many packets had not come through.
+    /// Removes all partitions and returns the number of dropped packets.
     pub fn heal(&self) -> u64 {
         let lost = self.machines.iter().map(|machine| machine.n_lost()).sum();
         self.machines.iter().for_each(|machine| drop(machine.nft("flush chain inet cuts in")));
@@ -88,7 +89,7 @@ impl Network {
 }
 
 impl Machine {
-    /// The address of a port on it.
+    /// Returns the address of a port on this machine.
     #[must_use]
     pub fn at(self, port: u16) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, self.0], port))
@@ -102,7 +103,7 @@ impl Machine {
         format!("n{}", self.0)
     }
 
-    /// A command that runs there.
+    /// Returns a command that runs on this machine.
     pub(crate) fn command(self, program: &Path) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.name())).arg(program);
@@ -111,22 +112,22 @@ impl Machine {
 
     fn plug_in(self) {
         let (name, ip) = (self.name(), self.ip());
-        does("ip", &format!("netns add {name}"));
-        does("ip", &format!("link add {name} type veth peer name eth0 netns {name}"));
-        does("ip", &format!("link set {name} master lan up"));
-        does("ip", &format!("-n {name} address add {ip}/24 dev eth0"));
-        does("ip", &format!("-n {name} link set eth0 up"));
-        does("ip", &format!("-n {name} link set lo up"));
+        run("ip", &format!("netns add {name}"));
+        run("ip", &format!("link add {name} type veth peer name eth0 netns {name}"));
+        run("ip", &format!("link set {name} master lan up"));
+        run("ip", &format!("-n {name} address add {ip}/24 dev eth0"));
+        run("ip", &format!("-n {name} link set eth0 up"));
+        run("ip", &format!("-n {name} link set lo up"));
         self.nft("add table inet cuts");
         self.nft("add chain inet cuts in { type filter hook input priority 0; }");
     }
 
     fn nft(self, rule: &str) -> String {
         let output = self.command(Path::new("nft")).arg(rule).output();
-        told(rule, output)
+        checked_stdout(rule, output)
     }
 
-    /// Packets that were sent to it and cut.
+    /// Returns the number of dropped inbound packets.
     fn n_lost(self) -> u64 {
         let rules = self.nft("list chain inet cuts in");
         let counts = rules.split("counter packets ").skip(1);
@@ -134,33 +135,33 @@ impl Machine {
     }
 }
 
-/// A disk of a machine, in memory: what is mounted at a folder until the test ends.
+/// A machine's disk: a tmpfs that stays mounted until the test ends.
 #[derive(Clone, Debug)]
 pub struct Disk(PathBuf);
 
 impl Disk {
-    /// Its size when nothing is done to it, in KiB.
+    /// The normal size in KiB.
     const KIB: u64 = 1 << 20;
 
     pub(crate) fn mount(folder: &Path) -> Self {
-        does("mount", &format!("-t tmpfs leveret-tests {}", folder.display()));
+        run("mount", &format!("-t tmpfs leveret-tests {}", folder.display()));
         let disk = Self(folder.to_owned());
         disk.make_room();
         disk
     }
 
-    /// Leaves no room at all on it.
+    /// Shrinks the disk until it has no free space.
     pub fn fill(&self) {
         eventually("the disk is full", PATIENCE, || {
             let disk = statvfs(&self.0).unwrap_or_else(|error| panic!("{:?}: {error}", self.0));
-            // Whoever writes meanwhile makes this too small.
+            // A concurrent write makes this size too small; the resize then fails and is retried.
             self.resize((disk.f_blocks - disk.f_bfree) * disk.f_bsize / 1024)
         });
     }
 
-    /// There is room again.
+    /// Restores the normal size.
     pub fn make_room(&self) {
-        assert!(self.resize(Self::KIB).is_some(), "{:?} does not grow", self.0);
+        assert!(self.resize(Self::KIB).is_some(), "cannot resize {:?}", self.0);
     }
 
     fn resize(&self, kib: u64) -> Option<()> {
@@ -170,12 +171,12 @@ impl Disk {
     }
 }
 
-/// Whether this system lets tests make machines.
-fn can_be_made() -> Result<(), String> {
-    let tried = Command::new("unshare").args(APART).args(["nft", "list", "ruleset"]).output();
+/// Checks that this system supports namespaces and nftables.
+fn check_support() -> Result<(), String> {
+    let tried = Command::new("unshare").args(UNSHARE_FLAGS).args(["nft", "list", "ruleset"]).output();
     match tried {
         Ok(output) if output.status.success() && has("ip") => Ok(()),
-        Ok(output) if output.status.success() => Err("there is no `ip`".into()),
+        Ok(output) if output.status.success() => Err("`ip` is not installed".into()),
         Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
         Err(error) => Err(format!("unshare: {error}")),
     }
@@ -185,29 +186,29 @@ fn has(program: &str) -> bool {
     Command::new(program).arg("-V").stdout(Stdio::null()).status().is_ok()
 }
 
-/// Runs a test in a process of its own.
-fn run_apart<T: Fn()>(_: T) {
-    // The type of a function is named after it: its crate, which is this program, and its path there.
+/// Runs a test in a separate process with its own namespaces.
+fn run_in_namespaces<T: Fn()>(_: T) {
+    // A function's type name is its path, starting with this test crate's name.
     let name = std::any::type_name::<T>();
     let name = name.split_once("::").map_or(name, |(_, path)| path);
     let this = std::env::current_exe().unwrap_or_else(|error| panic!("this program: {error}"));
-    // Processes are numbered anew in there, and folders of tests are named after them.
+    // Process ids restart in the new PID namespace, and temporary directories are named after them.
     let folder = Folder::new("network");
     let mut command = Command::new("unshare");
-    command.args(APART).arg(this).args([name, "--exact", "--nocapture"]);
+    command.args(UNSHARE_FLAGS).arg(this).args([name, "--exact", "--nocapture"]);
     command.env(INSIDE, "1").env("TMPDIR", folder.path()).stderr(Stdio::inherit());
-    let said = told(name, command.output());
-    assert!(said.contains("1 passed"), "{name} was not run: {said}");
+    let stdout = checked_stdout(name, command.output());
+    assert!(stdout.contains("1 passed"), "{name} was not run: {stdout}");
 }
 
 #[track_caller]
-fn does(program: &str, arguments: &str) {
+fn run(program: &str, arguments: &str) {
     let output = Command::new(program).args(arguments.split(' ')).output();
-    told(&format!("{program} {arguments}"), output);
+    checked_stdout(&format!("{program} {arguments}"), output);
 }
 
 #[track_caller]
-fn told(what: &str, output: std::io::Result<Output>) -> String {
+fn checked_stdout(what: &str, output: std::io::Result<Output>) -> String {
     let output = output.unwrap_or_else(|error| panic!("{what}: {error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{what}: {}{}", text(&output.stdout), text(&output.stderr));

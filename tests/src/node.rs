@@ -1,4 +1,4 @@
-//! Brokers that are nodes of one cluster.
+//! Helpers for running brokers as cluster nodes.
 #![allow(
     clippy::unwrap_used,
     clippy::missing_panics_doc,
@@ -14,16 +14,16 @@ use serde_json::Value;
 use crate::network::{Disk, Machine, Network};
 use crate::{Broker, Folder, Management, Options, PATIENCE, eventually, free_address, leveret};
 
-/// The secret that nodes of a test have if it does not say.
+/// The default cluster secret.
 pub const SECRET: &str = "what all nodes know";
 
-/// A node: its folder stays when its broker is killed.
+/// A cluster node. Its data directory survives when its broker is killed.
 #[derive(Debug)]
 pub struct Node {
     folder: Folder,
-    /// Where other nodes reach it.
+    /// The cluster listen address.
     pub address: SocketAddr,
-    /// Its number, if nodes join in the order of theirs.
+    /// The node id, provided that nodes join in numeric order.
     pub number: u32,
     secret: &'static str,
     settings: Vec<(&'static str, String)>,
@@ -32,17 +32,17 @@ pub struct Node {
     broker: Option<Broker>,
 }
 
-/// Where nodes on machines of their own reach each other.
+/// The cluster port of nodes on simulated machines.
 const PORT: u16 = 25_672;
 
 impl Node {
-    /// Starts one; `None` where the tests run against a broker that is there already.
+    /// Starts a node. Returns `None` if the tests use an external broker.
     #[must_use]
     pub fn new(number: u32, secret: &'static str) -> Option<Self> {
         Self::with(number, secret, &[])
     }
 
-    /// The same with more settings.
+    /// Like [`Node::new`], with extra settings.
     #[must_use]
     pub fn with(
         number: u32,
@@ -54,11 +54,11 @@ impl Node {
         Some(node)
     }
 
-    /// One on a machine of its own.
+    /// Starts a node on a simulated machine.
     #[must_use]
     pub fn on(machine: Machine, number: u32, settings: &[(&'static str, String)]) -> Self {
         let mut settings = settings.to_vec();
-        // The test comes from another machine.
+        // The test connects from another machine, not over loopback.
         settings.push(("LEVERET_AUTH_LOOPBACK_USERS", String::new()));
         let mut node = Self::stopped(number, SECRET, &settings, Some(machine));
         node.start().unwrap();
@@ -77,13 +77,13 @@ impl Node {
         Self { folder, address, number, secret, settings, machine, disk, broker: None }
     }
 
-    /// Starts it again, with the data it had.
+    /// Starts the broker on the node's existing data.
     pub fn start(&mut self) -> Option<()> {
         self.broker = Some(self.folder.broker(self.options())?);
         Some(())
     }
 
-    /// Starts it again where it will not get far, and waits until it has logged why.
+    /// Starts a broker that cannot finish starting, and waits until its log contains `because`.
     #[track_caller]
     pub fn starts_in_vain(&mut self, because: &str) {
         let data_dir = Some(self.folder.data());
@@ -103,18 +103,18 @@ impl Node {
         options
     }
 
-    /// Its name.
+    /// Returns the node name.
     #[must_use]
     pub fn name(&self) -> String {
         format!("rabbit@n{}", self.number)
     }
 
-    /// Kills it, by SIGKILL.
+    /// Kills the broker with SIGKILL.
     pub fn kill(&mut self) {
         self.broker.take().unwrap().kill();
     }
 
-    /// Waits until it has ended by itself, with this code; answers with what it has logged.
+    /// Waits until the broker exits with `code`, and returns its log.
     #[track_caller]
     pub fn ends(&mut self, code: i32) -> String {
         let (status, log) = self.broker.take().unwrap().wait();
@@ -122,25 +122,25 @@ impl Node {
         log
     }
 
-    /// Whether its process is there.
+    /// Returns whether the process is running.
     #[must_use]
     pub fn is_alive(&mut self) -> bool {
         self.broker.as_mut().is_some_and(Broker::is_alive)
     }
 
-    /// The disk of a node that has a machine of its own.
+    /// Returns the disk of a node on a simulated machine.
     #[must_use]
     pub fn disk(&self) -> Disk {
         self.disk.clone().unwrap()
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     #[must_use]
     pub fn data(&self) -> PathBuf {
         self.folder.data()
     }
 
-    /// What `leveret cluster` says of it.
+    /// Runs `leveret cluster` on this node.
     #[must_use]
     pub fn cluster(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(leveret());
@@ -148,7 +148,7 @@ impl Node {
         command.output().unwrap()
     }
 
-    /// What `leveret cluster` says, which does what it is asked.
+    /// Runs `leveret cluster`, asserts success and returns stdout.
     #[track_caller]
     pub fn does(&self, arguments: &[&str]) -> String {
         let done = self.cluster(arguments);
@@ -158,34 +158,34 @@ impl Node {
         text
     }
 
-    /// What `leveret cluster` says, which refuses.
+    /// Runs `leveret cluster`, asserts failure and returns stderr.
     #[must_use]
     #[track_caller]
     pub fn refuses(&self, arguments: &[&str]) -> String {
         let done = self.cluster(arguments);
-        assert!(!done.status.success(), "{arguments:?} is done");
+        assert!(!done.status.success(), "{arguments:?} unexpectedly succeeded");
         String::from_utf8_lossy(&done.stderr).into_owned()
     }
 
-    /// What the node knows of the cluster.
+    /// Returns the cluster status as this node reports it.
     #[must_use]
     pub fn status(&self) -> Value {
         serde_json::from_str(&self.does(&["status", "--json"])).unwrap()
     }
 
-    /// Its management API.
+    /// Returns the node's management API.
     #[must_use]
     pub fn http(&self) -> Management {
         Management(self.broker.as_ref().unwrap().management())
     }
 
-    /// Its broker.
+    /// Returns the running broker.
     #[must_use]
     pub fn broker(&self) -> &Broker {
         self.broker.as_ref().unwrap()
     }
 
-    /// What `leveret ctl` says.
+    /// Runs `leveret ctl` on this node.
     #[must_use]
     pub fn ctl(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(leveret());
@@ -193,7 +193,7 @@ impl Node {
         command.output().unwrap()
     }
 
-    /// Declares a queue: it is answered once it is agreed on, whoever has to be found for that.
+    /// Declares a durable queue. Returns once Raft has committed it, which may take an election.
     #[track_caller]
     pub fn declare(&self, queue: &str) {
         let path = format!("/api/queues/%2f/{queue}");
@@ -201,17 +201,17 @@ impl Node {
         assert_eq!(status, 201, "{answer}");
     }
 
-    /// Waits until it knows a queue.
+    /// Waits until this node has the queue.
     pub fn sees(&self, queue: &str) {
         let path = format!("/api/queues/%2f/{queue}");
-        eventually("a queue is seen", PATIENCE, || {
+        eventually("the node has the queue", PATIENCE, || {
             (self.http().request("GET", &path, "").0 == 200).then_some(())
         });
     }
 
-    /// Waits until so many nodes vote and one of them leads, and says which.
+    /// Waits until there are `voters` voters and a Raft leader, and returns the leader's id.
     pub fn leader(&self, voters: usize) -> u32 {
-        eventually("the nodes vote", PATIENCE, || {
+        eventually("a Raft leader and the expected voters", PATIENCE, || {
             let status = self.status();
             let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
             let voting = nodes.iter().filter(|node| node["votes"] == true).count();
@@ -221,29 +221,29 @@ impl Node {
     }
 }
 
-/// Three nodes that vote. The first has what it had when it was alone.
+/// Forms a cluster of three voters. The first brings the queue `before` from its standalone data.
 #[must_use]
 pub fn cluster() -> Option<Vec<Node>> {
     cluster_with(&[])
 }
 
-/// The same with more settings.
+/// Like [`cluster`], with extra settings.
 #[must_use]
 pub fn cluster_with(settings: &[(&'static str, String)]) -> Option<Vec<Node>> {
     let nodes: Option<Vec<_>> =
         (1..=3).map(|number| Node::with(number, SECRET, settings)).collect();
-    Some(formed(nodes?))
+    Some(form_cluster(nodes?))
 }
 
-/// The same on machines of their own.
+/// Like [`cluster`], on simulated machines.
 #[must_use]
 pub fn cluster_on(network: &Network) -> Vec<Node> {
     let machines = (1..).zip(network.machines);
-    formed(machines.map(|(number, machine)| Node::on(machine, number, &[])).collect())
+    form_cluster(machines.map(|(number, machine)| Node::on(machine, number, &[])).collect())
 }
 
-/// Makes brokers into a cluster, with the first one as its founder.
-fn formed(nodes: Vec<Node>) -> Vec<Node> {
+/// Initialises a cluster on the first node and joins the others.
+fn form_cluster(nodes: Vec<Node>) -> Vec<Node> {
     nodes[0].declare("before");
     nodes[0].does(&["init"]);
     let seed = nodes[0].address.to_string();

@@ -1,25 +1,25 @@
-//! Free ports for brokers, outside the range from which the system gives clients theirs, so that the
-//! thousands of clients of a test running beside cannot take them by chance.
+//! Allocates broker ports outside the ephemeral range, so that the thousands of clients of a
+//! concurrent test cannot take them.
 
 use std::fs::{File, create_dir_all};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// The first port that is tried.
+/// The first port of the range.
 const FIRST: u32 = 20_000;
-/// How many follow. Linux gives clients ports from 32768 on.
+/// The size of the range. Linux's ephemeral ports start at 32768.
 const COUNT: u32 = 12_000;
 
-/// A loopback address that nothing listens on. Another program may come first; who takes it must be ready
-/// to ask for another.
+/// Returns an unused loopback address. Another program may still bind it first, so the caller must
+/// be able to retry.
 ///
 /// # Panics
-/// When every port of the range is taken.
+/// If every port in the range is in use.
 #[must_use]
 pub fn free_address() -> SocketAddr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Test processes that start together have neighbouring numbers: spread them.
+    // Test processes that start together have adjacent ids; spread them over the range.
     let start = std::process::id().wrapping_mul(97);
     for _ in 0..COUNT {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -32,13 +32,13 @@ pub fn free_address() -> SocketAddr {
     panic!("no free port from {FIRST} to {}", FIRST + COUNT)
 }
 
-/// Takes a port for as long as this process lives. Without that, tests that look at the same time both find it free, and
-/// one of them talks to the other's broker.
+/// Locks a port for the lifetime of this process. Without the lock, concurrent tests could both
+/// find the port free, and one would talk to the other's broker.
 fn claim(port: u32) -> bool {
     static CLAIMED: Mutex<Vec<File>> = Mutex::new(Vec::new());
     let folder = std::env::temp_dir().join("leveret-test-ports");
     let file = create_dir_all(&folder).and_then(|()| File::create(folder.join(port.to_string())));
-    // Who cannot write there takes the risk.
+    // If the lock file cannot be created, use the port without a lock.
     let Ok(file) = file else { return true };
     let is_ours = file.try_lock().is_ok();
     if is_ours {

@@ -1,11 +1,16 @@
-//! A power cut after the fact: a broker runs with the library of `tests/power-loss` preloaded, which remembers what was
-//! written and not synced; when the broker is gone, [`Power::cut`] makes its folder what a cut at that moment would have
-//! left.
+//! Simulates power loss. The broker runs with the `tests/power-loss` library preloaded, which
+//! journals unsynced writes. After the broker exits, [`Power::cut`] rewrites its data directory to
+//! a state that a power failure could have left.
 //!
-//! What is modelled: of the writes to a file since its last sync, those up to some point survive, or any of their sectors,
-//! or none; so does its size. Of the changes of a folder since its last sync, those up to some point survive; a name also
-//! with a sync of the file. Writes that a failed sync dropped are lost unless they were repeated.
-//! What is not: a folder that is removed stays removed, and RocksDB's log of events is not watched.
+//! The model:
+//!
+//! - Of a file's writes since its last fsync, none survive, or a prefix, or any subset of the
+//!   prefix's sectors. The same applies to its size.
+//! - Of a directory's changes since its last fsync, a prefix survives. An fsync of a file also
+//!   persists its name.
+//! - Writes dropped by a failed fsync are lost unless they are repeated.
+//!
+//! Not modelled: a removed directory stays removed, and RocksDB's info log is not tracked.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -21,28 +26,28 @@ mod journal;
 
 use journal::{Change, Entry, Write};
 
-/// What a disk writes as a whole.
+/// The atomic write unit of the disk, in bytes.
 const SECTOR: usize = 512;
 
-/// The memory of a data folder whose power can be cut.
+/// Tracks a data directory for simulated power loss.
 pub struct Power {
     folder: PathBuf,
     journal: PathBuf,
 }
 
-/// What a cut took.
+/// The unsynced changes that a power cut found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
-    /// Writes that were not synced.
+    /// The number of unsynced writes.
     pub writes: usize,
-    /// Changes of folders that were undone.
+    /// The number of directory changes undone.
     pub names: usize,
 }
 
-/// The library to preload.
+/// Returns the path of the library to preload.
 ///
 /// # Panics
-/// When there is none, naming the command that builds it.
+/// If the library is missing. The message names the build command.
 #[must_use]
 pub fn library() -> PathBuf {
     let mut library = crate::leveret();
@@ -56,10 +61,10 @@ pub fn library() -> PathBuf {
 }
 
 impl Power {
-    /// Watches a data folder that no broker has yet.
+    /// Starts tracking a data directory that no broker uses yet.
     ///
     /// # Panics
-    /// When there is no room beside it.
+    /// If the journal directory cannot be created beside it.
     #[must_use]
     pub fn of(folder: &Path) -> Self {
         let journal = folder.with_extension("journal");
@@ -68,7 +73,7 @@ impl Power {
         Self { folder: folder.into(), journal }
     }
 
-    /// The environment of a broker whose power can be cut.
+    /// Returns the environment variables that make a broker write the journal.
     #[must_use]
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
         vec![
@@ -78,10 +83,10 @@ impl Power {
         ]
     }
 
-    /// Cuts the power: what is in the folder afterwards is on disk.
+    /// Simulates a power cut. Everything left in the directory then counts as durable.
     ///
     /// # Panics
-    /// When the folder cannot be read or written.
+    /// If the directory cannot be read or written.
     pub fn cut(&self, rng: &mut impl Rng) -> Taken {
         self.try_cut(rng).unwrap_or_else(|error| panic!("cutting the power: {error}"))
     }
@@ -93,15 +98,15 @@ impl Power {
         let entries: Vec<_> = parts.iter().flat_map(|bytes| Entry::all(bytes)).collect();
         let (files, folders) = journal::unsynced(&entries);
         let mut taken = Taken::default();
-        let places = self.places()?;
+        let paths_by_inode = self.paths_by_inode()?;
         for (file, writes) in &files {
             taken.writes += writes.len();
-            if let Some(path) = places.get(file) {
+            if let Some(path) = paths_by_inode.get(file) {
                 tear(path, writes, rng)?;
             }
         }
         for (file, bytes) in journal::stale(&entries) {
-            let Some(path) = places.get(&file).filter(|path| path.is_file()) else { continue };
+            let Some(path) = paths_by_inode.get(&file).filter(|path| path.is_file()) else { continue };
             let mut content = fs::read(path)?;
             for (at, byte) in bytes.range(..content.len() as u64) {
                 content[*at as usize] = *byte;
@@ -120,21 +125,21 @@ impl Power {
         Ok(taken)
     }
 
-    /// Everything by its number.
-    fn places(&self) -> io::Result<HashMap<u64, PathBuf>> {
-        let mut places = HashMap::new();
-        walk(&self.journal, &mut places)?;
-        // What still has a name is found by that.
+    /// Maps inode numbers to paths.
+    fn paths_by_inode(&self) -> io::Result<HashMap<u64, PathBuf>> {
+        let mut paths_by_inode = HashMap::new();
+        walk(&self.journal, &mut paths_by_inode)?;
+        // A path in the data directory takes precedence over a link in the journal.
         if self.folder.exists() {
-            walk(&self.folder, &mut places)?;
+            walk(&self.folder, &mut paths_by_inode)?;
         }
-        Ok(places)
+        Ok(paths_by_inode)
     }
 
     fn undo(&self, change: &Change) -> io::Result<()> {
-        let places = self.places()?;
+        let paths_by_inode = self.paths_by_inode()?;
         let at = |folder: u64, name: &[u8]| {
-            let folder = places.get(&folder).filter(|folder| folder.is_dir())?;
+            let folder = paths_by_inode.get(&folder).filter(|folder| folder.is_dir())?;
             Some(folder.join(OsString::from_vec(name.to_vec())))
         };
         let back = |kept: u64, to: &Path| {
@@ -146,8 +151,8 @@ impl Power {
         };
         match change {
             Change::Created { folder, file, name } => match at(*folder, name) {
-                Some(path) if is(&path, *file) && path.is_dir() => fs::remove_dir_all(path),
-                Some(path) if is(&path, *file) => fs::remove_file(path),
+                Some(path) if has_inode(&path, *file) && path.is_dir() => fs::remove_dir_all(path),
+                Some(path) if has_inode(&path, *file) => fs::remove_file(path),
                 _ => Ok(()),
             },
             Change::Removed { folder, kept, name } => {
@@ -157,7 +162,7 @@ impl Power {
                 let (Some(new), Some(old)) = (at(*folder, name), at(*old_folder, old_name)) else {
                     return Ok(());
                 };
-                if is(&new, *file) && !old.exists() {
+                if has_inode(&new, *file) && !old.exists() {
                     fs::rename(&new, old)?;
                 }
                 back(*replaced, &new)
@@ -172,27 +177,27 @@ impl Drop for Power {
     }
 }
 
-fn is(path: &Path, number: u64) -> bool {
+fn has_inode(path: &Path, number: u64) -> bool {
     fs::symlink_metadata(path).is_ok_and(|found| found.ino() == number)
 }
 
-fn walk(folder: &Path, places: &mut HashMap<u64, PathBuf>) -> io::Result<()> {
-    places.insert(fs::metadata(folder)?.ino(), folder.into());
+fn walk(folder: &Path, paths_by_inode: &mut HashMap<u64, PathBuf>) -> io::Result<()> {
+    paths_by_inode.insert(fs::metadata(folder)?.ino(), folder.into());
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            walk(&entry.path(), places)?;
+            walk(&entry.path(), paths_by_inode)?;
         } else {
-            places.insert(entry.metadata()?.ino(), entry.path());
+            paths_by_inode.insert(entry.metadata()?.ino(), entry.path());
         }
     }
     Ok(())
 }
 
-/// Makes the file what is left of its last writes.
+/// Drops or tears a file's unsynced writes at random.
 fn tear(path: &Path, writes: &[Write<'_>], rng: &mut impl Rng) -> io::Result<()> {
     let mut content = fs::read(path)?;
-    // The last ones are gone in any case.
+    // A random suffix of the writes is lost entirely.
     let gone = rng.random_range(0..=writes.len());
     let (older, newer) = writes.split_at(writes.len() - gone);
     newer.iter().rev().for_each(|write| write.undo(&mut content));
@@ -208,10 +213,10 @@ fn tear(path: &Path, writes: &[Write<'_>], rng: &mut impl Rng) -> io::Result<()>
     std::os::unix::fs::FileExt::write_all_at(&file, &left, 0)
 }
 
-/// Sectors of one and of the other; what was allocated and not written is zero.
+/// Mixes old and new sectors. Space that was allocated but not written reads as zeros.
 fn torn(base: &[u8], mut content: Vec<u8>, rng: &mut impl Rng) -> Vec<u8> {
     if base.len() > content.len() {
-        // It was cut, and that did not get through.
+        // The file was truncated, and the truncation did not reach the disk.
         content.extend_from_slice(&base[content.len()..]);
     }
     for (number, sector) in content.chunks_mut(SECTOR).enumerate() {

@@ -1,6 +1,6 @@
-//! The proof that what was confirmed survives: brokers under load that end in the middle of it, and a checker that reads
-//! everything back and names what broke. A series of rounds shares a data folder and a seed, which reproduces its plan.
-//! How a broker ends and what is done to its folder before the next start, each test says itself.
+//! The crash-recovery harness: stops brokers under load, reads all queues back and reports violated
+//! invariants. A series of rounds shares a data directory and a seed, which reproduces its plan.
+//! Each test decides how the broker stops and what happens to its files before the restart.
 
 mod ledger;
 mod load;

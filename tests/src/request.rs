@@ -1,5 +1,5 @@
-//! One HTTP request and its JSON answer over a socket of its own, with HTTP's two ways to end a body. Just enough
-//! to ask the management API.
+//! A minimal HTTP client for the management API: one request per connection, with plain or chunked
+//! response bodies.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -11,23 +11,23 @@ use serde_json::Value;
 
 use crate::clock::PATIENCE;
 
-/// What is asked, by whom, of whom.
+/// An HTTP request.
 pub(crate) struct Request<'a> {
     pub(crate) to: SocketAddr,
-    /// `name:password`, or a bearer token; empty for nobody.
+    /// `name:password` or a bearer token; empty for no authentication.
     pub(crate) user: &'a str,
     pub(crate) verb: &'a str,
     pub(crate) path: &'a str,
     pub(crate) body: &'a str,
-    /// How long the answer may take.
+    /// The response timeout.
     pub(crate) limit: Duration,
 }
 
 impl Request<'_> {
-    /// Asks; answers with the status and what came with it, `Null` where there is no body.
+    /// Sends the request. Returns the status and the body, or `Null` if there is no body.
     ///
     /// # Errors
-    /// When there is no answer in time or it is not HTTP.
+    /// If there is no valid HTTP response in time.
     pub(crate) fn send(&self) -> Result<(u16, Value), String> {
         let Self { verb, path, .. } = self;
         let bytes = self.raw().map_err(|error| format!("{verb} {path}: {error}"))?;
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_kinds_of_bodies_are_read() {
+    fn plain_and_chunked_bodies_are_parsed() {
         let plain = b"HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\n{\"a\":1}";
         let chunked =
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n{\"a\r\n4\r\n\":1}\r\n0\r\n\r\n";

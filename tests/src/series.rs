@@ -1,4 +1,4 @@
-//! The series that a broker shows to Prometheus, and those that the queries of a dashboard ask for.
+//! Extracts Prometheus series names from a broker's metrics and from dashboard queries.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -9,10 +9,10 @@ use crate::clock::PATIENCE;
 use crate::request::Request;
 use crate::{Broker, Management};
 
-/// What the broker's `/metrics` says.
+/// Fetches `path` from the broker's Prometheus listener.
 ///
 /// # Panics
-/// When it has no such endpoint or it does not answer.
+/// If the broker has no such listener or the request fails.
 #[must_use]
 pub fn metrics(broker: &Broker, path: &str) -> String {
     let overview = Management(broker.management()).get("/api/overview");
@@ -22,28 +22,28 @@ pub fn metrics(broker: &Broker, path: &str) -> String {
         .and_then(|listener| listener["port"].as_u64())
         .unwrap_or_else(|| panic!("no Prometheus endpoint in {overview}"));
     let to = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port as u16);
-    let asked = Request { to, user: "", verb: "GET", path, body: "", limit: PATIENCE };
-    match asked.send() {
+    let request = Request { to, user: "", verb: "GET", path, body: "", limit: PATIENCE };
+    match request.send() {
         Ok((200, Value::String(text))) => text,
         other => panic!("{path} answered {other:?}"),
     }
 }
 
-/// The names of the series in such a text.
+/// Returns the series names in a Prometheus text exposition.
 #[must_use]
 pub fn exported(text: &str) -> BTreeSet<String> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| line.split(['{', ' ']).next()).map(str::to_owned).collect()
 }
 
-/// The names of series in a query: words with these beginnings.
+/// Returns the series names in a PromQL query, recognised by their prefixes.
 #[must_use]
 pub fn queried(query: &str) -> BTreeSet<String> {
     let words = query.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let ours = |word: &&str| {
         ["rabbitmq_", "leveret_", "process_"].iter().any(|start| word.starts_with(start))
     };
-    // Labels that begin like series.
+    // These labels have the same prefix as series.
     let label =
         |word: &&str| matches!(*word, "rabbitmq_cluster" | "rabbitmq_node" | "rabbitmq_endpoint");
     words.filter(ours).filter(|word| !label(word)).map(str::to_owned).collect()

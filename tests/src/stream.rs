@@ -1,4 +1,4 @@
-//! The bytes under a client: plain or TLS, both with a limit on every read and write.
+//! The client's transport: TCP or TLS, with a timeout on every read and write.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -28,7 +28,7 @@ impl Stream {
         Ok(Self::Plain(socket))
     }
 
-    /// Connects over TLS and shakes hands.
+    /// Connects and completes the TLS handshake.
     pub(crate) fn tls(
         address: SocketAddr,
         config: Arc<ClientConfig>,
@@ -45,7 +45,7 @@ impl Stream {
         Ok(Self::Tls(Box::new(StreamOwned::new(session, socket))))
     }
 
-    /// The socket itself.
+    /// Returns the underlying socket.
     pub(crate) fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,
@@ -53,9 +53,9 @@ impl Stream {
         }
     }
 
-    /// Reads once; `None` where nothing came within `limit`.
+    /// Reads once. Returns `None` if nothing arrives within `limit`.
     pub(crate) fn read(&mut self, buffer: &mut [u8], limit: Duration) -> io::Result<Option<usize>> {
-        // Zero would be no limit at all.
+        // A socket timeout cannot be zero.
         self.socket().set_read_timeout(Some(limit.max(Duration::from_millis(1))))?;
         let read = match self {
             Self::Plain(socket) => socket.read(buffer),
@@ -68,7 +68,7 @@ impl Stream {
         }
     }
 
-    /// Writes all of it.
+    /// Writes all of `bytes`.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Plain(socket) => socket.write_all(bytes),

@@ -1,21 +1,21 @@
-//! A broker that is there already, as the programs that play recorded answers are told of it.
+//! The addresses of a running broker, for the programs that play recordings.
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 
 /// A broker to play against.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Where it speaks AMQP.
+    /// The AMQP address.
     pub amqp: SocketAddr,
-    /// Where its management API is.
+    /// The management API address.
     pub management: SocketAddr,
 }
 
 impl Target {
-    /// A broker at these two `HOST:PORT`.
+    /// Parses two `HOST:PORT` addresses.
     ///
     /// # Errors
-    /// What is wrong with one of them.
+    /// If an address does not resolve.
     pub fn parse(amqp: &str, management: &str) -> Result<Self, String> {
         Ok(Self { amqp: address(amqp)?, management: address(management)? })
     }

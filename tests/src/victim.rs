@@ -1,5 +1,4 @@
-//! A client in a process of its own, for tests that kill or stop it. What it does is in
-//! `bin/victim.rs`; this is the handle that the test has.
+//! The handle to a client process that a test kills or suspends. `bin/victim.rs` is the program.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -9,58 +8,58 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::broker::Broker;
 
-/// The process, ended with this value.
+/// A client process that is killed on drop.
 #[derive(Debug)]
 pub struct Victim {
     child: Child,
-    said: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
 }
 
 impl Victim {
-    /// Starts `program` (the test's `CARGO_BIN_EXE_leveret-tests-victim`) with what it shall do, and waits
-    /// until it says that it is doing it.
+    /// Starts `program` (the test's `CARGO_BIN_EXE_leveret-tests-victim`) with an action, and waits
+    /// until it prints `ready`.
     ///
     /// # Panics
-    /// When it cannot.
+    /// If the client fails to start.
     #[track_caller]
     #[must_use]
-    pub fn start(program: impl AsRef<Path>, broker: &Broker, deeds: &[&str]) -> Self {
+    pub fn start(program: impl AsRef<Path>, broker: &Broker, action: &[&str]) -> Self {
         let mut command = Command::new(program.as_ref());
-        command.arg(broker.amqp().to_string()).args(deeds);
+        command.arg(broker.amqp().to_string()).args(action);
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child =
             command.spawn().unwrap_or_else(|error| panic!("cannot start a client: {error}"));
         let Some(stdout) = child.stdout.take() else { panic!("no pipe to the client") };
-        let mut victim = Self { child, said: BufReader::new(stdout) };
+        let mut victim = Self { child, stdout: BufReader::new(stdout) };
         let line = victim.line();
-        assert_eq!(line, "ready", "the client {deeds:?} is not ready");
+        assert_eq!(line, "ready", "the client {action:?} is not ready");
         victim
     }
 
-    /// The next line that it says; empty at its end.
+    /// Returns the next output line; empty at end of output.
     pub fn line(&mut self) -> String {
         let mut line = String::new();
-        // An unreadable pipe is an end as well.
-        let _ = self.said.read_line(&mut line);
+        // A read error counts as end of output.
+        let _ = self.stdout.read_line(&mut line);
         line.trim().to_owned()
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the client.
     ///
     /// # Panics
-    /// When it is gone.
+    /// If the client has exited.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal)
-            .unwrap_or_else(|error| panic!("the client takes no signal: {error}"));
+            .unwrap_or_else(|error| panic!("cannot signal the client: {error}"));
     }
 
-    /// Kills it as `kill -9` does, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) {
         self.end();
     }
 
     fn end(&mut self) {
-        // Both fail only when it has already ended.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

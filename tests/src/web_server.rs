@@ -1,31 +1,32 @@
-//! A web server of a test's own, for what the broker asks and tells others.
+//! A mock HTTP server for the broker's outgoing requests.
 
 use std::io::{Read, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use serde_json::Value;
 
-/// A request that has come.
+/// A request received by the mock server.
 #[derive(Clone, Debug)]
 pub struct Asked {
-    /// Its verb and path, and its headers, all in small letters.
+    /// The request line and headers, in lower case.
     pub head: String,
-    /// Its body, `Null` if there is none.
+    /// The JSON body, or `Null` if there is none.
     pub body: Value,
 }
 
-/// Serves on a free port until the test is over. `answer` says the status and the body for each request.
+/// Serves on a free port until the test process exits. `respond` returns the status and body for
+/// each request.
 ///
 /// # Panics
-/// When there is no port.
-pub fn web_server(answer: impl FnMut(&Asked) -> (u16, String) + Send + 'static) -> SocketAddr {
+/// If no port can be bound.
+pub fn web_server(respond: impl FnMut(&Asked) -> (u16, String) + Send + 'static) -> SocketAddr {
     let socket = TcpListener::bind("127.0.0.1:0").unwrap_or_else(|error| panic!("{error}"));
     let address = socket.local_addr().unwrap_or_else(|error| panic!("{error}"));
-    let mut answer = answer;
+    let mut respond = respond;
     std::thread::spawn(move || {
         for stream in socket.incoming().flatten() {
-            // A broker that is killed meanwhile is what some tests are about.
-            let _ = serve(stream, &mut answer);
+            // Some tests kill the broker during a request.
+            let _ = serve(stream, &mut respond);
         }
     });
     address
@@ -33,14 +34,14 @@ pub fn web_server(answer: impl FnMut(&Asked) -> (u16, String) + Send + 'static) 
 
 fn serve(
     mut stream: TcpStream,
-    answer: &mut impl FnMut(&Asked) -> (u16, String),
+    respond: &mut impl FnMut(&Asked) -> (u16, String),
 ) -> std::io::Result<()> {
     let asked = read(&mut stream)?;
-    let (status, body) = answer(&asked);
+    let (status, body) = respond(&asked);
     let length = body.len();
     write!(
         stream,
-        "HTTP/1.1 {status} Told\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+        "HTTP/1.1 {status} Mock\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
     )
 }
 

@@ -1,5 +1,6 @@
-//! What a broken, foolish or hostile client can send, and that nobody else notices it: during each test a
-//! bystander publishes and consumes, and the broker's memory is watched. `docs/bad-input.md` has the table.
+//! Tests that malformed or abusive client input does not affect other clients. During each test a
+//! bystander publishes and consumes, and the broker's peak memory is checked.
+//! `docs/internals/testing.md` lists the inputs.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -17,12 +18,12 @@ use leveret_tests::{
 use rand::rngs::SmallRng;
 use rand::{RngCore as _, SeedableRng as _};
 
-/// Runs `deed` against the broker while a bystander is served, and bounds the memory it costs.
-fn harmless(broker: &Broker, what: &str, limit_mib: u64, deed: impl FnOnce(&Broker)) {
+/// Runs `action` while a bystander is served, and checks the broker's peak memory growth.
+fn assert_contained(broker: &Broker, what: &str, limit_mib: u64, action: impl FnOnce(&Broker)) {
     let bystander = Bystander::start(broker);
     let memory = broker.memory();
     let time = Stopwatch::start();
-    deed(broker);
+    action(broker);
     let took = time.elapsed();
     let served = bystander.finish();
     eprintln!(
@@ -34,7 +35,7 @@ fn harmless(broker: &Broker, what: &str, limit_mib: u64, deed: impl FnOnce(&Brok
     }
 }
 
-/// A frame, whole and well-formed whatever its payload is.
+/// Encodes a well-formed frame around any payload.
 fn frame(kind: FrameKind, channel: u16, payload: &[u8]) -> Vec<u8> {
     let mut bytes = frame_head(kind, channel, payload.len() as u32).to_vec();
     bytes.extend_from_slice(payload);
@@ -48,7 +49,7 @@ fn frame_head(kind: FrameKind, channel: u16, size: u32) -> [u8; 7] {
     [kind.0, c0, c1, s0, s1, s2, s3]
 }
 
-/// The frames of a publish to the default exchange up to its header, which announces `size` bytes.
+/// Encodes the method and header frames of a `size`-byte publish to the default exchange.
 fn publish_head(channel: u16, routing_key: &str, size: u64) -> Vec<u8> {
     let mut out = bytes::BytesMut::new();
     let mut address = vec![0, routing_key.len() as u8];
@@ -58,7 +59,7 @@ fn publish_head(channel: u16, routing_key: &str, size: u64) -> Vec<u8> {
     out.to_vec()
 }
 
-/// The bytes of a table of one field that holds a table of one field and so on, `depth` in all.
+/// Encodes single-field tables nested `depth` levels deep.
 fn nested_table(depth: usize) -> Vec<u8> {
     let mut table = Vec::new();
     for _ in 1..depth {
@@ -78,18 +79,18 @@ fn socket(address: SocketAddr) -> TcpStream {
     socket
 }
 
-/// Everything that the broker says until it closes the socket.
+/// Reads until the broker closes the socket.
 fn read_to_end(socket: &mut TcpStream) -> Vec<u8> {
-    let mut said = Vec::new();
-    match socket.read_to_end(&mut said) {
-        Ok(_) => said,
-        // It closed while bytes were under way to it.
-        Err(error) if error.kind() == ErrorKind::ConnectionReset => said,
-        Err(error) => panic!("the broker does not close the socket: {error}; it said {said:?}"),
+    let mut received = Vec::new();
+    match socket.read_to_end(&mut received) {
+        Ok(_) => received,
+        // The broker closed the socket with unread input.
+        Err(error) if error.kind() == ErrorKind::ConnectionReset => received,
+        Err(error) => panic!("the broker does not close the socket: {error}; received {received:?}"),
     }
 }
 
-/// Writes until the socket takes no more, at most all of it.
+/// Writes until the bytes are sent or the socket would block.
 fn write_what_fits(socket: &mut TcpStream, mut bytes: &[u8]) {
     socket.set_nonblocking(true).unwrap();
     while !bytes.is_empty() {
@@ -110,9 +111,9 @@ fn megabyte_of_noise(seed: u64) -> Vec<u8> {
 #[test]
 fn noise_instead_of_a_header_is_refused_on_1000_connections() {
     let broker = Broker::start();
-    harmless(&broker, "1 MB of noise on each of 1,000 connections", 8, |broker| {
+    assert_contained(&broker, "1 MB of noise on each of 1,000 connections", 8, |broker| {
         let mut noise = megabyte_of_noise(1);
-        // Not by chance the start of a header.
+        // Ensures that the noise does not start like a protocol header.
         noise[0] = b'Z';
         for _ in 0..1_000 {
             let mut socket = socket(broker.amqp());
@@ -131,7 +132,7 @@ fn noise_instead_of_a_header_is_refused_on_1000_connections() {
 fn noise_after_the_header_ends_the_connection() {
     allow_descriptors();
     let broker = Broker::start();
-    harmless(&broker, "a header and 1 MB of noise on each of 500 connections", 16, |broker| {
+    assert_contained(&broker, "a header and 1 MB of noise on each of 500 connections", 16, |broker| {
         let noise = megabyte_of_noise(2);
         let mut sockets: Vec<_> = (0..500)
             .map(|_| {
@@ -142,10 +143,10 @@ fn noise_after_the_header_ends_the_connection() {
             })
             .collect();
         for socket in &mut sockets {
-            let said = read_to_end(socket);
-            // connection.start, if it came before the reset, and not one word more.
+            let received = read_to_end(socket);
+            // Only `connection.start` may arrive before the reset.
             assert!(
-                said.is_empty() || said.ends_with(&[FRAME_END]) && said[7..11] == [0, 10, 0, 10]
+                received.is_empty() || received.ends_with(&[FRAME_END]) && received[7..11] == [0, 10, 0, 10]
             );
         }
     });
@@ -156,7 +157,7 @@ fn silence_in_the_handshake_is_closed_at_its_deadline() {
     let options = Options::default().set("LEVERET_AMQP_HANDSHAKE_TIMEOUT", "700");
     let broker = Broker::with(&options);
     let limit = Duration::from_secs(if broker.is_own() { 5 } else { 15 });
-    harmless(&broker, "silence at each step of the handshake", 8, |broker| {
+    assert_contained(&broker, "silence at each step of the handshake", 8, |broker| {
         let login = Login::default();
         let step = |n: usize| {
             let mut client = Client::mute(broker.amqp());
@@ -187,25 +188,25 @@ fn silence_in_the_handshake_is_closed_at_its_deadline() {
 #[test]
 fn half_a_frame_then_silence_is_closed_by_the_heartbeat() {
     let broker = Broker::start();
-    harmless(&broker, "half a frame, then silence", 8, |broker| {
+    assert_contained(&broker, "half a frame, then silence", 8, |broker| {
         let login = Login { heartbeat: 1, ..Login::default() };
         let mut client = Client::login(broker.amqp(), &login);
         client.send_bytes(&frame_head(FrameKind::METHOD, 0, 100));
         client.send_bytes(&[0; 50]);
         client.expect_silent_end(Duration::from_secs(8));
-        assert!(client.heartbeats() > 0, "the broker keeps its side of the bargain");
+        assert!(client.heartbeats() > 0, "the broker must keep sending heartbeats");
     });
 }
 
 #[test]
 fn frame_of_4_gb_is_refused_at_its_head() {
     let broker = Broker::start();
-    harmless(&broker, "a frame head that announces 4 GB", 8, |broker| {
+    assert_contained(&broker, "a frame head that announces 4 GB", 8, |broker| {
         let head = frame_head(FrameKind::METHOD, 0, u32::MAX);
-        let mut stranger = Client::mute(broker.amqp());
-        stranger.greet();
-        stranger.send_bytes(&head);
-        stranger.expect_silent_end(Duration::from_secs(8));
+        let mut unauthenticated = Client::mute(broker.amqp());
+        unauthenticated.greet();
+        unauthenticated.send_bytes(&head);
+        unauthenticated.expect_silent_end(Duration::from_secs(8));
         let mut client = Client::connect(broker);
         client.send_bytes(&head);
         let text = "FRAME_ERROR - type 1, all octets = <<>>: {frame_too_large,4294967295,131064}";
@@ -214,21 +215,21 @@ fn frame_of_4_gb_is_refused_at_its_head() {
 }
 
 #[test]
-fn tables_nested_without_end_are_refused() {
+fn deeply_nested_tables_are_refused() {
     let broker = Broker::start();
-    harmless(&broker, "tables nested 10,000 deep", 8, |broker| {
-        // What a stranger may send before the login is at most one small frame.
+    assert_contained(&broker, "tables nested 10,000 deep", 8, |broker| {
+        // Before login, a client may send only small frames.
         for depth in [1_300, 10_000] {
-            let mut stranger = Client::mute(broker.amqp());
-            stranger.greet();
+            let mut unauthenticated = Client::mute(broker.amqp());
+            unauthenticated.greet();
             let table = nested_table(depth);
             let mut payload = vec![0, 10, 0, 11];
             payload.extend_from_slice(&(table.len() as u32).to_be_bytes());
             payload.extend_from_slice(&table);
             payload.extend_from_slice(b"\x05PLAIN\x00\x00\x00\x0c\0guest\0guest\x05en_US");
-            stranger.send_bytes(&frame(FrameKind::METHOD, 0, &payload));
+            unauthenticated.send_bytes(&frame(FrameKind::METHOD, 0, &payload));
             if broker.is_own() || depth == 10_000 {
-                stranger.expect_silent_end(Duration::from_secs(8));
+                unauthenticated.expect_silent_end(Duration::from_secs(8));
             }
         }
         if broker.is_own() {
@@ -237,7 +238,7 @@ fn tables_nested_without_end_are_refused() {
     });
 }
 
-/// RabbitMQ takes these; leveret's parsers have a bound.
+/// RabbitMQ accepts these tables; leveret limits the nesting depth.
 fn nested_tables_of_a_client(broker: &Broker) {
     let table = nested_table(10_000);
     let mut client = Client::connect(broker);
@@ -258,17 +259,17 @@ fn nested_tables_of_a_client(broker: &Broker) {
 }
 
 #[test]
-fn consumer_that_never_reads_holds_up_nobody() {
+fn stalled_consumer_does_not_block_other_consumers() {
     const MESSAGES: u64 = 100_000;
     let broker = Broker::start();
-    // Memory: the messages that the other consumer has not taken yet, more on a slow day, and what the
-    // silent one was given before its socket was full.
-    harmless(&broker, "a consumer that never reads while 100 MB go by", 128, |broker| {
+    // The limit covers the other consumer's backlog, which is larger on a slow machine, and the
+    // messages sent to the stalled consumer before its socket filled.
+    assert_contained(&broker, "a consumer that never reads while 100 MB go by", 128, |broker| {
         let mut publisher = Client::connect(broker);
         publisher.confirms(1);
         publisher.declare(1, "half-deaf");
-        let mut deaf = Client::connect(broker);
-        deaf.consume(1, "half-deaf", "deaf", true);
+        let mut stalled = Client::connect(broker);
+        stalled.consume(1, "half-deaf", "deaf", true);
         let mut listener = Client::connect(broker);
         listener.consume(1, "half-deaf", "listener", true);
         let reader = std::thread::spawn(move || {
@@ -294,11 +295,11 @@ fn consumer_that_never_reads_holds_up_nobody() {
                 publisher.all_confirmed(1, number - 999, 1_000);
             }
         }
-        // Everything but what the silent one was given before its socket was full: some megabytes.
+        // All messages arrive, except the few megabytes sent to the stalled consumer.
         let (last, count) = reader.join().unwrap();
         assert_eq!(last, MESSAGES);
         assert!(count > MESSAGES / 4 * 3, "{count}");
-        drop(deaf);
+        drop(stalled);
         let mut client = Client::connect(broker);
         let gone = queue::Delete { queue: "half-deaf".into(), ..queue::Delete::default() };
         client.call(1, gone);
@@ -308,13 +309,13 @@ fn consumer_that_never_reads_holds_up_nobody() {
 #[test]
 fn queue_of_a_consumer_that_never_reads_keeps_its_length_limit() {
     let broker = Broker::start();
-    harmless(&broker, "100 MB to a limited queue whose consumer never reads", 32, |broker| {
+    assert_contained(&broker, "100 MB to a limited queue whose consumer never reads", 32, |broker| {
         let mut client = Client::connect(broker);
         client.confirms(1);
         let limit = arguments([("x-max-length", 1_000.into())]);
         client.declare_with(1, "limited-deaf", limit);
-        let mut deaf = Client::connect(broker);
-        deaf.consume(1, "limited-deaf", "deaf", true);
+        let mut stalled = Client::connect(broker);
+        stalled.consume(1, "limited-deaf", "deaf", true);
         let message = Outgoing::new("", "limited-deaf", vec![7; 1_000]);
         for batch in 0..100 {
             for _ in 0..1_000 {
@@ -324,7 +325,7 @@ fn queue_of_a_consumer_that_never_reads_keeps_its_length_limit() {
             client.all_confirmed(1, batch * 1_000 + 1, 1_000);
         }
         assert!(client.counts(1, "limited-deaf").0 <= 1_000);
-        drop(deaf);
+        drop(stalled);
         let gone = queue::Delete { queue: "limited-deaf".into(), ..queue::Delete::default() };
         client.call(1, gone);
     });
@@ -333,7 +334,7 @@ fn queue_of_a_consumer_that_never_reads_keeps_its_length_limit() {
 #[test]
 fn caller_that_reads_no_replies_loses_its_connection() {
     let broker = Broker::start();
-    harmless(&broker, "200 MB of replies to a caller that reads none", 160, |broker| {
+    assert_contained(&broker, "200 MB of replies to a caller that reads none", 160, |broker| {
         let mut server = Client::connect(broker);
         let calls = server.declare_own(1);
         server.consume(1, &calls, "calls", true);
@@ -357,7 +358,7 @@ fn caller_that_reads_no_replies_loses_its_connection() {
 #[test]
 fn channels_end_at_channel_max() {
     let broker = Broker::start();
-    harmless(&broker, "channels up to channel_max and one more", 16, |broker| {
+    assert_contained(&broker, "channels up to channel_max and one more", 16, |broker| {
         let mut client = Client::login(broker.amqp(), &Login::default());
         for number in 1..=2047 {
             client.open(number);
@@ -367,7 +368,7 @@ fn channels_end_at_channel_max() {
                     channel_max (2047)";
         assert_eq!((one_more.channel, one_more.code, one_more.text.as_str()), (0, 530, text));
 
-        // The limit is on how many are open, not on their numbers.
+        // The limit applies to the number of open channels, not to channel numbers.
         let login = Login { channel_max: 2, ..Login::default() };
         let mut client = Client::login(broker.amqp(), &login);
         client.open(60_000);
@@ -381,7 +382,7 @@ fn channels_end_at_channel_max() {
 #[test]
 fn unknown_methods_end_the_connection() {
     let broker = Broker::start();
-    harmless(&broker, "methods that do not exist", 8, |broker| {
+    assert_contained(&broker, "methods that do not exist", 8, |broker| {
         for payload in
             [&[0, 60, 3, 231][..], &[3, 231, 0, 10], &[0, 60, 0, 11], &[0, 0, 0, 0, 1, 2]]
         {
@@ -400,7 +401,7 @@ fn unknown_methods_end_the_connection() {
 #[test]
 fn clients_that_die_within_a_publish_leave_nothing() {
     let broker = Broker::start();
-    harmless(&broker, "500 clients that die within a publish of 1 MB", 32, |broker| {
+    assert_contained(&broker, "500 clients that die within a publish of 1 MB", 32, |broker| {
         let mut watcher = Client::connect(broker);
         watcher.declare(1, "cut-off");
         let mut whole = publish_head(1, "cut-off", 1_000_000);
@@ -412,7 +413,7 @@ fn clients_that_die_within_a_publish_leave_nothing() {
             let mut client = Client::connect(broker);
             let cut = random.next_u64() as usize % whole.len();
             client.send_bytes(&whole[..cut]);
-            // Dropped with its socket.
+            // The socket closes when `client` is dropped.
         }
         assert_eq!(watcher.counts(1, "cut-off").0, 0);
         let mut client = Client::connect(broker);
@@ -424,9 +425,9 @@ fn clients_that_die_within_a_publish_leave_nothing() {
 }
 
 #[test]
-fn bodies_unlike_their_announcement_end_the_connection() {
+fn invalid_body_sizes_are_refused() {
     let broker = Broker::start();
-    harmless(&broker, "bodies longer than announced", 8, |broker| {
+    assert_contained(&broker, "bodies longer than announced", 8, |broker| {
         let mut client = Client::connect(broker);
         client.send_bytes(&publish_head(1, "nowhere", 3));
         client.send_bytes(&frame(FrameKind::BODY, 1, b"four"));
@@ -442,7 +443,8 @@ fn bodies_unlike_their_announcement_end_the_connection() {
         if !broker.is_own() {
             return;
         }
-        // Above the configured size the channel is closed at once; RabbitMQ takes the whole body first.
+        // Above the configured size, leveret closes the channel at once. RabbitMQ reads the whole
+        // body first.
         let mut client = Client::connect(broker);
         client.open(2);
         client.send_bytes(&publish_head(2, "nowhere", 500_000_000));
@@ -453,9 +455,9 @@ fn bodies_unlike_their_announcement_end_the_connection() {
 }
 
 #[test]
-fn a_large_body_that_never_comes_costs_nothing() {
+fn announced_body_is_not_preallocated() {
     let broker = Broker::start();
-    harmless(&broker, "2,000 announcements of 10 MB without a body", 16, |broker| {
+    assert_contained(&broker, "2,000 announcements of 10 MB without a body", 16, |broker| {
         let mut clients: Vec<_> = (0..2).map(|_| Client::connect(broker)).collect();
         for client in &mut clients {
             for number in 2..=1_000 {
@@ -463,21 +465,21 @@ fn a_large_body_that_never_comes_costs_nothing() {
                 client.send_bytes(&publish_head(number, "nowhere", 10_000_000));
                 client.send_bytes(&frame(FrameKind::BODY, number, &[1; 100]));
             }
-            // Answered after all of it has been read.
+            // The response shows that the broker has read all earlier frames.
             client.declare_own(1);
         }
     });
 }
 
 #[test]
-fn empty_things_are_taken_or_named() {
+fn empty_values_are_accepted_or_refused_with_a_reason() {
     let broker = Broker::start();
-    harmless(&broker, "everything of length zero", 8, |broker| {
+    assert_contained(&broker, "everything of length zero", 8, |broker| {
         let mut client = Client::connect(broker);
         client.confirms(1);
         let queue = client.declare_own(1);
         client.publish_confirmed(1, &Outgoing::new("", &queue, ""));
-        // A body frame of nothing before the body itself.
+        // An empty body frame precedes the real one.
         client.send_bytes(&publish_head(1, &queue, 2));
         client.send_bytes(&frame(FrameKind::BODY, 1, b""));
         client.send_bytes(&frame(FrameKind::BODY, 1, b"ok"));
@@ -513,7 +515,7 @@ fn empty_things_are_taken_or_named() {
 fn publishes_to_no_exchange_close_the_channel_once() {
     const MESSAGES: u64 = 200_000;
     let broker = Broker::start();
-    harmless(&broker, "200,000 publishes to an exchange that does not exist", 8, |broker| {
+    assert_contained(&broker, "200,000 publishes to an exchange that does not exist", 8, |broker| {
         let mut client = Client::connect(broker);
         client.open(2);
         let message = Outgoing::new("no-such-exchange", "key", vec![0; 100]);
@@ -522,7 +524,7 @@ fn publishes_to_no_exchange_close_the_channel_once() {
         }
         client.flush_publishes();
         client.expect_close(1, 404, "NOT_FOUND - no exchange 'no-such-exchange' in vhost '/'");
-        // Everything after the first was dropped in silence, and the number can be used again.
+        // The later publishes were discarded, and the channel number can be reused.
         client.open(1);
         client.declare_own(1);
         client.declare_own(2);
@@ -530,10 +532,10 @@ fn publishes_to_no_exchange_close_the_channel_once() {
 }
 
 #[test]
-fn flood_of_queues_goes_with_its_connection() {
+fn flood_of_exclusive_queues_is_deleted_with_its_connection() {
     const QUEUES: u64 = 10_000;
     let broker = Broker::start();
-    harmless(&broker, "10,000 exclusive queues declared without waiting", 32, |broker| {
+    assert_contained(&broker, "10,000 exclusive queues declared without waiting", 32, |broker| {
         let mut client = Client::connect(broker);
         client.set_patience(Duration::from_secs(60));
         for number in 0..QUEUES {
@@ -565,9 +567,9 @@ fn flood_of_queues_goes_with_its_connection() {
 }
 
 #[test]
-fn flood_of_heartbeats_is_read_and_forgotten() {
+fn flood_of_heartbeats_uses_no_memory() {
     let broker = Broker::start();
-    harmless(&broker, "1,000,000 heartbeats", 8, |broker| {
+    assert_contained(&broker, "1,000,000 heartbeats", 8, |broker| {
         let mut client = Client::connect(broker);
         let thousand = frame(FrameKind::HEARTBEAT, 0, b"").repeat(1_000);
         for _ in 0..1_000 {
@@ -578,10 +580,10 @@ fn flood_of_heartbeats_is_read_and_forgotten() {
 }
 
 #[test]
-fn client_that_reads_no_answers_is_not_read_either() {
+fn client_that_reads_no_responses_gets_backpressure() {
     const MEGABYTES: usize = 200;
     let broker = Broker::start();
-    harmless(&broker, "calls without end from a client that reads no answer", 8, |broker| {
+    assert_contained(&broker, "endless calls from a client that reads no responses", 8, |broker| {
         let mut client = Client::connect(broker);
         client.declare(1, "unanswered");
         let passive =
@@ -589,12 +591,12 @@ fn client_that_reads_no_answers_is_not_read_either() {
         let mut call = bytes::BytesMut::new();
         put_method(&mut call, 1, &passive.method());
         let calls = call.repeat(1_000_000 / call.len());
-        let mut deaf = socket(broker.amqp());
-        deaf.write_all(&deaf_login()).unwrap();
-        let written = write_until_unread(&mut deaf, &calls, MEGABYTES);
+        let mut stalled = socket(broker.amqp());
+        stalled.write_all(&pipelined_login()).unwrap();
+        let written = write_until_unread(&mut stalled, &calls, MEGABYTES);
         eprintln!("measured: the broker stopped reading after {written} MB");
-        assert!(written < MEGABYTES, "all of it was read");
-        // The broker is not waiting for it either.
+        assert!(written < MEGABYTES, "the broker applied no backpressure");
+        // The stalled client does not block other clients.
         client.call(1, queue::Delete { queue: "unanswered".into(), ..Default::default() });
     });
 }
@@ -602,20 +604,21 @@ fn client_that_reads_no_answers_is_not_read_either() {
 #[test]
 fn publisher_that_reads_no_confirms_is_bounded() {
     let broker = Broker::start();
-    harmless(&broker, "1,000,000 publishes whose confirms nobody reads", 16, |broker| {
-        let mut deaf = socket(broker.amqp());
-        let mut start = deaf_login();
+    assert_contained(&broker, "1,000,000 publishes with unread confirms", 16, |broker| {
+        let mut stalled = socket(broker.amqp());
+        let mut start = pipelined_login();
         let mut out = bytes::BytesMut::new();
         put_method(&mut out, 1, &leveret_tests::confirm::Select::default().method());
         start.extend_from_slice(&out);
-        deaf.write_all(&start).unwrap();
+        stalled.write_all(&start).unwrap();
         let thousand = publish_head(1, "nobody", 0).repeat(1_000);
-        // Confirmed at once since no queue matches; it may be read to its end or not.
-        write_until_unread(&mut deaf, &thousand, 1_000);
+        // Unroutable messages are confirmed at once. The broker may or may not read all of them.
+        write_until_unread(&mut stalled, &thousand, 1_000);
     });
 }
 
-/// Writes the bytes so many times, or until they are not read for a second; answers with how often they were.
+/// Writes `bytes` up to `times` times, stopping if a write stalls for a second. Returns the number
+/// of complete writes.
 fn write_until_unread(socket: &mut TcpStream, bytes: &[u8], times: usize) -> usize {
     socket.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
     for written in 0..times {
@@ -628,8 +631,8 @@ fn write_until_unread(socket: &mut TcpStream, bytes: &[u8], times: usize) -> usi
     times
 }
 
-/// The whole handshake as one piece, for a client that never looks at what is answered.
-fn deaf_login() -> Vec<u8> {
+/// Encodes the whole handshake, for a client that never reads responses.
+fn pipelined_login() -> Vec<u8> {
     let login = Login::default();
     let mut out = bytes::BytesMut::new();
     out.extend_from_slice(&REFUSAL);
@@ -653,13 +656,13 @@ fn deaf_login() -> Vec<u8> {
     out.to_vec()
 }
 
-/// A name, what is sent on a connection whose channel 1 is open, and the answer.
+/// A name, the bytes to send with channel 1 open, and the expected reply code and text.
 type Violation = (&'static str, Vec<u8>, u16, &'static str);
 
 #[test]
 fn violations_are_answered_as_rabbitmq_does() {
     let broker = Broker::start();
-    harmless(&broker, "one connection for each violation of the protocol", 8, |broker| {
+    assert_contained(&broker, "one connection for each violation of the protocol", 8, |broker| {
         let mut wrong = Vec::new();
         for (name, bytes, code, text) in violations() {
             let mut client = Client::connect(broker);
@@ -810,9 +813,9 @@ fn violations_of_methods() -> Vec<Violation> {
 }
 
 #[test]
-fn damaged_headers_are_refused_or_forwarded_whole() {
+fn malformed_headers_close_the_connection() {
     let broker = Broker::start();
-    harmless(&broker, "headers with an unknown type and with a wrong length", 8, |broker| {
+    assert_contained(&broker, "headers with an unknown type and with a wrong length", 8, |broker| {
         let mut fine = Vec::new();
         TableWriter::new(&mut fine).string("k", "v");
         let unknown_type = [&b"\x01kZ"[..], &fine].concat();
@@ -830,9 +833,9 @@ fn damaged_headers_are_refused_or_forwarded_whole() {
 }
 
 #[test]
-fn names_and_arguments_of_any_length_are_answered() {
+fn long_names_and_large_arguments_are_handled() {
     let broker = Broker::start();
-    harmless(&broker, "long names and a table of 120 kB", 8, |broker| {
+    assert_contained(&broker, "long names and a table of 120 kB", 8, |broker| {
         let mut client = Client::connect(broker);
         let long = "n".repeat(255);
         let declare = queue::Declare {

@@ -1,4 +1,4 @@
-//! The broker as its users see it: over sockets, one module for each topic.
+//! Black-box tests of the broker over real sockets, one module per topic.
 
 mod bad_input;
 mod cluster;

@@ -1,4 +1,4 @@
-//! Brokers that form a cluster: what is agreed on is on all of them, whichever of them is killed.
+//! Tests cluster membership and Raft metadata replication, including node failures.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::path::Path;
@@ -11,7 +11,7 @@ use leveret_tests::{Client, Outgoing, PATIENCE, Stopwatch, eventually, mirrored}
 use rustix::process::Signal;
 
 #[test]
-fn what_is_declared_on_one_node_is_on_all_whichever_is_killed() {
+fn declarations_reach_all_nodes_across_a_raft_leader_failure() {
     let Some(mut nodes) = cluster() else { return };
     nodes.iter().for_each(|node| node.sees("before"));
     for (n, node) in nodes.iter().enumerate() {
@@ -25,7 +25,7 @@ fn what_is_declared_on_one_node_is_on_all_whichever_is_killed() {
     let others: Vec<_> = nodes.iter().filter(|node| node.number != leads).collect();
     others[0].declare("after");
     others[1].sees("after");
-    // The one that is down is shown so, and neither the others nor it can be taken for gone by mistake.
+    // The killed node is reported as down, and a running node cannot be forgotten by mistake.
     eventually("the dead node is noticed", PATIENCE, || {
         let status = others[0].status();
         let nodes = status["nodes"].as_array().unwrap();
@@ -40,7 +40,7 @@ fn what_is_declared_on_one_node_is_on_all_whichever_is_killed() {
 }
 
 #[test]
-fn a_queue_is_known_on_all_nodes_when_its_declare_is_answered() {
+fn queue_exists_on_all_nodes_after_declare_ok() {
     let Some(nodes) = cluster() else { return };
     let mut clients: Vec<_> = nodes.iter().map(|node| Client::connect(node.broker())).collect();
     for n in 0..30 {
@@ -49,7 +49,7 @@ fn a_queue_is_known_on_all_nodes_when_its_declare_is_answered() {
             queue::Declare { queue: (*queue).into(), durable: true, ..Default::default() };
         clients[n % 3].call(1, durable);
         for client in &mut clients {
-            // It would be refused with 404.
+            // A node that lacks the queue would refuse with 404.
             let queue = (*queue).into();
             client.call(1, queue::Declare { queue, passive: true, ..Default::default() });
         }
@@ -57,7 +57,7 @@ fn a_queue_is_known_on_all_nodes_when_its_declare_is_answered() {
 }
 
 #[test]
-fn a_node_that_does_not_reach_a_majority_sends_its_clients_away() {
+fn node_without_a_majority_disconnects_its_clients() {
     let Some(nodes) = cluster() else { return };
     let mut client = Client::connect(nodes[1].broker());
     for others in [&nodes[0], &nodes[2]] {
@@ -74,7 +74,7 @@ fn a_node_that_does_not_reach_a_majority_sends_its_clients_away() {
 }
 
 #[test]
-fn who_does_not_belong_to_the_cluster_is_told_why() {
+fn invalid_joins_are_refused_with_a_reason() {
     let (Some(first), Some(second)) = (Node::new(1, SECRET), Node::new(2, SECRET)) else { return };
     let seed = first.address.to_string();
     let refused = second.refuses(&["join", &seed]);
@@ -85,17 +85,17 @@ fn who_does_not_belong_to_the_cluster_is_told_why() {
     second.declare("mine");
     let refused = second.refuses(&["join", &seed]);
     assert!(refused.contains("1 durable queues"), "{refused}");
-    let stranger = Node::new(3, "what nobody else knows").unwrap();
-    let refused = stranger.refuses(&["join", &seed]);
+    let outsider = Node::new(3, "what nobody else knows").unwrap();
+    let refused = outsider.refuses(&["join", &seed]);
     assert!(refused.contains("cluster.secret"), "{refused}");
-    // Another node of the same name.
+    // A second node with the same name.
     let twin = Node::new(1, SECRET).unwrap();
     let refused = twin.refuses(&["join", &seed]);
     assert!(refused.contains("is in the cluster already"), "{refused}");
 }
 
 #[test]
-fn a_node_that_leaves_is_alone_and_new() {
+fn node_that_leaves_becomes_standalone_and_empty() {
     let Some(nodes) = cluster() else { return };
     nodes[2].does(&["leave"]);
     let status = nodes[0].status();
@@ -108,7 +108,7 @@ fn a_node_that_leaves_is_alone_and_new() {
 }
 
 #[test]
-fn a_broker_that_has_run_before_does_not_look_for_a_cluster_by_itself() {
+fn broker_with_existing_data_does_not_join_its_seeds() {
     let Some(first) = Node::new(1, SECRET) else { return };
     first.does(&["init"]);
     let seeds = [("LEVERET_CLUSTER_SEEDS", first.address.to_string())];
@@ -123,7 +123,7 @@ fn a_broker_that_has_run_before_does_not_look_for_a_cluster_by_itself() {
 }
 
 #[test]
-fn the_only_node_that_votes_does_not_leave_the_others_alone() {
+fn only_voter_cannot_leave_while_other_nodes_remain() {
     let (Some(first), Some(second)) = (Node::new(1, SECRET), Node::new(2, SECRET)) else { return };
     first.does(&["init"]);
     second.does(&["join", &first.address.to_string()]);
@@ -136,7 +136,7 @@ fn the_only_node_that_votes_does_not_leave_the_others_alone() {
 }
 
 #[test]
-fn a_leader_of_the_agreement_that_is_stopped_hands_it_over_before_it_ends() {
+fn raft_leader_transfers_leadership_on_sigterm() {
     let Some(mut nodes) = cluster() else { return };
     let leads = nodes[0].leader(3);
     let leader = nodes.iter().position(|node| node.number == leads).unwrap();
@@ -147,11 +147,11 @@ fn a_leader_of_the_agreement_that_is_stopped_hands_it_over_before_it_ends() {
 }
 
 #[test]
-fn a_node_whose_data_directory_is_an_older_copy_is_told_so_whoever_leads() {
+fn node_with_a_rolled_back_data_directory_is_refused_under_any_leader() {
     let Some(mut nodes) = cluster() else { return };
     let leads = nodes[0].leader(3);
     let leader = nodes.iter().position(|node| node.number == leads).unwrap();
-    // The first one has the only copy of a queue, and could not be forgotten.
+    // The first node has the only replica of a queue, so it could not be forgotten.
     let old = if leader == 1 { 2 } else { 1 };
     let other = 3 - leader - old;
     nodes[old].kill();
@@ -159,13 +159,14 @@ fn a_node_whose_data_directory_is_an_older_copy_is_told_so_whoever_leads() {
     copy_folder(&data, &copy);
     nodes[old].start().unwrap();
     nodes[other].declare("since");
-    // How far each node has the log is noted there every ten seconds.
+    // The Raft leader records each node's log position every ten seconds.
     let noted = Stopwatch::start();
-    eventually("it was noted", PATIENCE, || (noted.elapsed().as_secs() > 12).then_some(()));
+    eventually("the log position is recorded", PATIENCE, || (noted.elapsed().as_secs() > 12).then_some(()));
     nodes[old].kill();
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&copy, &data).unwrap();
-    // The one that has talked to it is gone; it must not make a majority with the third.
+    // The leader that knew the node's position is down. The rolled-back node must not form a
+    // majority with the third.
     nodes[leader].kill();
     nodes[old].starts_in_vain("its data directory is an older copy");
     let (status, answer) =
@@ -174,10 +175,10 @@ fn a_node_whose_data_directory_is_an_older_copy_is_told_so_whoever_leads() {
     nodes[leader].start().unwrap();
     nodes[other].declare("after");
     nodes[leader].sees("since");
-    // What the message says to do.
+    // Follow the recovery steps from the error message.
     nodes[old].kill();
     let name = nodes[old].name();
-    eventually("it is taken for dead", PATIENCE, || {
+    eventually("the node is marked down", PATIENCE, || {
         nodes[other].cluster(&["forget", &name]).status.success().then_some(())
     });
     std::fs::remove_dir_all(&data).unwrap();
@@ -192,7 +193,7 @@ fn copy_folder(from: &Path, to: &Path) {
 }
 
 #[test]
-fn the_last_node_of_a_cluster_that_is_gone_goes_on_alone_and_founds_another() {
+fn last_surviving_node_runs_standalone_and_initialises_a_new_cluster() {
     let Some(mut nodes) = cluster() else { return };
     mirrored::declare(&nodes);
     let mut client = Client::connect(nodes[0].broker());

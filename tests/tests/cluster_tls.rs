@@ -1,4 +1,5 @@
-//! Nodes that encrypt what they say to each other: who has no certificate of their authority is told so and not heard.
+//! Tests TLS between nodes. A node without a certificate from the cluster's CA is refused with a
+//! reason.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::fs;
@@ -7,7 +8,7 @@ use leveret_tests::Folder;
 use leveret_tests::node::{Node, SECRET};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
-/// The files of a node whose certificate is one of `authority`'s, for the address that nodes of a test have.
+/// Creates a CA named `authority` and a node certificate for `names`, and returns the TLS settings.
 fn files(folder: &Folder, authority: &str, names: &str) -> Vec<(&'static str, String)> {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -30,7 +31,7 @@ fn files(folder: &Folder, authority: &str, names: &str) -> Vec<(&'static str, St
 }
 
 #[test]
-fn nodes_with_certificates_of_one_authority_form_a_cluster_and_others_are_told_why_not() {
+fn only_nodes_with_certificates_from_the_same_ca_can_join() {
     let folder = Folder::new("cluster-tls");
     let ours = files(&folder, "ours", "127.0.0.1");
     let Some(first) = Node::with(1, SECRET, &ours) else { return };
@@ -43,7 +44,7 @@ fn nodes_with_certificates_of_one_authority_form_a_cluster_and_others_are_told_w
     first.leader(3);
     first.declare("of-1");
     second.sees("of-1");
-    // Also what a person asks one of another.
+    // Management requests between nodes also work over TLS.
     assert_eq!(second.http().get("/api/queues/%2f/of-1")["node"], "rabbit@n1");
     let plain = Node::with(4, SECRET, &[]).unwrap();
     let refused = plain.refuses(&["join", &seed]);
@@ -54,7 +55,7 @@ fn nodes_with_certificates_of_one_authority_form_a_cluster_and_others_are_told_w
 }
 
 #[test]
-fn a_broker_with_half_of_the_files_says_which_is_missing() {
+fn incomplete_tls_configuration_names_the_missing_key() {
     let folder = Folder::new("cluster-tls-half");
     let half = files(&folder, "ours", "127.0.0.1");
     let mut options = leveret_tests::Options::default()

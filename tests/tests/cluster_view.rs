@@ -1,4 +1,5 @@
-//! Each node answers for the whole cluster: what other nodes lead and who is connected to them is there, and can be used.
+//! Tests that every node's management API covers the whole cluster, including remote queues and
+//! connections.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::sync::{Arc, Mutex};
@@ -14,13 +15,13 @@ fn put(node: &Node, path: &str, body: &str) {
     assert!([201, 204].contains(&status), "{path}: {status} {answer}");
 }
 
-/// Waits until `node` answers with what fits.
+/// Polls `path` on `node` until the response satisfies `predicate`, and returns it.
 #[track_caller]
-fn shows(what: &str, node: &Node, path: &str, fits: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_response(what: &str, node: &Node, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     let mut last = Value::Null;
     eventually(what, PATIENCE, || {
         last = node.http().request("GET", path, "").1;
-        fits(&last).then_some(())
+        predicate(&last).then_some(())
     });
     last
 }
@@ -30,7 +31,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn each_node_shows_queues_connections_and_counts_of_all() {
+fn every_node_reports_cluster_wide_queues_connections_and_totals() {
     let Some(nodes) = cluster() else { return };
     for (n, node) in nodes.iter().enumerate() {
         node.declare(&format!("of-{n}"));
@@ -44,8 +45,8 @@ fn each_node_shows_queues_connections_and_counts_of_all() {
     client.consume(1, "of-2", "far", false);
     for node in &nodes {
         let counted = |one: &Value| one["messages"] == 3 && one["node"] == "rabbit@n1";
-        shows("a queue led elsewhere has its messages", node, "/api/queues/%2f/of-0", counted);
-        let list = shows("all queues are listed once", node, "/api/queues", |list| {
+        wait_for_response("a queue led elsewhere has its messages", node, "/api/queues/%2f/of-0", counted);
+        let list = wait_for_response("all queues are listed once", node, "/api/queues", |list| {
             list.as_array().is_some_and(|all| all.len() == 4)
         });
         assert_eq!(names(&list), ["before", "of-0", "of-1", "of-2"]);
@@ -57,7 +58,7 @@ fn each_node_shows_queues_connections_and_counts_of_all() {
             (&3.into(), &4.into()),
             "{page}"
         );
-        shows("the whole has the sums", node, "/api/overview", |whole| {
+        wait_for_response("the overview has cluster-wide totals", node, "/api/overview", |whole| {
             whole["queue_totals"]["messages"] == 3
                 && whole["object_totals"]["queues"] == 4
                 && whole["object_totals"]["connections"] == 1
@@ -75,7 +76,7 @@ fn each_node_shows_queues_connections_and_counts_of_all() {
         assert_eq!((&other["running"], &other["name"]), (&true.into(), &"rabbit@n3".into()));
         assert!(other["cluster_links"].as_array().unwrap().len() == 2, "{other}");
     }
-    // By any node: look, get, purge, delete, close.
+    // Peek, get, purge, delete and close work through any node.
     for _ in 0..2 {
         let seen = nodes[2].http().get("/api/leveret/queues/%2f/of-0/messages?count=2");
         assert_eq!(seen.as_array().unwrap().len(), 2, "{seen}");
@@ -89,7 +90,7 @@ fn each_node_shows_queues_connections_and_counts_of_all() {
     assert_eq!((status, got.as_array().unwrap().len()), (200, 1), "{got}");
     let (status, _) = nodes[2].http().request("DELETE", "/api/queues/%2f/of-0/contents", "");
     assert_eq!(status, 204);
-    shows("it is empty", &nodes[1], "/api/queues/%2f/of-0", |one| one["messages"] == 0);
+    wait_for_response("the queue is empty", &nodes[1], "/api/queues/%2f/of-0", |one| one["messages"] == 0);
     let (status, refused) =
         nodes[0].http().request("DELETE", "/api/queues/%2f/of-2?if-unused=true", "");
     assert_eq!(status, 400, "{refused}");
@@ -108,28 +109,28 @@ fn each_node_shows_queues_connections_and_counts_of_all() {
 #[test]
 fn a_queue_is_declared_on_the_node_that_the_request_names() {
     let Some(nodes) = cluster() else { return };
-    eventually("the nodes have met", PATIENCE, || {
+    eventually("the node is in service", PATIENCE, || {
         (nodes[0].http().request("GET", "/api/health/checks/is-in-service", "").0 == 200)
             .then_some(())
     });
     for durable in [true, false] {
         let path = format!("/api/queues/%2f/{durable}");
         put(&nodes[0], &path, &format!(r#"{{"durable":{durable},"node":"rabbit@n2"}}"#));
-        shows("it is there", &nodes[2], &path, |queue| queue["node"] == "rabbit@n2");
+        wait_for_response("the queue is on the requested node", &nodes[2], &path, |queue| queue["node"] == "rabbit@n2");
     }
 }
 
 #[test]
-fn who_does_not_answer_is_missing_and_the_rest_is_there() {
+fn api_reports_a_dead_node_as_down_and_serves_the_rest() {
     let Some(mut nodes) = cluster() else { return };
     put(&nodes[0], "/api/policies/%2f/ha", ALL);
     nodes[0].declare("ha-1");
     nodes[2].declare("single");
-    shows("it has two mirrors in sync", &nodes[1], "/api/queues/%2f/ha-1", |one| {
+    wait_for_response("two mirrors are in sync", &nodes[1], "/api/queues/%2f/ha-1", |one| {
         one["synchronised_slave_nodes"].as_array().is_some_and(|all| all.len() == 2)
     });
     nodes[2].kill();
-    let all = shows("the dead node is shown", &nodes[0], "/api/nodes", |all| {
+    let all = wait_for_response("the dead node is shown", &nodes[0], "/api/nodes", |all| {
         all[2]["leveret_cluster"]["state"] == "down"
     });
     assert_eq!((&all[2]["name"], &all[2]["running"]), (&"rabbit@n3".into(), &false.into()));
@@ -140,7 +141,7 @@ fn who_does_not_answer_is_missing_and_the_rest_is_there() {
     assert_eq!(names(&list), ["before", "ha-1", "single"]);
     let single = &list[2];
     assert_eq!((&single["state"], &single["node"]), (&"down".into(), &"rabbit@n3".into()));
-    shows("it has one mirror left", &nodes[1], "/api/queues/%2f/ha-1", |one| {
+    wait_for_response("one mirror is left", &nodes[1], "/api/queues/%2f/ha-1", |one| {
         one["slave_nodes"].as_array().is_some_and(|all| all.len() == 1)
             && one["node"] == "rabbit@n1"
     });
@@ -150,10 +151,10 @@ fn who_does_not_answer_is_missing_and_the_rest_is_there() {
     assert!(refused["reason"].as_str().unwrap().contains("start node 'rabbit@n3'"), "{refused}");
 }
 
-/// A web server that keeps what is posted to it. It refuses the first.
+/// Starts a webhook receiver that stores the posted bodies. It refuses the first request.
 fn listener() -> (String, Arc<Mutex<Vec<Value>>>) {
-    let kept: Arc<Mutex<Vec<Value>>> = Arc::default();
-    let posted = Arc::clone(&kept);
+    let received: Arc<Mutex<Vec<Value>>> = Arc::default();
+    let posted = Arc::clone(&received);
     let mut refused = false;
     let address = web_server(move |Asked { head, body }| {
         assert!(head.starts_with("post /told http/1.1"), "{head}");
@@ -164,12 +165,12 @@ fn listener() -> (String, Arc<Mutex<Vec<Value>>>) {
         posted.lock().unwrap().push(body.clone());
         (204, String::new())
     });
-    (format!("http://{address}/told"), kept)
+    (format!("http://{address}/told"), received)
 }
 
 #[test]
-fn operators_are_told_that_a_node_is_down_and_a_mirror_leads() {
-    let (url, kept) = listener();
+fn node_failure_and_promotion_emit_events() {
+    let (url, received) = listener();
     let settings = [
         ("LEVERET_NOTICES_WEBHOOK_URL", url),
         ("LEVERET_NOTICES_WEBHOOK_SECRET", "known".to_owned()),
@@ -177,7 +178,7 @@ fn operators_are_told_that_a_node_is_down_and_a_mirror_leads() {
     let Some(mut nodes) = cluster_with(&settings) else { return };
     put(&nodes[0], "/api/policies/%2f/ha", ALL);
     nodes[2].declare("ha-1");
-    shows("it has two mirrors in sync", &nodes[1], "/api/queues/%2f/ha-1", |one| {
+    wait_for_response("two mirrors are in sync", &nodes[1], "/api/queues/%2f/ha-1", |one| {
         one["synchronised_slave_nodes"].as_array().is_some_and(|all| all.len() == 2)
     });
     let mut client = Client::connect(nodes[0].broker());
@@ -193,9 +194,9 @@ fn operators_are_told_that_a_node_is_down_and_a_mirror_leads() {
     nodes[2].kill();
     let has = |event: &str, queue: Option<&str>| {
         eventually(event, PATIENCE, || {
-            let kept = kept.lock().unwrap();
+            let received = received.lock().unwrap();
             let its = |one: &&Value| one["event"] == event && one["queue"].as_str() == queue;
-            kept.iter().find(its).cloned()
+            received.iter().find(its).cloned()
         })
     };
     let down = has("node.down", None);
@@ -205,8 +206,8 @@ fn operators_are_told_that_a_node_is_down_and_a_mirror_leads() {
     assert!(promoted["detail"].as_str().unwrap().contains("after rabbit@n3"), "{promoted}");
     assert_eq!(promoted["vhost"], "/");
     has("queue.lost_sync", Some("ha-1"));
-    // Once, although every node learns of it.
-    let n = kept.lock().unwrap().iter().filter(|one| one["event"] == "node.down").count();
+    // The event is sent once, although every node detects the failure.
+    let n = received.lock().unwrap().iter().filter(|one| one["event"] == "node.down").count();
     assert_eq!(n, 1);
     let mut keys = Vec::new();
     eventually("a promotion is an event", PATIENCE, || {
@@ -218,7 +219,7 @@ fn operators_are_told_that_a_node_is_down_and_a_mirror_leads() {
     assert!(keys.contains(&"node.down".to_owned()), "{keys:?}");
     let metrics = leveret_tests::series::metrics(nodes[1].broker(), "/metrics");
     assert!(metrics.contains("leveret_cluster_notices_total{event=\"node.down\"} 1"), "{metrics}");
-    // What a load balancer asks, and who stops nodes.
+    // The health checks used by load balancers and before stopping a node.
     let check = |node: &Node, name: &str| {
         node.http().request("GET", &format!("/api/health/checks/{name}"), "").0
     };

@@ -1,4 +1,5 @@
-//! RabbitMQ's own configuration on leveret: `rabbitmq.conf`, the variables of its image, definitions at the start.
+//! Tests RabbitMQ-style configuration: `rabbitmq.conf`, the Docker image's variables, and
+//! definitions loaded at startup.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::fs;
@@ -8,7 +9,8 @@ use std::process::{Command, Output};
 
 use leveret_tests::{Broker, Folder, Management, Options, PATIENCE, eventually, leveret};
 
-/// What RabbitMQ of this version exported; the password of its users of each hash is `secret`.
+/// Returns the path of a RabbitMQ definitions export. Its users, one per hash algorithm, have the
+/// password `secret`.
 fn exported(version: &str) -> String {
     format!("{}/definitions/rabbitmq-{version}.json", env!("CARGO_MANIFEST_DIR"))
 }
@@ -27,16 +29,16 @@ fn ctl(folder: &Folder, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Options of a broker that reads this rabbitmq.conf.
+/// Writes a `rabbitmq.conf` and returns options that use it.
 fn configured(folder: &Folder, text: &str) -> Options {
     let file = folder.path().join("rabbitmq.conf");
     fs::write(&file, text).unwrap();
-    // The extension may be left out.
+    // The file extension is optional.
     Options::default().set("RABBITMQ_CONFIG_FILE", file.with_extension(""))
 }
 
 #[test]
-fn a_rabbitmq_conf_and_the_variables_of_the_image_set_a_broker_up() {
+fn rabbitmq_conf_and_image_variables_configure_the_broker() {
     let folder = Folder::new("conf");
     let text = "default_user = file\ndefault_vhost = jobs\ndefault_user_tags.administrator = true\n\
                 default_permissions.read = ^only\ncluster_name = hares\nmqtt.vhost = x\n";
@@ -52,7 +54,7 @@ fn a_rabbitmq_conf_and_the_variables_of_the_image_set_a_broker_up() {
 }
 
 #[test]
-fn queues_are_of_the_default_type_of_a_rabbitmq_conf_in_the_first_vhost_and_in_new_ones() {
+fn default_queue_type_applies_to_the_default_vhost_and_new_vhosts() {
     let folder = Folder::new("conf-type");
     let Some(broker) = folder.broker(configured(&folder, "default_queue_type = quorum\n")) else {
         return;
@@ -72,7 +74,7 @@ fn queues_are_of_the_default_type_of_a_rabbitmq_conf_in_the_first_vhost_and_in_n
 }
 
 #[test]
-fn new_vhosts_begin_with_the_users_policies_and_limits_of_a_rabbitmq_conf() {
+fn new_vhosts_get_the_default_users_policies_and_limits() {
     let folder = Folder::new("conf-new");
     let text = "default_users.anna.password = hush\ndefault_users.anna.tags = management\n\
                 default_users.anna.read = ^only\ndefault_users.bert.vhost_pattern = ^new$\n\
@@ -95,7 +97,7 @@ fn new_vhosts_begin_with_the_users_policies_and_limits_of_a_rabbitmq_conf() {
 }
 
 #[test]
-fn a_key_that_rabbitmq_does_not_know_stops_the_start_with_its_line() {
+fn unknown_rabbitmq_conf_key_fails_startup_with_its_line_number() {
     let folder = Folder::new("conf-typo");
     if !Broker::may_start() {
         return;
@@ -103,12 +105,12 @@ fn a_key_that_rabbitmq_does_not_know_stops_the_start_with_its_line() {
     let options = configured(&folder, "# mine\nheartbaet = 30\n");
     let (status, log) = Broker::try_launch(&options).unwrap_err();
     assert!(!status.success());
-    let said = "rabbitmq.conf:2: Conf file attempted to set unknown variable: heartbaet; did you mean `heartbeat`?";
-    assert!(log.contains(said), "{log}");
+    let output_text = "rabbitmq.conf:2: Conf file attempted to set unknown variable: heartbaet; did you mean `heartbeat`?";
+    assert!(log.contains(output_text), "{log}");
 }
 
-/// Everything of the files, and that a second start changes nothing.
-fn takes_in(version: &str) {
+/// Checks that a definitions export is fully imported, and that a restart changes nothing.
+fn assert_imports(version: &str) {
     let folder = Folder::new("definitions");
     let text = format!("load_definitions = {}\nloopback_users = none\n", exported(version));
     let Some(broker) = folder.broker(configured(&folder, &text)) else { return };
@@ -135,7 +137,7 @@ fn takes_in(version: &str) {
         ctl(&folder, &["list_bindings", "-p", "shop", "-s", "source_name", "destination_name"]);
     assert!(bindings.contains("events\torders\n"), "{bindings}");
     assert!(bindings.contains("events\tunrouted\n"), "{bindings}");
-    // What is there stays as it is: no error, and nothing twice.
+    // A second import succeeds and creates no duplicates.
     broker.signal(rustix::process::Signal::TERM);
     let (status, log) = broker.wait();
     assert!(status.success(), "{log}");
@@ -167,13 +169,13 @@ fn everything(folder: &Folder) -> String {
 }
 
 #[test]
-fn definitions_of_rabbitmq_3_10_are_taken_in_at_the_start() {
-    takes_in("3.10");
+fn rabbitmq_3_10_definitions_are_imported_at_startup() {
+    assert_imports("3.10");
 }
 
 #[test]
-fn definitions_of_rabbitmq_4_3_are_taken_in_at_the_start() {
-    takes_in("4.3");
+fn rabbitmq_4_3_definitions_are_imported_at_startup() {
+    assert_imports("4.3");
 }
 
 #[test]
@@ -188,7 +190,7 @@ fn a_new_broker_with_definitions_has_no_default_user() {
 }
 
 #[test]
-fn unchanged_definitions_are_skipped_if_that_is_wanted_and_wrong_ones_stop_the_start() {
+fn unchanged_definitions_can_be_skipped_and_invalid_ones_fail_startup() {
     let folder = Folder::new("skip");
     let file = folder.path().join("definitions.json");
     let user = |name: &str| {
@@ -220,7 +222,7 @@ fn unchanged_definitions_are_skipped_if_that_is_wanted_and_wrong_ones_stop_the_s
 }
 
 #[test]
-fn a_configuration_is_looked_at_before_a_broker_starts_with_it() {
+fn config_check_validates_without_starting_a_broker() {
     let folder = Folder::new("conf-check");
     if !Broker::may_start() {
         return;
@@ -233,16 +235,16 @@ fn a_configuration_is_looked_at_before_a_broker_starts_with_it() {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.success(), text(&output.stdout) + &text(&output.stderr))
     };
-    let (good, said) = run("[amqp]\nlisten = '127.0.0.1:5'\n", "check");
-    assert!(good && said.contains("can start") && said.contains("127.0.0.1:5"), "{said}");
+    let (good, output_text) = run("[amqp]\nlisten = '127.0.0.1:5'\n", "check");
+    assert!(good && output_text.contains("can start") && output_text.contains("127.0.0.1:5"), "{output_text}");
     for (wrong, wanted) in [
         ("[amqp]\nlisen = '127.0.0.1:5'\n", "did you mean `amqp.listen`"),
         ("[amqp]\nheartbeat = 'often'\n", "heartbeat"),
         ("[amqp]\ntls_listen = '127.0.0.1:5'\n", "needs tls.certfile"),
         ("[definitions]\nload = '/nowhere.json'\n", "/nowhere.json"),
     ] {
-        let (good, said) = run(wrong, "check");
-        assert!(!good && said.contains(wanted), "{wrong}: {said}");
+        let (good, output_text) = run(wrong, "check");
+        assert!(!good && output_text.contains(wanted), "{wrong}: {output_text}");
     }
     let definitions = folder.path().join("definitions.json");
     let load = format!("[definitions]\nload = '{}'\n", definitions.display());
@@ -254,8 +256,8 @@ fn a_configuration_is_looked_at_before_a_broker_starts_with_it() {
             format!("{{\"vhosts\":[{{\"name\":\"/\"}}],\"queues\":[{queue}]}}"),
         )
         .unwrap();
-        let (good, said) = run(&load, "check");
-        assert!(good == fits && said.contains("definitions.json"), "{said}");
+        let (good, output_text) = run(&load, "check");
+        assert!(good == fits && output_text.contains("definitions.json"), "{output_text}");
     }
     let elsewhere = "{\"queues\":[{\"name\":\"q\",\"vhost\":\"elsewhere\"}]}";
     fs::write(&definitions, elsewhere).unwrap();
@@ -263,14 +265,14 @@ fn a_configuration_is_looked_at_before_a_broker_starts_with_it() {
     let load = format!("data_dir = '{}'\n{load}", data.display());
     assert!(!run(&load, "check").0, "a new broker has no such vhost");
     fs::create_dir_all(data.join("meta")).unwrap();
-    let (good, said) = run(&load, "check");
-    assert!(good, "what is there already may have it: {said}");
-    let (good, said) = run("[auth]\ndefault_pass = 'hush'\n", "show");
-    assert!(good && said.contains("heartbeat = 60") && !said.contains("hush"), "{said}");
+    let (good, output_text) = run(&load, "check");
+    assert!(good, "existing data may contain the vhost: {output_text}");
+    let (good, output_text) = run("[auth]\ndefault_pass = 'hush'\n", "show");
+    assert!(good && output_text.contains("heartbeat = 60") && !output_text.contains("hush"), "{output_text}");
 }
 
 #[test]
-fn the_log_says_who_changed_what_and_never_a_password() {
+fn audit_log_names_user_and_change_but_no_password() {
     let folder = Folder::new("audit");
     let Some(broker) = folder.broker(Options::default()) else { return };
     let output = ctl_as("guest:guest", &broker, &["add_user", "anna", "hush"]);
@@ -289,7 +291,7 @@ fn the_log_says_who_changed_what_and_never_a_password() {
 }
 
 #[test]
-fn whoever_hangs_up_has_changed_what_was_asked_for_and_is_in_the_log() {
+fn request_is_applied_and_audited_after_the_client_disconnects() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let body = r#"{"password":"hush","tags":""}"#;
     let mut socket = TcpStream::connect(broker.management()).unwrap();

@@ -1,14 +1,14 @@
-//! The scenarios of `tests/differential` as files: that each can be read and was recorded, and that the page
-//! made of them is current. They are played by `cargo xtask differential`.
+//! Checks the files in `tests/differential`: every scenario parses and is recorded, and the
+//! conformance page is current. `cargo xtask differential` plays the scenarios.
 
 use std::path::{Path, PathBuf};
 
 use leveret_tests::differential::{Library, conformance, uncovered};
 
-/// Differences from RabbitMQ that leveret may have.
+/// The maximum number of intended differences from RabbitMQ.
 const DIFFERENCES_MAX: usize = 10;
 
-/// Scenarios that there are at least.
+/// The minimum number of scenarios.
 const SCENARIOS_MIN: usize = 250;
 
 fn root() -> PathBuf {
@@ -21,13 +21,13 @@ fn library() -> Library {
 }
 
 #[test]
-fn the_page_of_conformance_is_current() {
-    let page = std::fs::read_to_string(root().join("docs/conformance.md")).unwrap_or_default();
+fn conformance_page_is_current() {
+    let page = std::fs::read_to_string(root().join("docs/reference/conformance.md")).unwrap_or_default();
     let current = conformance(&library());
     let line = page.lines().zip(current.lines()).position(|(old, new)| old != new);
     assert!(
         page == current,
-        "docs/conformance.md is out of date (line {line:?}): `cargo xtask differential --doc` makes it anew"
+        "docs/reference/conformance.md is out of date (line {line:?}): run `cargo xtask differential --doc`"
     );
 }
 
@@ -39,13 +39,13 @@ fn every_method_and_argument_has_a_scenario() {
 }
 
 #[test]
-fn few_differences_are_wanted_and_none_in_the_first_sections() {
+fn intended_differences_are_few_and_outside_the_core_sections() {
     let library = library();
     let wanted = library.scenarios.iter().filter(|scenario| scenario.differs.is_some());
     let wanted: Vec<_> = wanted.collect();
     assert!(wanted.len() <= DIFFERENCES_MAX, "{} differences", wanted.len());
     for scenario in wanted {
-        assert!(scenario.section().0 > 3, "{} is in a section without differences", scenario.name);
+        assert!(scenario.section().0 > 3, "{} is in a section that allows no differences", scenario.name);
     }
 }
 

@@ -1,17 +1,17 @@
-//! What was confirmed survives `kill -9` at any moment: brokers under load are killed at random, or end at named places
-//! between writing, syncing, retiring and opening. `LEVERET_ROUNDS` and `LEVERET_SEED` say how many rounds and from
-//! which seed; a failure names the seed that reproduces its plan.
+//! Tests that confirmed messages survive a crash. Brokers under load are killed at random, or abort
+//! at failpoints around writing, syncing, retiring and opening. `LEVERET_ROUNDS` sets the number of
+//! rounds and `LEVERET_SEED` the first seed. A failure names the seed that reproduces its plan.
 
 use leveret_tests::Broker;
 use leveret_tests::proof::{Round, Series, rounds, seeds};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Rounds on one folder.
+/// The number of rounds per data directory.
 const SERIES: u32 = 5;
 
-/// Places where a broker may end, and how often it passes them in one round at least.
-const PLACES: [(&str, u64); 14] = [
+/// The failpoints, each with the minimum number of times that a round passes it.
+const FAILPOINTS: [(&str, u64); 14] = [
     ("before-write", 60),
     ("after-write", 60),
     ("after-sync", 60),
@@ -29,15 +29,15 @@ const PLACES: [(&str, u64); 14] = [
 ];
 
 fn plan(rng: &mut StdRng) -> Round {
-    // Small, so that what takes hours otherwise happens in every round.
+    // Small buffers make checkpoints and log retirement happen in every round.
     let mut failpoint =
         format!("window:{},buffers:{}", 1_u64 << rng.random_range(17..21), 128 << 10);
     let mut kill_after = u64::MAX;
     if rng.random_bool(0.5) {
         kill_after = rng.random_range(1..900);
     } else {
-        let (place, times) = PLACES[rng.random_range(0..PLACES.len())];
-        failpoint += &format!(",{place}:{}", rng.random_range(1..=times));
+        let (name, times) = FAILPOINTS[rng.random_range(0..FAILPOINTS.len())];
+        failpoint += &format!(",{name}:{}", rng.random_range(1..=times));
     }
     Round {
         environment: vec![("LEVERET_FAILPOINT", failpoint.into())],
@@ -47,7 +47,7 @@ fn plan(rng: &mut StdRng) -> Round {
 }
 
 #[test]
-fn nothing_confirmed_is_lost_when_a_broker_ends_at_any_moment() {
+fn confirmed_messages_survive_a_crash_at_any_point() {
     if !Broker::may_start() {
         return;
     }
@@ -70,8 +70,8 @@ fn nothing_confirmed_is_lost_when_a_broker_ends_at_any_moment() {
         sent += series.counts.0;
         confirmed += series.counts.1;
     }
-    eprintln!("measured: {aborted} brokers ended at a failpoint; {confirmed} of {sent} confirmed");
-    assert!(aborted * 10 > all, "the failpoints are not compiled in, or nobody passes them");
+    eprintln!("measured: {aborted} brokers aborted at a failpoint; {confirmed} of {sent} confirmed");
+    assert!(aborted * 10 > all, "the failpoints are not compiled in, or are never reached");
 }
 
 fn is_abort(status: std::process::ExitStatus) -> bool {

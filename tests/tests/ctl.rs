@@ -1,4 +1,4 @@
-//! `leveret ctl` on a running broker, over the socket in its data directory and over HTTP; backups while it runs.
+//! Tests `leveret ctl` over the control socket and over HTTP, and online backups.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::path::Path;
@@ -54,7 +54,7 @@ fn publish(client: &mut Client, queue: &str, count: u64) {
 }
 
 #[test]
-fn what_rabbitmqctl_changes_and_lists_leveret_ctl_does() {
+fn ctl_supports_rabbitmqctl_change_and_list_commands() {
     let folder = Folder::new("verbs");
     let Some(broker) = folder.open() else { return };
     let data = folder.data();
@@ -81,7 +81,7 @@ fn what_rabbitmqctl_changes_and_lists_leveret_ctl_does() {
     assert_eq!(policies[0]["definition"]["max-length"], 3);
     assert_eq!(policies[0]["priority"], 7);
 
-    // The password counts over HTTP, and what was exported there can be taken in.
+    // HTTP access checks the password, and definitions exported over HTTP can be imported.
     let url = format!("http://anna:secret@{}", broker.management());
     succeeds(&["ctl", "--url", &url, "ping"]);
     ctl(&data, &["change_password", "anna", "changed"]);
@@ -97,16 +97,16 @@ fn what_rabbitmqctl_changes_and_lists_leveret_ctl_does() {
 }
 
 #[test]
-fn scripts_tell_failures_apart_by_rabbitmqctls_codes() {
+fn failures_use_rabbitmqctl_exit_codes() {
     let folder = Folder::new("codes");
     let Some(_broker) = folder.open() else { return };
     let data = folder.data();
-    let ends = |arguments: &[&str]| {
+    let exit_of = |arguments: &[&str]| {
         let output = run(&[&["ctl", "--data-dir", data.to_str().unwrap()], arguments].concat());
         (output.status.code().unwrap(), text(&output.stderr))
     };
     let users = ctl(&data, &["list_users"]);
-    for (arguments, code, said) in [
+    for (arguments, code, output_text) in [
         (&["add_user", "guest", "x"][..], 70, "User \"guest\" already exists"),
         (&["set_user_tags", "nobody", "x"], 67, "User \"nobody\" does not exist"),
         (&["set_user_limits", "nobody", "{\"max-channels\":1}"], 67, "does not exist"),
@@ -118,8 +118,8 @@ fn scripts_tell_failures_apart_by_rabbitmqctls_codes() {
         (&["-n", "rabbit@there", "set_cluster_name", "x"], 69, "neither this broker"),
         (&["stop_app"], 69, "leveret ctl stop"),
     ] {
-        let (ended, error) = ends(arguments);
-        assert!(ended == code && error.contains(said), "{arguments:?}: {ended} {error}");
+        let (ended, error) = exit_of(arguments);
+        assert!(ended == code && error.contains(output_text), "{arguments:?}: {ended} {error}");
     }
     assert_eq!(ctl(&data, &["list_users"]), users, "the password and tags of guest are as before");
     ctl(&data, &["authenticate_user", "guest", "guest"]);
@@ -127,7 +127,7 @@ fn scripts_tell_failures_apart_by_rabbitmqctls_codes() {
 }
 
 #[test]
-fn what_is_said_of_a_vhost_changes_and_the_rest_stays() {
+fn vhost_metadata_update_keeps_other_fields() {
     let folder = Folder::new("metadata");
     let Some(_broker) = folder.open() else { return };
     let data = folder.data();
@@ -175,7 +175,7 @@ fn queues_are_listed_purged_and_deleted_and_connections_closed() {
 }
 
 #[test]
-fn delayed_messages_are_listed_with_their_time_and_taken_back() {
+fn delayed_messages_can_be_listed_and_cancelled() {
     let folder = Folder::new("ctl-delayed");
     let Some(broker) = folder.open() else { return };
     let data = folder.data();
@@ -210,7 +210,7 @@ fn delayed_messages_are_listed_with_their_time_and_taken_back() {
 }
 
 #[test]
-fn messages_are_looked_at_and_stay_as_they_are() {
+fn peek_does_not_change_messages() {
     let folder = Folder::new("peek");
     let Some(broker) = folder.open() else { return };
     let data = folder.data();
@@ -228,13 +228,13 @@ fn messages_are_looked_at_and_stay_as_they_are() {
         assert_eq!(seen.len(), 2);
         assert!(seen.iter().all(|message| message["redelivered"] == false), "{seen:?}");
     }
-    assert_eq!(json(&["get", "jobs"])[0]["redelivered"], false, "nobody had it before");
+    assert_eq!(json(&["get", "jobs"])[0]["redelivered"], false, "peeking must not mark the message");
     assert_eq!(json(&["peek", "jobs"])[0]["redelivered"], true, "RabbitMQ's get marks it");
     assert_eq!(ctl(&data, &["list_queues", "-s"]), "jobs\t3\n");
 }
 
 #[test]
-fn what_is_in_force_is_shown_and_changed_until_the_next_start() {
+fn runtime_settings_can_be_shown_and_changed() {
     let folder = Folder::new("machine");
     let Some(broker) = folder.open() else { return };
     let data = folder.data();
@@ -270,14 +270,14 @@ fn what_is_in_force_is_shown_and_changed_until_the_next_start() {
 }
 
 #[test]
-fn without_a_broker_a_command_says_where_it_looked() {
+fn missing_broker_error_names_the_socket_path() {
     let error = fails(&["ctl", "--data-dir", "/nonexistent", "status"]);
     assert!(error.contains("/nonexistent/leveret.sock"), "{error}");
     assert!(error.contains("--data-dir") && error.contains("--url"), "{error}");
 }
 
 #[test]
-fn a_backup_of_a_running_broker_is_restored_with_all_that_was_confirmed() {
+fn online_backup_restores_all_confirmed_messages() {
     let folder = Folder::new("backup");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
@@ -287,10 +287,10 @@ fn a_backup_of_a_running_broker_is_restored_with_all_that_was_confirmed() {
     ctl(&folder.data(), &["add_user", "anna", "secret"]);
     let (data, copy) = (folder.data(), folder.path().join("copy"));
     let (data, copy) = (data.to_str().unwrap(), copy.to_str().unwrap());
-    let said = succeeds(&["backup", "--data-dir", data, "--to", copy]);
-    assert!(said.contains("leveret restore --from"), "{said}");
+    let output_text = succeeds(&["backup", "--data-dir", data, "--to", copy]);
+    assert!(output_text.contains("leveret restore --from"), "{output_text}");
     assert!(fails(&["backup", "--data-dir", data, "--to", copy]).contains("exists"));
-    // What comes later is not in it.
+    // The backup does not contain later changes.
     client.call(1, durable("later"));
     broker.kill();
 
@@ -305,15 +305,15 @@ fn a_backup_of_a_running_broker_is_restored_with_all_that_was_confirmed() {
     assert!(ctl(&restored, &["list_users"]).contains("anna"));
     let mut client = Client::connect(&broker);
     for number in 0..1000_u64 {
-        let got = client.get(1, "kept", true).expect("a message that was confirmed is there");
+        let got = client.get(1, "kept", true).expect("the backup has every confirmed message");
         assert_eq!(got.body, number.to_be_bytes());
     }
-    // The backup can be read where it is, and is still whole.
+    // The backup can be checked in place and is still intact.
     assert!(succeeds(&["check", "--data-dir", copy]).contains("as it was written"));
 }
 
 #[test]
-fn messages_are_not_removed_because_what_names_their_queues_is_missing() {
+fn missing_metadata_fails_startup_and_keeps_messages() {
     let folder = Folder::new("orphans");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);

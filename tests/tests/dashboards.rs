@@ -1,4 +1,5 @@
-//! Every series that RabbitMQ's own dashboards query is exported, from the start on, and most of what it has beyond that.
+//! Tests that every series queried by RabbitMQ's dashboards is exported from startup, along with
+//! most of RabbitMQ's other series.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use leveret_tests::series::{exported, metrics};
@@ -8,14 +9,14 @@ use std::collections::BTreeSet;
 
 const SERIES: &str = include_str!("../dashboards/series.txt");
 
-/// What RabbitMQ 4.3 has on each page, but for what is about Erlang.
+/// RabbitMQ 4.3's series for each endpoint, except those about Erlang.
 const RABBITMQ: &str = include_str!("../dashboards/rabbitmq-4.3.txt");
 
-/// What of it is missing on some page, and why.
+/// The series that leveret omits on some endpoint, with reasons.
 const LEFT_OUT: &str = include_str!("../dashboards/left-out.txt");
 
 #[test]
-fn every_series_that_rabbitmqs_dashboards_query_is_there() {
+fn series_queried_by_rabbitmq_dashboards_are_exported() {
     let broker = Broker::start();
     let shown = exported(&metrics(&broker, "/metrics"));
     let mut missing = Vec::new();
@@ -31,7 +32,7 @@ fn every_series_that_rabbitmqs_dashboards_query_is_there() {
 }
 
 #[test]
-fn what_rabbitmq_tells_and_leveret_does_not_is_named_on_purpose() {
+fn omitted_rabbitmq_series_match_the_documented_list() {
     let broker = Broker::start();
     let (mut page, mut missing) = (String::new(), BTreeSet::new());
     for line in RABBITMQ.lines() {
@@ -48,7 +49,7 @@ fn what_rabbitmq_tells_and_leveret_does_not_is_named_on_purpose() {
 }
 
 #[test]
-fn what_a_queue_delivered_and_who_died_in_it_counts_on_when_it_is_gone() {
+fn delivery_and_dead_letter_counters_survive_queue_deletion() {
     let Some(broker) = Broker::own(&Default::default()) else { return };
     let api = Management(broker.management());
     let short = r#"{"arguments": {"x-max-length": 2}}"#;
@@ -85,7 +86,7 @@ fn what_a_queue_delivered_and_who_died_in_it_counts_on_when_it_is_gone() {
 }
 
 #[test]
-fn messages_are_counted_by_size_under_the_bounds_that_the_dashboard_compares() {
+fn message_size_histogram_uses_the_dashboard_buckets() {
     let Some(broker) = Broker::own(&Default::default()) else { return };
     let api = Management(broker.management());
     let (status, _) = api.request("PUT", "/api/queues/%2F/q", "{}");
@@ -110,7 +111,7 @@ fn messages_are_counted_by_size_under_the_bounds_that_the_dashboard_compares() {
 }
 
 #[test]
-fn single_queues_are_told_to_those_who_ask() {
+fn per_object_and_detailed_endpoints_export_individual_queues() {
     let Some(broker) = Broker::own(&Default::default()) else { return };
     let api = Management(broker.management());
     for vhost in ["%2F", "shop"] {
@@ -138,7 +139,7 @@ fn single_queues_are_told_to_those_who_ask() {
 }
 
 #[test]
-fn what_goes_through_exchanges_and_queues_is_told_of_each_pair_and_channel() {
+fn detailed_metrics_cover_channels_and_exchange_queue_pairs() {
     let Some(broker) = Broker::own(&Default::default()) else { return };
     let mut client = Client::connect(&broker);
     client.confirms(1);
@@ -151,10 +152,10 @@ fn what_goes_through_exchanges_and_queues_is_told_of_each_pair_and_channel() {
     client.get(1, "q", true).unwrap();
     let families = "family=channel_exchange_metrics&family=channel_queue_metrics&\
                     family=channel_queue_exchange_metrics&family=queue_exchange_metrics";
-    let told = || metrics(&broker, &format!("/metrics/detailed?{families}&vhost=/&queue=%5Eq"));
+    let scrape = || metrics(&broker, &format!("/metrics/detailed?{families}&vhost=/&queue=%5Eq"));
     let expect = |lines: &[&str]| {
-        eventually("all is told", PATIENCE, || {
-            let page = told();
+        eventually("all series are exported", PATIENCE, || {
+            let page = scrape();
             lines.iter().all(|line| page.lines().any(|shown| shown.ends_with(line))).then_some(())
         });
     };
@@ -164,7 +165,7 @@ fn what_goes_through_exchanges_and_queues_is_told_of_each_pair_and_channel() {
         ".1\",queue_vhost=\"/\",queue=\"q\",exchange_vhost=\"/\",exchange=\"\"} 3",
         "published_total{vhost=\"/\",exchange=\"\",queue=\"q\"} 3",
     ]);
-    let page = told();
+    let page = scrape();
     let n = |name: &str, value: &str| {
         let lines = page.lines().filter(|line| line.contains(&format!("_{name}{{channel=\"")));
         lines.filter(|line| line.ends_with(value)).count()
@@ -174,7 +175,7 @@ fn what_goes_through_exchanges_and_queues_is_told_of_each_pair_and_channel() {
     assert_eq!(n("channel_get_total", "} 1"), 1, "{page}");
     assert_eq!(n("channel_messages_acked_total", "} 1"), 1, "{page}");
     client.close();
-    // What channels have counted goes with them, what went into the queue does not.
+    // Channel counters disappear with the channel; queue counters remain.
     expect(&["published_total{vhost=\"/\",exchange=\"\",queue=\"q\"} 3"]);
-    eventually("the channel is gone", PATIENCE, || (!told().contains("channel=")).then_some(()));
+    eventually("the channel is gone", PATIENCE, || (!scrape().contains("channel=")).then_some(()));
 }

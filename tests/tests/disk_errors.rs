@@ -1,6 +1,7 @@
-//! A disk that is full or fails: the broker ends with code 74 and a clear message or goes on without confirming, and what it
-//! had confirmed is there when the disk is well again. The library of `tests/power-loss` lets the n-th write or sync fail.
-//! Some n are tried; with `LEVERET_ROUNDS` as many, from `LEVERET_SEED` or 1 on.
+//! Tests a full or failing disk. The broker must exit with code 74 and a clear message, or continue
+//! without confirming. Confirmed messages must be present once the disk recovers. The
+//! `tests/power-loss` library fails the n-th write or sync. A few values of n are tried by default;
+//! `LEVERET_ROUNDS` tries that many, starting at `LEVERET_SEED` or 1.
 
 use std::os::unix::process::ExitStatusExt as _;
 
@@ -13,32 +14,32 @@ use rand::rngs::StdRng;
 /// `EX_IOERR` of sysexits.h.
 const DISK_FAILED: i32 = 74;
 
-/// The calls tried by default: while it starts, while it is set up, under load.
-const SOME: [u32; 5] = [1, 12, 70, 150, 400];
+/// The default values of n, which hit startup, setup and load.
+const DEFAULT_CALLS: [u32; 5] = [1, 12, 70, 150, 400];
 
-/// What a broker may say when it ends because of its disk.
-const WORDS: [&str; 2] = ["No space left on device", "Input/output error"];
+/// The error texts of which one must be logged on exit.
+const ERROR_TEXTS: [&str; 2] = ["No space left on device", "Input/output error"];
 
-/// How the broker met the failure.
+/// The broker's reaction to the failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Met {
-    /// It ended by itself.
+enum Reaction {
+    /// The broker exited.
     Ended,
-    /// It went on, or the failure did not come.
-    WentOn,
+    /// The broker continued, or the failure was never reached.
+    Continued,
 }
 
-fn met(what: &str, (status, log): &Ended) -> Met {
+fn reaction(what: &str, (status, log): &Ended) -> Reaction {
     assert!(!log.contains("panicked at"), "{what}: {log}");
     if status.signal() == Some(9) {
-        return Met::WentOn;
+        return Reaction::Continued;
     }
-    // One that cannot even start says so as every program does.
+    // A failure during startup exits with code 1 and an ordinary error message.
     let refused = status.code() == Some(1) && log.contains("\nleveret: ");
     assert!(refused || status.code() == Some(DISK_FAILED), "{what}: {status}: {log}");
-    let says_why = WORDS.iter().any(|words| log.contains(words));
-    assert!(says_why, "{what}: ended with {status} and did not say why:\n{log}");
-    Met::Ended
+    let logs_cause = ERROR_TEXTS.iter().any(|words| log.contains(words));
+    assert!(logs_cause, "{what}: exited with {status} without logging the cause:\n{log}");
+    Reaction::Ended
 }
 
 fn fails_with(kind: &str, sync: bool) {
@@ -47,7 +48,7 @@ fn fails_with(kind: &str, sync: bool) {
     }
     let all = rounds(0);
     let calls: Vec<u32> =
-        if all == 0 { SOME.into() } else { seeds(1, all).map(|n| n as u32).collect() };
+        if all == 0 { DEFAULT_CALLS.into() } else { seeds(1, all).map(|n| n as u32).collect() };
     let mut ended = 0;
     for n in &calls {
         let what = format!("{kind}:{n}");
@@ -59,7 +60,7 @@ fn fails_with(kind: &str, sync: bool) {
         environment.extend([("LEVERET_POWER_FAIL", what.clone().into()), small]);
         let plan = Round { environment, kill_after: u64::MAX, ..Round::default() };
         let mut rng = StdRng::seed_from_u64(seed);
-        // What a failed sync left is not on disk; what a failed write left may be.
+        // After a failed sync the data is not on disk; after a failed write it may be.
         let cut = sync || n % 2 == 0;
         let mut between = |_: &std::path::Path| {
             if cut {
@@ -67,11 +68,11 @@ fn fails_with(kind: &str, sync: bool) {
             }
         };
         match series.round(&plan, &mut between) {
-            Ok(how) => ended += usize::from(met(&what, &how) == Met::Ended),
+            Ok(how) => ended += usize::from(reaction(&what, &how) == Reaction::Ended),
             Err(broken) => panic!("{what}: {}", broken.join("\n")),
         }
     }
-    eprintln!("measured: {kind}: {ended} of {} brokers ended by themselves", calls.len());
+    eprintln!("measured: {kind}: {ended} of {} brokers exited", calls.len());
     assert!(ended > 0, "no failure reached a broker");
 }
 
@@ -90,8 +91,8 @@ fn a_sync_that_fails_loses_nothing_confirmed() {
     fails_with("EIO-SYNC", true);
 }
 
-/// The syncs that fail by default in the next test: of the commit log, of the store's write-ahead log at the first start and
-/// later, of a chunk file, and of the Raft log.
+/// The syncs that the next test fails by default: the commit log, RocksDB's write-ahead log at
+/// first start and later, a chunk file, and the Raft log.
 const DROPPED: [&str; 7] = [
     "1:*.commits",
     "4:*.commits",
@@ -102,8 +103,8 @@ const DROPPED: [&str; 7] = [
     "8:/meta/*.log",
 ];
 
-/// Linux keeps the pages of a failed fsync in its cache as if they were written. A broker that is restarted at once reads them,
-/// and the disk lacks them after the next reboot.
+/// After a failed fsync, Linux keeps the pages cached and marks them clean. A broker that restarts
+/// at once can read them, but they are gone after a reboot.
 #[test]
 fn a_restart_after_a_failed_sync_does_not_build_on_the_page_cache() {
     if !Broker::may_start() {
@@ -124,12 +125,12 @@ fn a_restart_after_a_failed_sync_does_not_build_on_the_page_cache() {
         let mut failing = healthy.clone();
         failing.push(("LEVERET_POWER_FAIL", what.clone().into()));
         let fail = Round { environment: failing, checking: healthy.clone(), kill_after: u64::MAX };
-        let go_on = Round { environment: healthy.clone(), checking: healthy, kill_after: 20 };
+        let resume = Round { environment: healthy.clone(), checking: healthy, kill_after: 20 };
         // The first reboot comes after the restarted broker has confirmed more messages.
         let mut rng = StdRng::seed_from_u64(n);
         let outcome = series.round(&fail, &mut |_| {}).and_then(|how| {
-            ended += usize::from(met(&what, &how) == Met::Ended);
-            series.round(&go_on, &mut |_| {
+            ended += usize::from(reaction(&what, &how) == Reaction::Ended);
+            series.round(&resume, &mut |_| {
                 power.cut(&mut rng);
             })
         });

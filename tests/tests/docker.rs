@@ -1,5 +1,6 @@
-//! The folder `docker`: its files are understood and fit together, and what the image does is done here without one. That
-//! the image is built and runs is checked by `cargo xtask installed`, which needs a Docker daemon.
+//! Checks that the files in `docker` parse and are consistent, and runs the image's scripts without
+//! a container. `cargo xtask installed` builds and runs the image itself, which needs a Docker
+//! daemon.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::collections::BTreeSet;
@@ -25,7 +26,7 @@ fn yaml(path: &str) -> Yaml {
     YamlLoader::load_from_str(&read(path)).unwrap_or_else(|e| panic!("{path}: {e}")).remove(0)
 }
 
-/// The words behind an instruction of the Dockerfile, all of them together.
+/// Returns the arguments of all Dockerfile instructions called `name`.
 fn instruction(name: &str) -> Vec<String> {
     let text = read("Dockerfile").replace("\\\n", " ");
     let lines = text.lines().filter_map(|line| line.strip_prefix(&format!("{name} ")));
@@ -33,23 +34,23 @@ fn instruction(name: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_dashboard_asks_for_nothing_that_is_not_exported() {
+fn dashboard_queries_only_exported_series() {
     let dashboard: Value = serde_json::from_str(&read("grafana/dashboards/leveret.json")).unwrap();
-    let mut asked = BTreeSet::new();
+    let mut wanted = BTreeSet::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().into_iter().flatten() {
-            asked.extend(queried(target["expr"].as_str().unwrap()));
+            wanted.extend(queried(target["expr"].as_str().unwrap()));
         }
     }
-    assert!(asked.len() > 30, "{asked:?}");
+    assert!(wanted.len() > 30, "{wanted:?}");
     let broker = Broker::start();
     let shown = exported(&metrics(&broker, "/metrics"));
-    let missing: Vec<&String> = asked.difference(&shown).collect();
+    let missing: Vec<&String> = wanted.difference(&shown).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 
 #[test]
-fn compose_prometheus_and_grafana_fit_together() {
+fn compose_prometheus_and_grafana_files_are_consistent() {
     let compose = yaml("compose.yaml");
     let service = |name: &str| compose["services"][name].clone();
     let exposed = instruction("EXPOSE");
@@ -57,7 +58,7 @@ fn compose_prometheus_and_grafana_fit_together() {
     for port in ports.as_vec().unwrap() {
         let inside = port.as_str().unwrap().rsplit(':').next().unwrap();
         assert!(exposed.contains(&inside.to_owned()), "{inside}");
-        assert!(port.as_str().unwrap().starts_with("127.0.0.1:"), "strangers cannot reach it");
+        assert!(port.as_str().unwrap().starts_with("127.0.0.1:"), "ports must be published on loopback only");
     }
     let target =
         yaml("prometheus.yaml")["scrape_configs"][0]["static_configs"][0]["targets"][0].clone();
@@ -66,7 +67,8 @@ fn compose_prometheus_and_grafana_fit_together() {
     let volume = service("leveret")["volumes"][0].clone();
     assert_eq!(volume.as_str(), Some("messages:/var/lib/rabbitmq"));
     assert_eq!(instruction("VOLUME"), ["/var/lib/rabbitmq"]);
-    // Grafana finds the datasource that the dashboard has, and the dashboard where the provider looks.
+    // Grafana has the dashboard's datasource, and the dashboard is mounted where its provider
+    // looks.
     let source = yaml("grafana/provisioning/datasources/prometheus.yaml")["datasources"][0].clone();
     assert_eq!(source["type"].as_str(), Some("prometheus"));
     assert_eq!(source["url"].as_str(), Some("http://prometheus:9090"));
@@ -83,7 +85,7 @@ fn compose_prometheus_and_grafana_fit_together() {
 }
 
 #[test]
-fn the_nodes_of_the_cluster_have_each_other_as_seeds_and_a_volume_each() {
+fn cluster_compose_file_gives_each_node_seeds_and_a_volume() {
     let compose = yaml("compose.cluster.yaml");
     let services = compose["services"].as_hash().unwrap();
     assert_eq!(services.len(), 3);
@@ -92,7 +94,7 @@ fn the_nodes_of_the_cluster_have_each_other_as_seeds_and_a_volume_each() {
     for (name, service) in services {
         let name = name.as_str().unwrap();
         assert_eq!(service["hostname"].as_str(), Some(name));
-        // The parser leaves what is merged into a mapping under its own key.
+        // The YAML parser does not resolve merge keys.
         let environment = &service["<<"]["environment"];
         let seeds = environment["LEVERET_CLUSTER_SEEDS"].as_str().unwrap();
         assert!(seeds.split(',').any(|seed| seed == format!("{name}:25672")), "{seeds}");
@@ -101,7 +103,7 @@ fn the_nodes_of_the_cluster_have_each_other_as_seeds_and_a_volume_each() {
         assert!(environment["LEVERET_CLUSTER_SECRET"].as_str().is_some());
         for port in service["ports"].as_vec().unwrap() {
             let (here, inside) = port.as_str().unwrap().rsplit_once(':').unwrap();
-            assert!(here.starts_with("127.0.0.1:"), "strangers cannot reach it");
+            assert!(here.starts_with("127.0.0.1:"), "ports must be published on loopback only");
             assert!(exposed.contains(&inside.to_owned()), "{inside}");
             assert!(outside.insert(here.to_owned()), "{here} is taken twice");
         }
@@ -112,7 +114,7 @@ fn the_nodes_of_the_cluster_have_each_other_as_seeds_and_a_volume_each() {
 }
 
 #[test]
-fn what_the_dockerfile_copies_is_there() {
+fn dockerfile_copies_only_existing_files() {
     let root = docker().parent().unwrap().to_owned();
     for line in read("Dockerfile").lines().filter(|line| line.starts_with("COPY docker/")) {
         let from = line.split_whitespace().nth(1).unwrap();
@@ -121,8 +123,8 @@ fn what_the_dockerfile_copies_is_there() {
 }
 
 #[test]
-fn a_container_runs_the_commands_of_either_broker() {
-    let said = |arguments: &[&str]| {
+fn entrypoint_runs_leveret_and_rabbitmq_commands() {
+    let entrypoint = |arguments: &[&str]| {
         let path = std::env::var("PATH").unwrap();
         let path =
             format!("{}:{}:{path}", leveret().parent().unwrap().display(), docker().display());
@@ -132,21 +134,21 @@ fn a_container_runs_the_commands_of_either_broker() {
         String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(instruction("ENTRYPOINT"), ["[\"docker-entrypoint.sh\"]"]);
-    assert!(said(&["--version"]).starts_with("leveret "));
-    assert!(said(&["rabbitmq-server", "--help"]).contains("--amqp-listen"));
-    assert!(said(&["rabbitmqctl", "help"]).contains("list_queues"));
+    assert!(entrypoint(&["--version"]).starts_with("leveret "));
+    assert!(entrypoint(&["rabbitmq-server", "--help"]).contains("--amqp-listen"));
+    assert!(entrypoint(&["rabbitmqctl", "help"]).contains("list_queues"));
     let plugins =
         ["rabbitmq-plugins", "enable", "--offline", "rabbitmq_management", "rabbitmq_mqtt"];
-    let plugins = said(&plugins);
+    let plugins = entrypoint(&plugins);
     assert!(plugins.contains("rabbitmq_management: in the box"), "{plugins}");
     assert!(plugins.contains("rabbitmq_mqtt: leveret does not have it"), "{plugins}");
-    assert_eq!(said(&["sh", "-c", "echo shell"]), "shell\n");
+    assert_eq!(entrypoint(&["sh", "-c", "echo shell"]), "shell\n");
 }
 
 #[test]
-fn the_image_is_prepared_with_a_user_and_directories_of_its_own() {
+fn install_script_creates_the_user_and_directories() {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("not run: only root makes users and gives directories away");
+        eprintln!("not run: creating users and changing owners needs root");
         return;
     }
     let folder = Folder::new("image");
@@ -154,7 +156,7 @@ fn the_image_is_prepared_with_a_user_and_directories_of_its_own() {
     for file in ["etc/passwd", "etc/group"] {
         fs::write(folder.path().join(file), "").unwrap();
     }
-    // A second time changes nothing.
+    // The script is idempotent.
     for _ in 0..2 {
         let script = docker().join("install.sh");
         let done = Command::new("sh").arg(script).env("ROOT", folder.path()).status().unwrap();
@@ -170,7 +172,7 @@ fn the_image_is_prepared_with_a_user_and_directories_of_its_own() {
 }
 
 #[test]
-fn a_broker_with_the_configuration_of_the_image_lets_guest_in_and_answers_the_health_check() {
+fn image_configuration_allows_remote_guest_and_passes_the_health_check() {
     let folder = Folder::new("image-run");
     let environment = instruction("ENV");
     assert!(environment.contains(&"RABBITMQ_CONFIG_FILES=/etc/rabbitmq/conf.d".to_owned()));
@@ -178,12 +180,12 @@ fn a_broker_with_the_configuration_of_the_image_lets_guest_in_and_answers_the_he
         .set("RABBITMQ_CONFIG_FILE", docker().join("rabbitmq.conf"))
         .set("RABBITMQ_CONFIG_FILES", docker().join("conf.d"));
     let Some(broker) = folder.broker(options) else { return };
-    // It is told when everything is open.
+    // The banner is printed once all listeners are open.
     eventually("the banner", PATIENCE, || {
         broker.log().contains("may log in from everywhere").then_some(())
     });
     assert!(!broker.log().contains("mean nothing"), "{}", broker.log());
-    // HEALTHCHECK, and what scripts call in RabbitMQ's image.
+    // Runs the HEALTHCHECK and the commands that scripts use in RabbitMQ's image.
     let check: Vec<String> = serde_json::from_str(
         read("Dockerfile").split("CMD ").nth(1).unwrap().lines().next().unwrap(),
     )

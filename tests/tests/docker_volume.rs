@@ -1,4 +1,5 @@
-//! A broker and its commands with the environment of the Docker image, and a temporary directory in the place of its volume.
+//! Runs the broker and its commands with the Docker image's environment, using a temporary
+//! directory as the volume.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::path::Path;
@@ -27,7 +28,8 @@ fn printed(volume: &Folder, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Starts a broker in the directory that the image's configuration chooses, and lets every command find it.
+/// Starts a broker in the data directory that the image selects, and checks that every command
+/// finds it.
 fn commands_find_the_broker(volume: &Folder, expected: &str) {
     let data_dir = volume.path().join(expected);
     let shown = printed(volume, &["config", "check"]);
@@ -58,7 +60,7 @@ fn a_volume_with_data_of_the_old_image_is_used_and_a_conflict_is_refused() {
     std::fs::create_dir_all(volume.path().join("mnesia/leveret/messages")).unwrap();
     for command in [&["config", "check"][..], &["repair"]] {
         let refused = exec(&volume, command);
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && said.contains("hold data"), "{command:?}: {said}");
+        let stderr = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && stderr.contains("hold data"), "{command:?}: {stderr}");
     }
 }

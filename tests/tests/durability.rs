@@ -1,4 +1,4 @@
-//! What was confirmed is there after `kill -9`, and what was done stays done.
+//! Tests that confirmed messages and durable acks survive `kill -9`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use leveret_tests::codec::PropertiesWriter;
@@ -20,7 +20,7 @@ fn persistent(queue: &str, number: u64, size: usize) -> Outgoing {
     Outgoing::new("", queue, body).with(&properties)
 }
 
-/// Bodies of all kinds: none to speak of, inline, by reference, in several frames.
+/// Returns a body size: tiny, inline, by reference or multi-frame.
 fn size_of(number: u64) -> usize {
     [8, 100, 5_000, 300_000][(number % 97 / 32) as usize]
 }
@@ -34,7 +34,7 @@ fn publish(client: &mut Client, queue: &str, numbers: std::ops::RangeInclusive<u
     client.all_confirmed(1, first, count);
 }
 
-/// Takes everything; the numbers, in the order in which they came.
+/// Consumes the whole queue and returns the message numbers in order.
 fn drain(client: &mut Client, queue: &str, redelivered: bool) -> Vec<u64> {
     let mut numbers = Vec::new();
     while let Some(message) = client.get(1, queue, true) {
@@ -48,7 +48,7 @@ fn drain(client: &mut Client, queue: &str, redelivered: bool) -> Vec<u64> {
 }
 
 #[test]
-fn confirmed_messages_are_there_after_a_kill_whole_and_in_order() {
+fn confirmed_messages_survive_a_kill_intact_and_in_order() {
     let folder = Folder::new("kill");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
@@ -59,20 +59,20 @@ fn confirmed_messages_are_there_after_a_kill_whole_and_in_order() {
     broker.kill();
     let broker = folder.open().unwrap();
     let mut client = Client::connect(&broker);
-    // The last one was transient.
+    // The last message was transient.
     assert_eq!(client.counts(1, "kept"), (1_000, 0));
     assert_eq!(drain(&mut client, "kept", true), (1..=1_000).collect::<Vec<_>>());
 }
 
 #[test]
-fn what_was_acknowledged_does_not_come_back() {
+fn acked_messages_do_not_return_after_a_kill() {
     let folder = Folder::new("acked");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
     client.confirms(1);
     client.declare_durable(1, "acked", FieldTable::default());
     publish(&mut client, "acked", 1..=300);
-    // Every second one of the first 200.
+    // Ack every second one of the first 200 messages.
     let mut tags = Vec::new();
     for number in 1..=200 {
         let message = client.get(1, "acked", false).unwrap();
@@ -82,7 +82,7 @@ fn what_was_acknowledged_does_not_come_back() {
     for tag in tags.iter().step_by(2) {
         client.ack(1, *tag, false);
     }
-    // Its confirm says that what came before it on this channel is on disk.
+    // This confirm proves that the channel's earlier acks are on disk.
     publish(&mut client, "acked", 301..=301);
     broker.kill();
     let broker = folder.open().unwrap();
@@ -90,7 +90,7 @@ fn what_was_acknowledged_does_not_come_back() {
     let left = (1..=301).filter(|number| *number > 200 || number % 2 == 0).collect::<Vec<_>>();
     assert_eq!(client.counts(1, "acked").0 as usize, left.len());
     assert_eq!(drain(&mut client, "acked", true), left);
-    // And neither does what was taken after the restart.
+    // Messages consumed after the restart do not come back either.
     client.confirms(1);
     client.publish_confirmed(1, &persistent("acked", 1, size_of(1)));
     broker.kill();
@@ -100,7 +100,7 @@ fn what_was_acknowledged_does_not_come_back() {
 }
 
 #[test]
-fn a_kill_under_load_loses_nothing_confirmed_and_doubles_nothing() {
+fn kill_under_load_neither_loses_nor_duplicates_confirmed_messages() {
     let folder = Folder::new("load");
     let Some(mut broker) = folder.open() else { return };
     let mut next = 1;
@@ -109,7 +109,7 @@ fn a_kill_under_load_loses_nothing_confirmed_and_doubles_nothing() {
         client.confirms(1);
         client.declare_durable(1, "load", FieldTable::default());
         let expected = client.counts(1, "load").0;
-        // Some hundred are confirmed, some are on their way.
+        // A few hundred messages are confirmed, and the rest are in flight.
         let first = next;
         for _ in 0..400 + 100 * round {
             client.publish_later(1, &persistent("load", next, size_of(next)));
@@ -120,17 +120,17 @@ fn a_kill_under_load_loses_nothing_confirmed_and_doubles_nothing() {
         let mut confirmed = 0;
         while confirmed < wanted {
             let (tag, multiple, ack) = client.next_confirm(1);
-            // One queue confirms in the order of publishing.
+            // A single queue confirms in publish order.
             assert!(ack && (multiple || tag == confirmed + 1), "{tag} after {confirmed}");
             confirmed = tag;
         }
         broker.kill();
         broker = folder.open().unwrap();
         let mut client = Client::connect(&broker);
-        let there = u64::from(client.counts(1, "load").0 - expected);
-        assert!(there >= confirmed, "round {round}: {confirmed} confirmed, {there} there");
-        // What is there is the beginning of what was sent.
-        next = first + there;
+        let survived = u64::from(client.counts(1, "load").0 - expected);
+        assert!(survived >= confirmed, "round {round}: {confirmed} confirmed, {survived} there");
+        // The surviving messages are a prefix of those sent.
+        next = first + survived;
     }
     let mut client = Client::connect(&broker);
     assert_eq!(drain(&mut client, "load", true), (1..next).collect::<Vec<_>>());
@@ -173,7 +173,7 @@ fn a_quorum_queue_keeps_transient_messages_too() {
 }
 
 #[test]
-fn dead_letters_and_times_to_live_go_on_after_a_restart() {
+fn ttl_and_dead_lettering_continue_after_a_restart() {
     let folder = Folder::new("letters");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
@@ -205,7 +205,7 @@ fn dead_letters_and_times_to_live_go_on_after_a_restart() {
 }
 
 #[test]
-fn a_graceful_end_keeps_what_nobody_asked_to_confirm() {
+fn graceful_shutdown_persists_unconfirmed_messages() {
     let folder = Folder::new("graceful");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
@@ -214,7 +214,7 @@ fn a_graceful_end_keeps_what_nobody_asked_to_confirm() {
         client.publish_later(1, &persistent("unasked", number, 8));
     }
     client.flush_publishes();
-    eventually("all are there", PATIENCE, || {
+    eventually("all messages are enqueued", PATIENCE, || {
         (client.counts(1, "unasked").0 == 5_000).then_some(())
     });
     client.close();
@@ -263,14 +263,14 @@ fn a_backlog_larger_than_the_memory_for_it_is_delivered_in_order() {
     }
 }
 
-/// How often a message says that it came back, and how often that its delivery failed.
+/// Returns a message's `x-acquired-count` and `x-delivery-count`.
 fn returns(message: &Message) -> [Option<i64>; 2] {
     let headers = message.headers();
     ["x-acquired-count", "x-delivery-count"].map(|key| headers.get(key)?.as_i64())
 }
 
 #[test]
-fn quorum_queues_know_after_a_kill_how_often_messages_came_back() {
+fn quorum_queue_delivery_counts_survive_a_kill() {
     let folder = Folder::new("returns");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
@@ -283,7 +283,7 @@ fn quorum_queues_know_after_a_kill_how_often_messages_came_back() {
     let message = client.get(1, "q", false).unwrap();
     assert_eq!(returns(&message), [Some(1), Some(1)]);
     client.nack(1, message.delivery_tag, false, true);
-    // The queue has it back, and what it noted is on disk before what is confirmed later.
+    // The message is requeued, and its counts reach the disk before any later confirm.
     assert_eq!(client.counts(1, "q"), (1, 0));
     client.publish_confirmed(1, &Outgoing::number("q", 2));
     broker.kill();

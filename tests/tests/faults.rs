@@ -1,8 +1,9 @@
-//! What three brokers on three machines do when the network between them is cut, a disk is full or lost, and people restart
-//! them or change policies, with a mirrored queue under load on all of them. Every fault has to show its effect; afterwards
-//! nothing that was confirmed is lost, nothing comes twice as new, and all copies are in sync again.
+//! Injects faults into a three-node cluster with a mirrored queue under load: network partitions,
+//! full and lost disks, restarts and policy changes. Each fault must have a visible effect.
+//! Afterwards no confirmed message is lost, every duplicate is marked `redelivered`, and all
+//! replicas are in sync.
 //!
-//! `LEVERET_ROUNDS` is how often each test goes through its faults, `LEVERET_SEED` the order in which it does so.
+//! `LEVERET_ROUNDS` sets how often each test runs its faults, and `LEVERET_SEED` their order.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::time::Duration;
@@ -19,127 +20,128 @@ use rustix::process::Signal;
 use serde_json::json;
 
 /// Three nodes on three machines, and their clients.
-struct Scene {
+struct Fixture {
     network: Network,
     nodes: Vec<Node>,
     load: Load,
 }
 
-/// How often policies change in a row.
+/// The number of policy change cycles.
 const CHANGES: usize = 10;
 
-/// A queue under the same policy for what a disk has no room for.
+/// A second mirrored queue, for messages that overflow a full disk.
 const LARGE: &str = "mirrored-large";
 
-/// What happens, and the function that makes it happen and waits until it has shown.
-type Fault = (&'static str, fn(&mut Scene));
+/// A fault's description, and the function that injects it and waits for its effect.
+type Fault = (&'static str, fn(&mut Fixture));
 
 #[test]
-fn nothing_is_lost_when_the_network_is_cut() {
-    suffers(
-        nothing_is_lost_when_the_network_is_cut,
+fn network_partitions_lose_no_messages() {
+    run_faults(
+        network_partitions_lose_no_messages,
         &[
-            ("the leader and the others do not hear each other", |scene| scene.isolate(true, true)),
-            ("the leader does not hear the others", |scene| scene.isolate(true, false)),
-            ("the others do not hear the leader", |scene| scene.isolate(false, true)),
-            ("the leader and one mirror do not hear each other", Scene::bridge),
+            ("the leader is fully partitioned", |fixture| fixture.isolate(true, true)),
+            ("the leader's inbound traffic is dropped", |fixture| fixture.isolate(true, false)),
+            ("the leader's outbound traffic is dropped", |fixture| fixture.isolate(false, true)),
+            ("the leader is partitioned from one mirror", Fixture::bridge),
         ],
     );
 }
 
 #[test]
-fn nothing_is_lost_when_a_node_dies_hangs_or_loses_its_disk() {
-    suffers(
-        nothing_is_lost_when_a_node_dies_hangs_or_loses_its_disk,
+fn node_and_disk_failures_lose_no_messages() {
+    run_faults(
+        node_and_disk_failures_lose_no_messages,
         &[
-            ("the leader is killed", Scene::kill),
-            ("the leader hangs", Scene::hang),
-            ("the leader's disk is full", Scene::fill_disk),
-            ("a node has lost its disk", Scene::lose_disk),
+            ("the leader is killed", Fixture::kill),
+            ("the leader hangs", Fixture::hang),
+            ("the leader's disk is full", Fixture::fill_disk),
+            ("a node has lost its disk", Fixture::lose_disk),
         ],
     );
 }
 
 #[test]
-fn nothing_is_lost_when_people_restart_nodes_and_change_policies() {
-    suffers(
-        nothing_is_lost_when_people_restart_nodes_and_change_policies,
+fn rolling_restarts_and_policy_changes_lose_no_messages() {
+    run_faults(
+        rolling_restarts_and_policy_changes_lose_no_messages,
         &[
-            ("each node is stopped and started again", Scene::restart_all),
-            ("the policy changes", Scene::change_policies),
+            ("each node is stopped and started again", Fixture::restart_all),
+            ("the policy changes", Fixture::change_policies),
         ],
     );
 }
 
-/// Lets the cluster of a test suffer each fault, in rounds.
-fn suffers<T: Fn()>(test: T, faults: &[Fault]) {
+/// Runs each fault against a new cluster, once per round.
+fn run_faults<T: Fn()>(test: T, faults: &[Fault]) {
     let Some(network) = Network::of(test) else { return };
     let nodes = cluster_on(&network);
-    // A node with the only copy of a queue is not forgotten, even if its disk is lost.
+    // A node with the only replica of a queue cannot be forgotten, even if its disk is lost.
     assert_eq!(nodes[0].http().request("DELETE", "/api/queues/%2f/before", "").0, 204);
     declare(&nodes);
     let load = Load::in_two_languages(&nodes);
-    let mut scene = Scene { network, nodes, load };
+    let mut fixture = Fixture { network, nodes, load };
     for seed in seeds(1, rounds(1)) {
         let mut faults = faults.to_vec();
         faults.shuffle(&mut StdRng::seed_from_u64(seed));
-        for (what, happens) in faults {
-            scene.load.goes_on();
-            in_sync(&scene.nodes);
+        for (what, inject) in faults {
+            fixture.load.goes_on();
+            in_sync(&fixture.nodes);
             let watch = Stopwatch::start();
-            happens(&mut scene);
-            eprintln!("{what}: over after {:.1} s", watch.elapsed().as_secs_f32());
+            inject(&mut fixture);
+            eprintln!("{what}: recovered after {:.1} s", watch.elapsed().as_secs_f32());
         }
     }
-    in_sync(&scene.nodes);
-    scene.load.end(&scene.nodes);
+    in_sync(&fixture.nodes);
+    fixture.load.end(&fixture.nodes);
 }
 
-impl Scene {
+impl Fixture {
     fn others(of: usize) -> impl Iterator<Item = usize> {
         (0..MACHINES).filter(move |other| *other != of)
     }
 
-    /// Cuts what the leader hears, or what it says, or both. Another one leads, clients go on there, and the one that is cut
-    /// off tells load balancers so.
-    fn isolate(&mut self, deaf: bool, mute: bool) {
+    /// Drops the leader's inbound traffic, outbound traffic or both. The queue must fail over,
+    /// clients must continue, and the isolated node must fail its health check.
+    fn isolate(&mut self, inbound: bool, outbound: bool) {
         let leader = in_sync(&self.nodes);
-        let before = self.taken_for_dead(leader);
+        let before = self.times_marked_down(leader);
         let machines = self.network.machines;
         for other in Self::others(leader) {
-            if deaf {
+            if inbound {
                 self.network.cut(machines[other], machines[leader]);
             }
-            if mute {
+            if outbound {
                 self.network.cut(machines[leader], machines[other]);
             }
         }
         led_by_another(&self.nodes, leader);
         self.load.goes_on();
         let check = "/api/health/checks/is-in-service";
-        eventually("who is cut off says so", PATIENCE, || {
+        eventually("the isolated node fails its health check", PATIENCE, || {
             (self.nodes[leader].http().request("GET", check, "").0 == 503).then_some(())
         });
         self.heal();
-        // It did not hear of the others, and has no say in what that means.
-        assert_eq!(self.taken_for_dead(leader), before);
+        // The isolated node must not get the others marked down when it returns.
+        assert_eq!(self.times_marked_down(leader), before);
     }
 
-    /// How often any node but `except` was taken for dead.
-    fn taken_for_dead(&self, except: usize) -> usize {
+    /// Counts how often any node other than `except` was marked down.
+    fn times_marked_down(&self, except: usize) -> usize {
         let logs: Vec<_> = self.nodes.iter().map(|node| node.broker().log()).collect();
         let others =
             Self::others(except).map(|other| format!("node {} is down", self.nodes[other].name()));
         others.map(|text| logs.iter().map(|log| log.matches(&text).count()).sum::<usize>()).sum()
     }
 
-    /// The leader and one mirror do not hear each other, and both hear the third node: one of the two is no longer in sync.
+    /// Partitions the leader from one mirror while both reach the third node. One of the two must
+    /// leave the in-sync set.
     fn bridge(&mut self) {
         let leader = in_sync(&self.nodes);
-        let (between, far) = ((leader + 1) % MACHINES, (leader + 2) % MACHINES);
+        let (between, partitioned) = ((leader + 1) % MACHINES, (leader + 2) % MACHINES);
         let machines = self.network.machines;
-        self.network.part(machines[leader], machines[far]);
-        eventually("one copy is out of sync", PATIENCE, || {
+        self.network.partition(machines[leader], machines[partitioned]);
+        eventually("one replica is out of sync", PATIENCE, || {
             let (leader, n) = seen(&self.nodes, between);
             leader.filter(|_| n == 1)
         });
@@ -149,7 +151,7 @@ impl Scene {
 
     fn heal(&self) {
         let lost = self.network.heal();
-        assert!(lost > 0, "nothing was sent over what was cut");
+        assert!(lost > 0, "the partition dropped no packets");
         in_sync(&self.nodes);
     }
 
@@ -157,41 +159,42 @@ impl Scene {
         let leader = in_sync(&self.nodes);
         self.load.down(leader);
         self.nodes[leader].kill();
-        self.go_on_without(leader);
+        self.wait_for_recovery(leader);
         self.start(leader);
     }
 
     fn hang(&mut self) {
         let leader = in_sync(&self.nodes);
         self.nodes[leader].broker().signal(Signal::STOP);
-        self.go_on_without(leader);
+        self.wait_for_recovery(leader);
         self.nodes[leader].broker().signal(Signal::CONT);
         in_sync(&self.nodes);
     }
 
-    /// The disk has no room left: the node ends with the first thing that it cannot keep, and goes on when there is room again.
+    /// Fills the leader's disk. The node exits on its first failed write, and restarts once there
+    /// is space.
     fn fill_disk(&mut self) {
         let leader = in_sync(&self.nodes);
-        // An alarm that came first would hold back whatever could end it.
+        // Disable the disk alarm, which would block publishers before a write could fail.
         assert!(self.nodes[leader].ctl(&["set_disk_free_limit", "0"]).status.success());
         let disk = self.nodes[leader].disk();
         disk.fill();
         self.load.down(leader);
-        // Files have some room of their own.
+        // Files have preallocated space, so large messages are needed.
         let other = (leader + 1) % MACHINES;
         self.nodes[other].declare(LARGE);
         let message = json!({
             "properties": {"delivery_mode": 2}, "routing_key": LARGE, "payload": "x".repeat(8 << 20), "payload_encoding": "string",
         });
         let message = message.to_string();
-        eventually("there is something that it cannot keep", PATIENCE, || {
+        eventually("the node exits on a failed write", PATIENCE, || {
             let path = "/api/exchanges/%2f/amq.default/publish";
             let _ = self.nodes[other].http().request("POST", path, &message);
             (!self.nodes[leader].is_alive()).then_some(())
         });
         let log = self.nodes[leader].ends(74);
         assert!(log.contains("is full"), "{log}");
-        self.go_on_without(leader);
+        self.wait_for_recovery(leader);
         disk.make_room();
         let deleted =
             self.nodes[other].http().request("DELETE", &format!("/api/queues/%2f/{LARGE}"), "");
@@ -199,13 +202,14 @@ impl Scene {
         self.start(leader);
     }
 
-    /// A node comes back with an empty data directory: it is refused until it is forgotten, and gets its copies anew.
+    /// Restarts a node with an empty data directory. It is refused until it is forgotten, then gets
+    /// new replicas.
     fn lose_disk(&mut self) {
         let leader = in_sync(&self.nodes);
         self.load.down(leader);
         self.nodes[leader].kill();
         std::fs::remove_dir_all(self.nodes[leader].data()).unwrap();
-        self.go_on_without(leader);
+        self.wait_for_recovery(leader);
         self.nodes[leader].start().unwrap();
         let other = &self.nodes[(leader + 1) % MACHINES];
         let seed = other.address.to_string();
@@ -218,7 +222,7 @@ impl Scene {
         other.leader(MACHINES);
     }
 
-    /// Each is stopped as by an upgrade: another one leads before it is gone.
+    /// Performs a rolling restart. Each node transfers leadership before it exits.
     fn restart_all(&mut self) {
         for at in 0..MACHINES {
             let leader = in_sync(&self.nodes);
@@ -228,7 +232,7 @@ impl Scene {
             let log = self.nodes[at].ends(0);
             if at == leader {
                 led_by_another(&self.nodes, leader);
-                // It was asked to go, so nobody has waited until it is taken for dead.
+                // A graceful stop does not wait for failure detection.
                 assert!(watch.elapsed() < Duration::from_secs(20), "{log}");
             }
             self.load.goes_on();
@@ -236,7 +240,7 @@ impl Scene {
         }
     }
 
-    /// Copies come and go with their policy, again and again.
+    /// Repeatedly adds and removes replicas by changing the policy.
     fn change_policies(&mut self) {
         (0..CHANGES).for_each(|_| self.change_policy());
         self.set_policy(POLICY);
@@ -245,12 +249,12 @@ impl Scene {
 
     fn change_policy(&self) {
         let two = json!({"ha-mode": "exactly", "ha-params": 2, "ha-sync-mode": "automatic"});
-        let by_hand = json!({"ha-mode": "all", "ha-sync-mode": "manual"});
+        let manual = json!({"ha-mode": "all", "ha-sync-mode": "manual"});
         let one = json!({"max-length": 1_000_000});
-        for (definition, mirrors) in [(two, 1), (by_hand, 2), (one, 0)] {
+        for (definition, mirrors) in [(two, 1), (manual, 2), (one, 0)] {
             let policy = json!({"pattern": "^mirrored", "definition": definition}).to_string();
             self.set_policy(&policy);
-            eventually("there are as many copies as the policy wants", PATIENCE, || {
+            eventually("the replica count matches the policy", PATIENCE, || {
                 let queue = self.nodes[0].http().get("/api/queues/%2f/mirrored");
                 let there = queue["slave_nodes"].as_array().map_or(0, Vec::len);
                 (there == mirrors).then_some(())
@@ -264,8 +268,8 @@ impl Scene {
         assert!([201, 204].contains(&status), "{answer}");
     }
 
-    /// Another node leads, and clients go on.
-    fn go_on_without(&self, gone: usize) {
+    /// Waits for a failover and for further confirms.
+    fn wait_for_recovery(&self, gone: usize) {
         led_by_another(&self.nodes, gone);
         self.load.goes_on();
     }

@@ -1,4 +1,4 @@
-//! A disk that somebody has filled to the last byte while no broker ran: one starts all the same, and its queues can be emptied.
+//! Tests that a broker starts on a completely full disk, and that its queues can be drained.
 
 use leveret_tests::network::Network;
 use leveret_tests::node::Node;
@@ -26,14 +26,14 @@ fn a_broker_starts_on_a_full_disk_and_consumers_make_room() {
     node.kill();
     let disk = node.disk();
     disk.fill();
-    assert!(node.start().is_some(), "it starts");
+    assert!(node.start().is_some(), "the broker must start");
     let alarms = "/api/health/checks/alarms";
-    assert_eq!(node.http().request("GET", alarms, "").0, 503, "publishers are held back");
+    assert_eq!(node.http().request("GET", alarms, "").0, 503, "the disk alarm must be on");
     let get = json!({"count": MESSAGES, "ackmode": "ack_requeue_false", "encoding": "auto"});
     let (status, got) = node.http().request("POST", "/api/queues/%2f/full/get", &get.to_string());
     assert_eq!((status, got.as_array().map(Vec::len)), (200, Some(MESSAGES)));
     disk.make_room();
-    eventually("publishers may go on", PATIENCE, || {
+    eventually("the disk alarm clears", PATIENCE, || {
         (node.http().request("GET", alarms, "").0 == 200).then_some(())
     });
 }

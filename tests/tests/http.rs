@@ -1,4 +1,4 @@
-//! The management API answers as RabbitMQ 4.3 did: the tables of `tests/http`.
+//! Tests the management API against the RabbitMQ 4.3 recordings in `tests/http`.
 
 use std::path::Path;
 
@@ -6,17 +6,17 @@ use leveret_tests::http::play_all;
 use leveret_tests::{Broker, Management, Options, Target};
 
 #[test]
-fn the_api_answers_as_rabbitmq_did() {
+fn api_responses_match_rabbitmq() {
     let broker = Broker::start();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("http");
     let target = Target { amqp: broker.amqp(), management: broker.management() };
-    let (asked, problems) = play_all(&folder, target).unwrap();
-    assert!(asked >= 150, "only {asked} requests");
-    assert!(problems.is_empty(), "of {asked} requests:\n{}", problems.join("\n"));
+    let (n_requests, problems) = play_all(&folder, target).unwrap();
+    assert!(n_requests >= 150, "only {n_requests} requests");
+    assert!(problems.is_empty(), "of {n_requests} requests:\n{}", problems.join("\n"));
 }
 
 #[test]
-fn who_sends_a_body_of_100_mb_hears_why_it_is_refused() {
+fn oversized_request_body_is_refused_with_a_reason() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let body = " ".repeat(100_000_000);
     let (status, answer) =

@@ -1,5 +1,5 @@
-//! Clients that are killed or stopped: what they held comes back, what was theirs goes, and nobody else
-//! notices.
+//! Tests killed and suspended clients: unacked messages are requeued, exclusive queues are deleted,
+//! and other clients are unaffected.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 const VICTIM: &str = env!("CARGO_BIN_EXE_leveret-tests-victim");
 
-/// A fresh queue with messages 1 to `count` in it.
+/// Creates a queue with messages 1 to `count`, and returns a connected client.
 fn filled(broker: &Broker, name: &str, count: u64) -> Client {
     let mut client = Client::connect(broker);
     client.confirms(1);
@@ -23,7 +23,7 @@ fn filled(broker: &Broker, name: &str, count: u64) -> Client {
 }
 
 #[test]
-fn unacked_of_a_killed_client_come_back_in_order_and_redelivered() {
+fn unacked_messages_of_a_killed_client_are_redelivered_in_order() {
     let broker = Broker::shared();
     let bystander = Bystander::start(&broker);
     let mut client = filled(&broker, "killed-holding", 100);
@@ -38,7 +38,7 @@ fn unacked_of_a_killed_client_come_back_in_order_and_redelivered() {
     for number in 1..=101 {
         let message = client.next_message(1);
         assert_eq!(message.number(), number);
-        // The victim had no prefetch limit, so the last one was under way to it as well.
+        // The victim had no prefetch limit, so the last message was sent to it too.
         assert!(message.redelivered, "{number}");
         client.ack(1, message.delivery_tag, false);
     }
@@ -46,7 +46,7 @@ fn unacked_of_a_killed_client_come_back_in_order_and_redelivered() {
 }
 
 #[test]
-fn waiting_consumer_gets_the_unacked_of_a_killed_one() {
+fn waiting_consumer_gets_the_unacked_messages_of_a_killed_one() {
     let broker = Broker::shared();
     let mut client = filled(&broker, "killed-for-another", 10);
     let victim = Victim::start(VICTIM, &broker, &["hold", "killed-for-another", "10", "0"]);
@@ -63,7 +63,7 @@ fn waiting_consumer_gets_the_unacked_of_a_killed_one() {
 }
 
 #[test]
-fn exclusive_queue_of_a_killed_client_goes() {
+fn exclusive_queue_of_a_killed_client_is_deleted() {
     let broker = Broker::shared();
     let bystander = Bystander::start(&broker);
     let victim = Victim::start(VICTIM, &broker, &["own", "killed-owner"]);
@@ -92,13 +92,13 @@ fn exclusive_queue_of_a_killed_client_goes() {
 }
 
 #[test]
-fn publisher_killed_on_the_way_leaves_whole_messages_in_order() {
+fn killed_publisher_leaves_only_complete_messages_in_order() {
     const BYTES: usize = 5_000;
     let broker = Broker::shared();
     let bystander = Bystander::start(&broker);
     let mut client = filled(&broker, "killed-publishing", 0);
-    let deed = ["publish", "killed-publishing", "5000"];
-    let mut victim = Victim::start(VICTIM, &broker, &deed);
+    let action = ["publish", "killed-publishing", "5000"];
+    let mut victim = Victim::start(VICTIM, &broker, &action);
     let confirmed: u64 = (0..5).map(|_| victim.line().parse().unwrap()).max().unwrap();
     victim.kill();
     client.consume(1, "killed-publishing", "reader", true);
@@ -115,7 +115,7 @@ fn publisher_killed_on_the_way_leaves_whole_messages_in_order() {
 }
 
 #[test]
-fn transaction_of_a_killed_client_never_happened() {
+fn transaction_of_a_killed_client_is_rolled_back() {
     let broker = Broker::shared();
     let mut client = filled(&broker, "killed-in-tx", 0);
     let victim = Victim::start(VICTIM, &broker, &["commit", "killed-in-tx"]);
@@ -125,13 +125,13 @@ fn transaction_of_a_killed_client_never_happened() {
 }
 
 #[test]
-fn stopped_client_is_given_up_after_its_heartbeat() {
+fn suspended_client_is_closed_by_heartbeat_timeout() {
     let broker = Broker::shared();
     let bystander = Bystander::start(&broker);
     let mut client = filled(&broker, "stopped", 3);
     let victim = Victim::start(VICTIM, &broker, &["hold", "stopped", "3", "1"]);
     victim.signal(Signal::STOP);
-    // Two intervals without a byte, three at most, and what a busy machine adds.
+    // The broker waits two to three heartbeat intervals, or longer on a busy machine.
     client.consume(1, "stopped", "heir", false);
     for number in 1..=3 {
         let message = client.next_message(1);

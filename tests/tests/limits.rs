@@ -1,4 +1,5 @@
-//! Limits that people set: lengths of queues, frames, memory, and many idle connections.
+//! Tests configured limits: queue length, frame size, memory and prefetch, and many idle
+//! connections.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::time::Duration;
@@ -8,7 +9,7 @@ use leveret_tests::{
     Outgoing, PATIENCE, allow_descriptors, arguments, connection, eventually, pause, queue, text,
 };
 
-/// A client with channel 1 in confirm mode and a queue with arguments.
+/// Declares a queue with arguments and returns a client in confirm mode.
 fn with_queue(broker: &Broker, name: &str, arguments: FieldTable) -> Client {
     let mut client = Client::connect(broker);
     client.confirms(1);
@@ -16,12 +17,12 @@ fn with_queue(broker: &Broker, name: &str, arguments: FieldTable) -> Client {
     client
 }
 
-/// Everything that is ready in a queue.
+/// Drains a queue and returns the message numbers.
 fn contents(client: &mut Client, queue: &str) -> Vec<u64> {
     std::iter::from_fn(|| client.get(1, queue, true).map(|message| message.number())).collect()
 }
 
-/// Publishes one message after another and answers with what the broker said of each.
+/// Publishes messages one at a time and returns whether each was acked.
 fn publish_each(
     client: &mut Client,
     queue: &str,
@@ -51,12 +52,12 @@ fn full_queue_drops_by_bytes() {
     let limit = arguments([("x-max-length-bytes", 20.into())]);
     let mut client = with_queue(&broker, "limit-bytes", limit);
     assert_eq!(publish_each(&mut client, "limit-bytes", 1..=5), [true; 5]);
-    // Bodies of eight bytes each: two fit.
+    // Each body has eight bytes, so two fit.
     assert_eq!(contents(&mut client, "limit-bytes"), [4, 5]);
 }
 
 #[test]
-fn full_queue_refuses_and_takes_again_when_there_is_room() {
+fn full_queue_rejects_publishes_until_there_is_room() {
     let broker = Broker::shared();
     let limit = [("x-max-length", 2.into()), ("x-overflow", text("reject-publish"))];
     let mut client = with_queue(&broker, "limit-reject", arguments(limit));
@@ -68,7 +69,7 @@ fn full_queue_refuses_and_takes_again_when_there_is_room() {
 }
 
 #[test]
-fn what_a_full_queue_refuses_is_dead_lettered_where_asked() {
+fn reject_publish_dlx_dead_letters_rejected_messages() {
     let broker = Broker::shared();
     let mut client = with_queue(&broker, "limit-dead", FieldTable::default());
     let limit = [
@@ -98,7 +99,7 @@ fn unacked_messages_do_not_count_for_the_length() {
     let held: Vec<_> = (0..2).map(|_| client.get(2, "limit-unacked", false).unwrap()).collect();
     publish_each(&mut client, "limit-unacked", 3..=4);
     assert_eq!(client.counts(1, "limit-unacked").0, 2);
-    // Both come back to the front and push themselves out again.
+    // Both are requeued at the head, where the length limit drops them.
     client.nack(2, held[1].delivery_tag, true, true);
     client.close_channel(2);
     eventually("two are left", PATIENCE, || {
@@ -122,7 +123,7 @@ fn queue_of_length_0_passes_messages_on_but_keeps_none() {
 #[test]
 fn large_bodies_pass_through_small_frames_both_ways() {
     let broker = Broker::shared();
-    // RabbitMQ 4.1 and later take nothing below 8192.
+    // RabbitMQ 4.1 and later require at least 8192.
     let small = if broker.is_own() { 4096 } else { 8192 };
     let login = Login { frame_max: small, ..Login::default() };
     let mut narrow = Client::login(broker.amqp(), &login);
@@ -133,7 +134,7 @@ fn large_bodies_pass_through_small_frames_both_ways() {
     for size in [0, 1, payload - 1, payload, payload + 1, 2 * payload, 1_000_000, 5_000_001] {
         let body: Vec<u8> = (0..size).map(|i| (i % 251) as u8).collect();
         narrow.publish_confirmed(1, &Outgoing::new("", &queue, body.clone()));
-        // The client's splitter refuses frames that are larger than agreed.
+        // The client's splitter rejects frames above the negotiated size.
         assert!(narrow.get(1, &queue, true).unwrap().body == body, "{size} bytes");
     }
     drop(narrow);
@@ -154,14 +155,14 @@ fn body_published_in_large_frames_is_delivered_in_small_ones() {
 }
 
 #[test]
-fn memory_alarm_blocks_publishers_and_nobody_else() {
+fn memory_alarm_blocks_only_publishers() {
     let options = Options::default()
         .set("LEVERET_RESOURCES_VM_MEMORY_HIGH_WATERMARK", "1MB")
         .set("LEVERET_RESOURCES_MONITOR_INTERVAL", "100");
     let Some(broker) = Broker::own(&options) else { return };
     let mut publisher = Client::connect(&broker);
     let queue = publisher.declare_own(1);
-    // What a client that does not publish does goes on.
+    // A client that does not publish stays unblocked.
     let mut other = Client::connect(&broker);
     eventually("the alarm is on", PATIENCE, || {
         publisher.publish(1, &Outgoing::number(&queue, 1));
@@ -173,12 +174,12 @@ fn memory_alarm_blocks_publishers_and_nobody_else() {
         Some(())
     });
     other.declare_own(1);
-    // The publisher is not read any more.
+    // The broker stops reading from the publisher.
     publisher.set_patience(Duration::from_millis(500));
     let call = queue::Declare { exclusive: true, ..queue::Declare::default() };
     publisher.send(1, call);
     assert_eq!(publisher.next_event(Duration::from_millis(500)), None);
-    // One that does not know connection.blocked is held back without a word.
+    // A client without the `connection.blocked` capability is blocked silently.
     let login = Login { capable: false, ..Login::default() };
     let mut old = Client::login(broker.amqp(), &login);
     old.open(1);
@@ -188,7 +189,7 @@ fn memory_alarm_blocks_publishers_and_nobody_else() {
 }
 
 #[test]
-fn publishers_go_on_when_the_memory_alarm_clears() {
+fn publishers_resume_when_the_memory_alarm_clears() {
     const BODY: usize = 64 * 1024;
     const MESSAGES: u64 = 2_400;
     let options = Options::default()
@@ -199,7 +200,8 @@ fn publishers_go_on_when_the_memory_alarm_clears() {
     control.declare(1, "limit-alarm");
     let message = Outgoing::new("", "limit-alarm", vec![7; BODY]);
     std::thread::scope(|scope| {
-        // One is told that it is blocked and one is not; both go on afterwards, acked to the last.
+        // Only one publisher gets `connection.blocked`. Both resume, and all messages are
+        // confirmed.
         let publishers: Vec<_> = [true, false]
             .into_iter()
             .map(|capable| {
@@ -217,7 +219,7 @@ fn publishers_go_on_when_the_memory_alarm_clears() {
                 })
             })
             .collect();
-        // Twice what fits has to go through: whoever fills the memory waits until it is emptied.
+        // The messages total twice the memory limit, so publishers block until the queue is purged.
         let deadline = Deadline::after(Duration::from_secs(40));
         let mut purges = 0;
         let mut before = u32::MAX;
@@ -231,7 +233,7 @@ fn publishers_go_on_when_the_memory_alarm_clears() {
             }
             before = ready;
         }
-        assert!(purges > 0, "nobody was ever blocked");
+        assert!(purges > 0, "no publisher was blocked");
     });
 }
 
@@ -250,7 +252,7 @@ fn two_thousand_idle_connections_work_when_they_are_used() {
             queue
         })
         .collect();
-    // Each writes to another one, and each gets what was written to it.
+    // Each client publishes to another client's queue.
     for (n, client) in clients.iter_mut().enumerate() {
         let to = &queues[(n + 777) % CONNECTIONS];
         client.publish(1, &Outgoing::number(to, n as u64));
@@ -263,7 +265,7 @@ fn two_thousand_idle_connections_work_when_they_are_used() {
 }
 
 #[test]
-fn prefetch_bounds_what_is_unacked() {
+fn prefetch_bounds_unacked_messages() {
     let broker = Broker::shared();
     let mut client = with_queue(&broker, "limit-prefetch", FieldTable::default());
     client.open(2);
@@ -299,7 +301,7 @@ fn prefetch_shared_by_a_channel_bounds_its_consumers_together() {
 }
 
 #[test]
-fn bad_limits_are_named() {
+fn invalid_limit_arguments_are_refused_with_a_reason() {
     let broker = Broker::shared();
     let mut client = Client::connect(&broker);
     let mut refused = |pairs: [(&str, AMQPValue); 1]| {

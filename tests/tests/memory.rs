@@ -1,4 +1,5 @@
-//! What the broker occupies: little for idle connections, and nothing for messages that are gone.
+//! Tests memory use: idle connections are cheap, and memory is released after messages are
+//! consumed.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::time::Duration;
@@ -8,8 +9,8 @@ use leveret_tests::{
     pause, queue,
 };
 
-/// MiB that 1,000 idle connections and the broker itself may occupy together, without the program's code: with the
-/// 17 MiB of it that a release build has in memory it is 40.
+/// The anonymous memory allowed for the broker with 1,000 idle connections, in MiB. With the 17 MiB
+/// of resident code in a release build, the total is 40.
 const IDLE_LIMIT_MIB: u64 = 23;
 
 #[test]
@@ -34,7 +35,7 @@ fn a_thousand_idle_connections_fit_into_40_mib_with_the_program() {
     );
     let own = memory.own_kib();
     assert!(own <= IDLE_LIMIT_MIB * 1024, "{own} KiB");
-    // They are alive, and they give back what they used.
+    // The connections still work.
     for client in &mut clients {
         client.declare_own(1);
     }
@@ -49,7 +50,7 @@ fn memory_returns_after_a_million_messages() {
     let mut consumer = Client::connect(&broker);
     let memory = broker.memory().unwrap();
     let message = Outgoing::new("", "million", vec![1; 100]);
-    // Half goes through, half waits in the queue and is taken afterwards.
+    // Half of the messages form a backlog; the other half flows through while it is consumed.
     let publish = |publisher: &mut Client, count: u64| {
         for _ in 0..count {
             publisher.publish_later(1, &message);
@@ -57,7 +58,7 @@ fn memory_returns_after_a_million_messages() {
         publisher.flush_publishes();
     };
     publish(&mut publisher, MESSAGES / 2);
-    eventually("half of them wait", PATIENCE * 3, || {
+    eventually("half of the messages are enqueued", PATIENCE * 3, || {
         (u64::from(consumer.counts(1, "million").0) == MESSAGES / 2).then_some(())
     });
     let full = memory.now_kib();
@@ -70,7 +71,7 @@ fn memory_returns_after_a_million_messages() {
     let consumer = reading.join().unwrap();
     assert_eq!(publisher.counts(1, "million").0, 0);
     drop(consumer);
-    // The allocator gives pages back with a delay.
+    // The allocator returns pages after a delay.
     let limit = memory.base_kib() + 24 * 1024;
     let deadline = Deadline::after(Duration::from_secs(15));
     while memory.now_kib() > limit && !deadline.is_over() {
@@ -103,14 +104,14 @@ fn memory_returns_after_connections_channels_and_queues_are_gone() {
             }
         }
     };
-    // What the first round leaves behind is the allocator's stock.
+    // The first round warms up the allocator's caches.
     round();
     let memory = broker.memory().unwrap();
     for _ in 0..6 {
         round();
     }
     let limit = memory.base_kib() + 24 * 1024;
-    let after = eventually("the memory is back", Duration::from_secs(15), || {
+    let after = eventually("the memory is released", Duration::from_secs(15), || {
         Some(memory.now_kib()).filter(|kib| *kib <= limit)
     });
     eprintln!("measured: {} KiB after one round, {after} KiB after seven", memory.base_kib());

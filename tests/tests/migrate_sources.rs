@@ -58,14 +58,14 @@ impl Brokers {
     /// Whether the command succeeded, and its output.
     fn migrate(&self) -> (bool, String) {
         let output = self.command().arg("--data-dir").arg(self.new.data_dir()).output().unwrap();
-        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        (output.status.success(), said)
+        let output_text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.success(), output_text)
     }
 
     #[track_caller]
     fn migrate_fails_with(&self, reason: &str) {
-        let (succeeded, said) = self.migrate();
-        assert!(!succeeded && said.contains(reason), "{said}");
+        let (succeeded, output_text) = self.migrate();
+        assert!(!succeeded && output_text.contains(reason), "{output_text}");
     }
 
     /// Ready messages at the old and at the new broker.
@@ -89,8 +89,8 @@ fn messages_up_to_the_largest_size_move_in_order_without_redelivery() {
     let mut sizes: Vec<usize> = (0..60).map(|n| 320_000 + n).collect();
     sizes.extend([16 << 20, 0, 1]);
     brokers.fill("large", quorum("x-delivery-limit", 0), &sizes);
-    let (succeeded, said) = brokers.migrate();
-    assert!(succeeded, "{said}");
+    let (succeeded, output_text) = brokers.migrate();
+    assert!(succeeded, "{output_text}");
     let mut client = Client::connect(&brokers.new);
     let moved = std::iter::from_fn(|| client.get(1, "large", true));
     assert_eq!(moved.map(|message| message.body.len()).collect::<Vec<_>>(), sizes);
@@ -210,8 +210,8 @@ fn a_connected_consumer_causes_a_warning() {
     let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
     brokers.fill("used", FieldTable::default(), &[]);
     brokers.client.consume(1, "used", "other", false);
-    let (succeeded, said) = brokers.migrate();
-    assert!(succeeded && said.contains("used in / has 1 consumers"), "{said}");
+    let (succeeded, output_text) = brokers.migrate();
+    assert!(succeeded && output_text.contains("used in / has 1 consumers"), "{output_text}");
 }
 
 /// A migration that has received a signal while a mock target withholds its answer to the first batch.
@@ -256,8 +256,8 @@ impl Interrupted {
     fn wait(self) -> (Option<i32>, String, usize) {
         let output = self.child.wait_with_output().unwrap();
         drop(self.stall);
-        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        (output.status.code(), said, self.first_batch + self.batches.try_iter().sum::<usize>())
+        let output_text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code(), output_text, self.first_batch + self.batches.try_iter().sum::<usize>())
     }
 }
 
@@ -266,9 +266,9 @@ fn a_signal_finishes_the_prefetched_messages_and_leaves_the_rest() {
     let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
     let mut migration = Interrupted::by(Signal::INT, &mut brokers);
     migration.stall = None;
-    let (code, said, n_received) = migration.wait();
-    assert!(code == Some(1) && said.contains("limited in /: interrupted"), "{said}");
-    assert!(said.contains(&format!("{n_received} messages moved")), "{said}");
+    let (code, output_text, n_received) = migration.wait();
+    assert!(code == Some(1) && output_text.contains("limited in /: interrupted"), "{output_text}");
+    assert!(output_text.contains(&format!("{n_received} messages moved")), "{output_text}");
     let [n_left, n_next] = ["limited", "next"].map(|name| brokers.client.counts(1, name).0);
     assert!(n_left > 0);
     assert_eq!((n_received + n_left as usize, n_next), (Interrupted::N_MESSAGES, 1));
@@ -277,8 +277,8 @@ fn a_signal_finishes_the_prefetched_messages_and_leaves_the_rest() {
 #[test]
 fn a_signal_gives_the_prefetched_messages_back_when_the_target_hangs() {
     let Some(mut brokers) = Brokers::start(&Options::default()) else { return };
-    let (code, said, _) = Interrupted::by(Signal::TERM, &mut brokers).wait();
-    assert!(code == Some(1) && said.contains("were republished"), "{said}");
+    let (code, output_text, _) = Interrupted::by(Signal::TERM, &mut brokers).wait();
+    assert!(code == Some(1) && output_text.contains("were republished"), "{output_text}");
     assert_eq!(brokers.client.counts(1, "limited").0 as usize, Interrupted::N_MESSAGES);
 }
 
@@ -302,6 +302,6 @@ fn a_login_page_in_place_of_the_old_broker_is_an_error() {
         &format!("http://{page}"),
     ]);
     let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(1) && said.contains("management API"), "{said}");
+    let output_text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && output_text.contains("management API"), "{output_text}");
 }

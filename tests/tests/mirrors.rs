@@ -1,7 +1,8 @@
-//! A queue mirrored on three nodes, under publishers with confirms and consumers with acks on each of them, while leaders
-//! are killed: what was confirmed is delivered, once unless it says so, and in order.
+//! Kills the leaders of a three-node mirrored queue under confirmed publishing and acked consuming.
+//! Every confirmed message must be delivered in order, and every duplicate must be marked
+//! `redelivered`.
 //!
-//! `LEVERET_ROUNDS` is how often a leader is killed.
+//! `LEVERET_ROUNDS` sets the number of kills.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use leveret_tests::mirrored::{Load, POLICY, QUEUE, declare, in_sync, led_by_another, seen};
@@ -11,7 +12,7 @@ use leveret_tests::{PATIENCE, Stopwatch, eventually};
 use rustix::process::Signal;
 
 #[test]
-fn nothing_confirmed_is_lost_and_nothing_comes_twice_unsaid_when_leaders_are_killed() {
+fn leader_kills_cause_no_loss_and_no_unmarked_duplicates() {
     let Some(mut nodes) = cluster() else { return };
     declare(&nodes);
     let load = Load::start(&nodes);
@@ -27,7 +28,7 @@ fn nothing_confirmed_is_lost_and_nothing_comes_twice_unsaid_when_leaders_are_kil
         nodes[leader].start().unwrap();
         load.up(leader, &nodes[leader]);
     }
-    // One that hangs.
+    // Suspend the leader.
     let leader = in_sync(&nodes);
     nodes[leader].broker().signal(Signal::STOP);
     let watch = Stopwatch::start();
@@ -36,12 +37,12 @@ fn nothing_confirmed_is_lost_and_nothing_comes_twice_unsaid_when_leaders_are_kil
     eprintln!("node {leader} hangs; 100 more were confirmed after {:?}", watch.elapsed());
     nodes[leader].broker().signal(Signal::CONT);
     in_sync(&nodes);
-    // All of them at once.
+    // Kill all nodes at once.
     for (at, node) in nodes.iter_mut().enumerate() {
         load.down(at);
         node.kill();
     }
-    // None of them is up before a majority is.
+    // Start them in parallel, because no node finishes starting without a majority.
     std::thread::scope(|starts| {
         for node in &mut nodes {
             starts.spawn(|| node.start().unwrap());
@@ -54,7 +55,7 @@ fn nothing_confirmed_is_lost_and_nothing_comes_twice_unsaid_when_leaders_are_kil
 }
 
 #[test]
-fn a_mirror_that_lacks_messages_leads_when_an_operator_says_so() {
+fn operator_can_promote_an_unsynchronised_mirror() {
     let Some(mut nodes) = cluster() else { return };
     nodes[0].declare(QUEUE);
     publish_one(&nodes[0], "old");
@@ -72,13 +73,13 @@ fn a_mirror_that_lacks_messages_leads_when_an_operator_says_so() {
     let refused = String::from_utf8_lossy(&promote(&nodes).stderr).into_owned();
     assert!(refused.contains("has a copy in sync that leads"), "{refused}");
     nodes[leader].kill();
-    eventually("it is promoted", PATIENCE, || promote(&nodes).status.success().then_some(()));
+    eventually("the mirror is promoted", PATIENCE, || promote(&nodes).status.success().then_some(()));
     led_by_another(&nodes, leader);
     publish_one(&nodes[other], "new");
     let get = r#"{"count":5,"ackmode":"ack_requeue_false","encoding":"auto"}"#;
     let path = format!("/api/queues/%2f/{QUEUE}/get");
-    // Nothing is delivered while the lease of the one before may run.
-    let got = eventually("it delivers", PATIENCE, || {
+    // The new leader does not deliver until the old leader's lease has expired.
+    let got = eventually("the new leader delivers", PATIENCE, || {
         let (_, got) = nodes[other].http().request("POST", &path, get);
         got.as_array().filter(|messages| !messages.is_empty()).cloned()
     });
@@ -86,13 +87,13 @@ fn a_mirror_that_lacks_messages_leads_when_an_operator_says_so() {
     assert_eq!(bodies, ["new"]);
 }
 
-/// Publishes a persistent message by HTTP, once the queue is led.
+/// Publishes a persistent message over HTTP, retrying until the queue has a leader.
 #[track_caller]
 fn publish_one(node: &Node, body: &str) {
     let message = serde_json::json!({
         "properties": {"delivery_mode": 2}, "routing_key": QUEUE, "payload": body, "payload_encoding": "string",
     });
-    eventually("it is routed", PATIENCE, || {
+    eventually("the message is routed", PATIENCE, || {
         let path = "/api/exchanges/%2f/amq.default/publish";
         let (status, answer) = node.http().request("POST", path, &message.to_string());
         (status == 200 && answer["routed"] == true).then_some(())

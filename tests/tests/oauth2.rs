@@ -1,4 +1,5 @@
-//! Logins with bearer tokens, over AMQP and HTTP. The key is made by the test; the answers are those of RabbitMQ 4.3.
+//! Tests OAuth 2 token logins over AMQP and HTTP. The test generates the signing key, and the
+//! expected responses are RabbitMQ 4.3's.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::sync::{Arc, Mutex};
@@ -20,7 +21,7 @@ const SCOPES: &str = "openid rabbitmq.configure:*/a* rabbitmq.read:*/* rabbitmq.
 
 struct Issuer {
     key: KeyPair,
-    /// The key's number.
+    /// The key id (`kid`).
     id: u32,
 }
 
@@ -29,7 +30,7 @@ impl Issuer {
         Self { key: KeyPair::generate_for(&PKCS_ED25519).unwrap(), id: 1 }
     }
 
-    /// The set with its key.
+    /// Returns the JWKS document with this issuer's key.
     fn keys(&self) -> String {
         let x = URL_SAFE_NO_PAD.encode(self.key.der_bytes());
         let kid = self.id.to_string();
@@ -37,7 +38,7 @@ impl Issuer {
         json!({"keys": [key]}).to_string()
     }
 
-    /// A broker that trusts it.
+    /// Starts a broker that trusts this issuer.
     fn broker(&self, folder: &Folder) -> Broker {
         let file = folder.path().join("keys.json");
         std::fs::write(&file, self.keys()).unwrap();
@@ -65,7 +66,7 @@ impl Issuer {
     }
 }
 
-/// The user's name counts for nothing: the token says it.
+/// Returns a login with `token` as the password. The broker ignores the user name.
 fn login(token: &str) -> Login {
     Login { response: format!("\0somebody\0{token}").into_bytes(), ..Login::default() }
 }
@@ -83,7 +84,7 @@ fn closed(channel: u16, code: u16, text: &str) -> Closed {
 }
 
 #[test]
-fn scopes_of_a_token_say_what_its_bearer_may_do() {
+fn token_scopes_determine_permissions() {
     let (issuer, folder) = (Issuer::new(), Folder::new("oauth2"));
     let broker = issuer.broker(&folder);
     let token = issuer.token("anna", 3600);
@@ -102,13 +103,13 @@ fn scopes_of_a_token_say_what_its_bearer_may_do() {
                 refused for user 'anna'";
     client.expect_close(1, 403, text);
 
-    // A token of the same user renews the login, one of another does not.
+    // The login can be renewed only with a token for the same user.
     client.call(0, renew(&issuer.token("anna", 7200)));
     let refused = client.refused(0, renew(&issuer.token("bert", 7200)));
     let text = "NOT_ALLOWED - New secret was refused by one of the backends";
     assert_eq!(refused, closed(0, 530, text));
 
-    // Users with passwords are still there.
+    // Password logins still work.
     Client::connect(&broker).close();
     let api = Management(broker.management());
     let (status, me) = api.request_as(&token, "GET", "/api/whoami");
@@ -117,7 +118,7 @@ fn scopes_of_a_token_say_what_its_bearer_may_do() {
     assert_eq!(api.request_as(&format!("x:{token}"), "GET", "/api/whoami").0, 200);
     assert_eq!(api.request_as(&token, "GET", "/api/nodes").0, 401, "the tag is not enough");
 
-    // The log of changes has the name in the token, not the one beside it.
+    // The audit log names the token's subject, not the user name sent with it.
     for login in [&token, &format!("guest:{token}")] {
         assert_eq!(api.request_as(login, "DELETE", "/api/users/nobody").0, 401);
     }
@@ -128,7 +129,7 @@ fn scopes_of_a_token_say_what_its_bearer_may_do() {
 }
 
 #[test]
-fn tokens_that_are_refused_and_those_that_expire() {
+fn invalid_and_expired_tokens_are_refused() {
     let (issuer, folder) = (Issuer::new(), Folder::new("oauth2"));
     let broker = issuer.broker(&folder);
     let old = issuer.token("anna", -5);
@@ -142,9 +143,9 @@ fn tokens_that_are_refused_and_those_that_expire() {
     let mut client = Client::login(broker.amqp(), &login(&issuer.token("anna", 3600)));
     let refused = client.refused(0, renew(&old));
     assert_eq!((refused.channel, refused.code), (0, 530));
-    let told = "NOT_ALLOWED - access to vhost '/' refused for user 'anna', backend \
+    let expected = "NOT_ALLOWED - access to vhost '/' refused for user 'anna', backend \
                 rabbit_auth_backend_oauth2 returned an error: \"Provided JWT token has expired at timestamp ";
-    assert!(refused.text.starts_with(told), "{refused:?}");
+    assert!(refused.text.starts_with(expected), "{refused:?}");
 
     let mut client = Client::login(broker.amqp(), &login(&issuer.token("anna", 3)));
     client.set_patience(PATIENCE + Duration::from_secs(3));
@@ -152,30 +153,30 @@ fn tokens_that_are_refused_and_those_that_expire() {
 }
 
 #[test]
-fn a_key_that_was_taken_out_of_the_file_is_not_trusted_after_a_hangup() {
+fn key_removed_from_the_jwks_file_is_untrusted_after_sighup() {
     let (old, new, folder) = (Issuer::new(), Issuer::new(), Folder::new("oauth2"));
     let broker = old.broker(&folder);
     let api = Management(broker.management());
-    let comes_in = |issuer: &Issuer| {
+    let is_accepted = |issuer: &Issuer| {
         api.request_as(&issuer.token("anna", 3600), "GET", "/api/whoami").0 == 200
     };
-    assert!(comes_in(&old) && !comes_in(&new));
+    assert!(is_accepted(&old) && !is_accepted(&new));
     std::fs::write(folder.path().join("keys.json"), new.keys()).unwrap();
     broker.signal(Signal::HUP);
-    eventually("the file is read", PATIENCE, || comes_in(&new).then_some(()));
-    assert!(!comes_in(&old));
+    eventually("the file is read", PATIENCE, || is_accepted(&new).then_some(()));
+    assert!(!is_accepted(&old));
 }
 
 #[test]
-fn keys_are_asked_for_where_the_issuer_says_and_again_when_they_are_new() {
+fn keys_are_discovered_from_the_issuer_and_refetched_on_rotation() {
     let issuer = Arc::new(Mutex::new(Issuer::new()));
     let known = Arc::clone(&issuer);
-    let server = web_server(move |asked| {
-        let host = asked.head.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
-        if asked.head.starts_with("get /realm/.well-known/openid-configuration ") {
+    let server = web_server(move |received| {
+        let host = received.head.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
+        if received.head.starts_with("get /realm/.well-known/openid-configuration ") {
             return (200, json!({"jwks_uri": format!("http://{host}/certs")}).to_string());
         }
-        assert!(asked.head.starts_with("get /certs "), "{}", asked.head);
+        assert!(received.head.starts_with("get /certs "), "{}", received.head);
         (200, known.lock().unwrap().keys())
     });
     let options = Options::default()
@@ -183,23 +184,23 @@ fn keys_are_asked_for_where_the_issuer_says_and_again_when_they_are_new() {
         .set("LEVERET_AUTH_OAUTH2_ISSUER", format!("http://{server}/realm"));
     let Some(broker) = Broker::own(&options) else { return };
     let api = Management(broker.management());
-    let comes_in = |what: &str| {
+    let is_accepted = |what: &str| {
         let claims = json!({"iss": format!("http://{server}/realm")});
         let token = issuer.lock().unwrap().token_with("anna", 3600, &claims);
-        // The broker asks for keys ten seconds after the last time at the earliest.
+        // The broker refetches keys at most every ten seconds.
         eventually(what, PATIENCE + Duration::from_secs(10), || {
             (api.request_as(&token, "GET", "/api/whoami").0 == 200).then_some(())
         });
     };
-    comes_in("the key is known");
-    let strange = issuer.lock().unwrap().token("anna", 3600);
-    assert_eq!(api.request_as(&strange, "GET", "/api/whoami").0, 401, "it names no issuer");
+    is_accepted("the key is known");
+    let without_issuer = issuer.lock().unwrap().token("anna", 3600);
+    assert_eq!(api.request_as(&without_issuer, "GET", "/api/whoami").0, 401, "the token has no issuer claim");
     *issuer.lock().unwrap() = Issuer { id: 2, ..Issuer::new() };
-    comes_in("the new key is known");
+    is_accepted("the new key is known");
 }
 
 #[test]
-fn a_token_grants_the_same_for_what_another_node_leads() {
+fn token_permissions_apply_to_queues_on_other_nodes() {
     let (issuer, folder) = (Issuer::new(), Folder::new("oauth2"));
     let file = folder.path().join("keys.json");
     std::fs::write(&file, issuer.keys()).unwrap();
@@ -208,7 +209,7 @@ fn a_token_grants_the_same_for_what_another_node_leads() {
         ("LEVERET_AUTH_OAUTH2_JWKS_FILE", file.to_str().unwrap().to_owned()),
     ];
     let Some(nodes) = cluster_with(&settings) else { return };
-    // Somebody else who has the same name and may do more.
+    // An internal user with the same name and more privileges.
     let body = r#"{"password":"secret","tags":"administrator"}"#;
     assert_eq!(nodes[0].http().request("PUT", "/api/users/anna", body).0, 201);
     for queue in ["abc", "bcd"] {
@@ -233,14 +234,14 @@ fn a_token_grants_the_same_for_what_another_node_leads() {
     let refused = client.refused(1, queue::Delete { queue: "bcd".into(), ..Default::default() });
     assert_eq!((refused.channel, refused.code), (1, 403));
 
-    let ask = |verb: &str, path: &str| nodes[0].http().request_as(&token, verb, path);
-    let (status, shown) = ask("GET", "/api/queues/%2f/abc");
+    let request = |verb: &str, path: &str| nodes[0].http().request_as(&token, verb, path);
+    let (status, shown) = request("GET", "/api/queues/%2f/abc");
     assert_eq!((status, &shown["node"]), (200, &json!("rabbit@n3")), "{shown}");
-    assert_eq!(ask("DELETE", "/api/queues/%2f/abc/contents").0, 204);
-    assert_eq!(ask("DELETE", "/api/queues/%2f/bcd").0, 401);
-    assert_eq!(ask("DELETE", "/api/queues/%2f/abc").0, 204);
-    let (_, connections) = ask("GET", "/api/connections");
+    assert_eq!(request("DELETE", "/api/queues/%2f/abc/contents").0, 204);
+    assert_eq!(request("DELETE", "/api/queues/%2f/bcd").0, 401);
+    assert_eq!(request("DELETE", "/api/queues/%2f/abc").0, 204);
+    let (_, connections) = request("GET", "/api/connections");
     let users: Vec<&Value> =
         connections.as_array().unwrap().iter().map(|connection| &connection["user"]).collect();
-    assert_eq!(users, ["anna"], "those of others are for monitors");
+    assert_eq!(users, ["anna"], "other users' connections need the monitoring tag");
 }

@@ -1,5 +1,5 @@
-//! Order: first in, first out for each channel and queue, whatever is redelivered; what is returned goes
-//! back to its place; consumers have their turns.
+//! Tests ordering: FIFO per channel and queue, requeueing to the original position, and round-robin
+//! delivery.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ fn publish_numbers(client: &mut Client, queue: &str, numbers: std::ops::RangeInc
     client.flush_publishes();
 }
 
-/// The numbers of the next `count` messages.
+/// Returns the numbers of the next `count` messages.
 fn numbers(client: &mut Client, count: usize) -> Vec<u64> {
     (0..count).map(|_| client.next_message(1).number()).collect()
 }
@@ -33,7 +33,7 @@ fn each_publisher_is_in_order_for_each_consumer_under_load() {
             std::thread::spawn(move || {
                 let mut last = [0; PUBLISHERS as usize];
                 let mut seen = Vec::new();
-                // A number that no publisher uses says that all have been published and acked.
+                // `u64::MAX` is the end marker.
                 loop {
                     let message = client.next_message(1);
                     client.ack(1, message.delivery_tag, false);
@@ -70,10 +70,10 @@ fn each_publisher_is_in_order_for_each_consumer_under_load() {
             });
         }
     });
-    leveret_tests::eventually("all are taken", PATIENCE * 3, || {
+    leveret_tests::eventually("the queue is empty", PATIENCE * 3, || {
         (control.counts(1, "order-load").0 == 0).then_some(())
     });
-    // One for each; who gets both leaves the second to the other.
+    // One end marker per consumer. If one consumer gets both, the second is requeued for the other.
     for _ in &consumers {
         control.publish(1, &Outgoing::number("order-load", u64::MAX));
     }
@@ -87,7 +87,7 @@ fn each_publisher_is_in_order_for_each_consumer_under_load() {
 }
 
 #[test]
-fn returned_messages_go_back_to_their_places() {
+fn requeued_messages_return_to_their_positions() {
     let broker = Broker::shared();
     let mut client = Client::connect(&broker);
     client.declare(1, "order-return");
@@ -95,7 +95,7 @@ fn returned_messages_go_back_to_their_places() {
     client.consume(1, "order-return", "first", false);
     let got: Vec<_> = (0..10).map(|_| client.next_message(1)).collect();
     client.call(1, basic::Cancel { consumer_tag: "first".into(), nowait: false });
-    // 2, 5 and 9 are done; the others return in an order of their own.
+    // Ack 2, 5 and 9, and requeue the others out of order.
     for n in [2, 5, 9] {
         client.ack(1, got[n - 1].delivery_tag, false);
     }
@@ -112,7 +112,7 @@ fn returned_messages_go_back_to_their_places() {
 }
 
 #[test]
-fn unacked_of_a_closed_channel_go_back_before_those_that_waited() {
+fn unacked_messages_of_a_closed_channel_precede_ready_ones() {
     let broker = Broker::shared();
     let mut client = Client::connect(&broker);
     client.open(2);
@@ -127,7 +127,8 @@ fn unacked_of_a_closed_channel_go_back_before_those_that_waited() {
     let again: Vec<_> = (0..5)
         .map(|_| {
             let message = client.next_message(1);
-            // The ack made room for 5, which may have been on its way when the channel closed.
+            // The ack freed credit for message 5, which may have been in flight when the channel
+            // closed.
             let n = message.number();
             assert!(n == 5 || message.redelivered == (n < 5), "{n}");
             n
@@ -137,7 +138,7 @@ fn unacked_of_a_closed_channel_go_back_before_those_that_waited() {
 }
 
 #[test]
-fn order_holds_while_a_third_is_returned_again_and_again() {
+fn order_holds_when_every_third_message_is_requeued() {
     const MESSAGES: u64 = 3_000;
     let broker = Broker::shared();
     let mut client = Client::connect(&broker);
@@ -162,7 +163,7 @@ fn order_holds_while_a_third_is_returned_again_and_again() {
 }
 
 #[test]
-fn two_consumers_take_turns_message_by_message() {
+fn two_consumers_are_served_round_robin() {
     let broker = Broker::shared();
     let mut publisher = Client::connect(&broker);
     publisher.confirms(1);
@@ -174,7 +175,7 @@ fn two_consumers_take_turns_message_by_message() {
             client
         })
         .collect();
-    // All at once, and one by one.
+    // Publish one batch, then single messages.
     publish_numbers(&mut publisher, "order-turns", 1..=50);
     publisher.all_confirmed(1, 1, 50);
     for number in 51..=100 {

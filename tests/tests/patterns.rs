@@ -1,5 +1,5 @@
-//! The ways in which applications use a broker, with lapin, the client that most Rust programs use; what it
-//! cannot do (transactions half done, replies to nobody) with the raw client.
+//! Tests common application patterns with lapin, the most widely used Rust client. Cases that lapin
+//! cannot express use the raw client.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::time::Duration;
@@ -35,14 +35,14 @@ impl Session {
         Ok(Self { connection, channel })
     }
 
-    /// An exclusive queue named by the broker.
+    /// Declares a server-named exclusive queue.
     async fn queue(&self, arguments: FieldTable) -> Result<ShortString> {
         let options = QueueDeclareOptions::exclusive();
         let declared = within(self.channel.queue_declare("".into(), options, arguments)).await??;
         Ok(declared.name().clone())
     }
 
-    /// An exchange that goes when nothing is bound to it any more.
+    /// Declares an auto-delete exchange.
     async fn exchange(&self, name: &str, kind: ExchangeKind, arguments: FieldTable) -> Result<()> {
         let options =
             ExchangeDeclareOptions { auto_delete: true, ..ExchangeDeclareOptions::default() };
@@ -74,7 +74,7 @@ impl Session {
 
     async fn send(&self, exchange: &str, key: &str, body: &str) -> Result<()> {
         let confirm = self.publish(exchange, key, body, BasicProperties::default()).await?;
-        anyhow::ensure!(confirm.is_ack() && confirm.take_message().is_none(), "{body} got nowhere");
+        anyhow::ensure!(confirm.is_ack() && confirm.take_message().is_none(), "{body} was not routed");
         Ok(())
     }
 
@@ -85,7 +85,7 @@ impl Session {
         Ok(within(consumer).await??)
     }
 
-    /// Messages that are ready in a queue.
+    /// Returns the number of ready messages in a queue.
     async fn depth(&self, queue: &ShortString) -> Result<u32> {
         let options = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
         let declared = self.channel.queue_declare(queue.clone(), options, FieldTable::default());
@@ -95,7 +95,7 @@ impl Session {
 
 async fn within<T>(future: impl Future<Output = T>) -> Result<T> {
     let limit = tokio::time::timeout(PATIENCE, future).await;
-    limit.with_context(|| format!("nothing happened for {PATIENCE:?}"))
+    limit.with_context(|| format!("timed out after {PATIENCE:?}"))
 }
 
 async fn next(consumer: &mut Consumer) -> Result<Delivery> {
@@ -161,7 +161,7 @@ async fn idle_worker_gets_the_work_that_a_busy_one_has_no_credit_for() -> Result
     for n in 0..20 {
         slow.send("", queue.as_str(), &n.to_string()).await?;
     }
-    // The slow one is at its first message for as long as the fast one does the rest.
+    // The slow worker holds its first message while the fast one processes the rest.
     let first = next(&mut slow_work).await?;
     assert_eq!(first.data, b"0");
     for n in 1..20 {
@@ -174,7 +174,7 @@ async fn idle_worker_gets_the_work_that_a_busy_one_has_no_credit_for() -> Result
 }
 
 #[tokio::test]
-async fn topics_reach_those_whose_pattern_matches() -> Result<()> {
+async fn topic_exchange_routes_to_matching_bindings() -> Result<()> {
     let broker = Broker::shared();
     let session = Session::open(&broker).await?;
     session.exchange("pattern-topics", ExchangeKind::Topic, none()).await?;
@@ -197,7 +197,7 @@ async fn topics_reach_those_whose_pattern_matches() -> Result<()> {
 }
 
 #[tokio::test]
-async fn call_is_answered_without_a_reply_queue() -> Result<()> {
+async fn direct_reply_to_needs_no_reply_queue() -> Result<()> {
     let broker = Broker::shared();
     let (server, caller) = (Session::open(&broker).await?, Session::open(&broker).await?);
     let calls = server.queue(none()).await?;
@@ -234,7 +234,7 @@ async fn reply_to_a_caller_that_is_gone_is_dropped() -> Result<()> {
     let reply_to = call.properties.reply_to().clone().context("no reply_to")?;
     drop(replies);
     within(caller.connection.close(200, "bye".into())).await??;
-    // As RabbitMQ since 4.2: not returned, although it is mandatory.
+    // As in RabbitMQ since 4.2, the reply is not returned although it is mandatory.
     server.send("", reply_to.as_str(), "late").await?;
     Ok(())
 }
@@ -258,11 +258,11 @@ async fn persistent_message_in_a_durable_queue_is_confirmed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn failed_work_is_retried_after_a_pause_and_given_up_by_its_count() -> Result<()> {
+async fn failed_work_is_retried_after_a_delay_and_counted_in_x_death() -> Result<()> {
     const RETRIES: i64 = 3;
     let broker = Broker::shared();
     let session = Session::open(&broker).await?;
-    // Work is rejected into the waiting room, where it expires back to the work queue.
+    // Rejected work goes to a delay queue, from which it expires back to the work queue.
     session.exchange("pattern-retry", ExchangeKind::Direct, none()).await?;
     let work = session.queue(arguments(&[
         ("x-dead-letter-exchange", text("pattern-retry")),
@@ -284,7 +284,7 @@ async fn failed_work_is_retried_after_a_pause_and_given_up_by_its_count() -> Res
         assert_eq!(deaths(&delivery, work.as_str(), "rejected"), attempt);
         assert_eq!(deaths(&delivery, waiting.as_str(), "expired"), attempt);
         if attempt > 0 {
-            // As above.
+            // Millisecond clocks can differ by one.
             assert!(time.elapsed() >= Duration::from_millis(99), "never early");
         }
         time = Stopwatch::start();
@@ -297,7 +297,7 @@ async fn failed_work_is_retried_after_a_pause_and_given_up_by_its_count() -> Res
     Ok(())
 }
 
-/// How often the message died in that queue for that reason, as its headers tell.
+/// Returns the `x-death` count for a queue and reason.
 fn deaths(delivery: &Delivery, queue: &str, reason: &str) -> i64 {
     let headers = delivery.properties.headers().clone().unwrap_or_default();
     let Some(AMQPValue::FieldArray(list)) = headers.inner().get("x-death").cloned() else {
@@ -318,15 +318,15 @@ fn deaths(delivery: &Delivery, queue: &str, reason: &str) -> i64 {
 }
 
 #[tokio::test]
-async fn dead_letter_keeps_its_message_and_tells_where_it_died() -> Result<()> {
+async fn dead_letter_keeps_its_properties_and_records_its_origin() -> Result<()> {
     let broker = Broker::shared();
     let session = Session::open(&broker).await?;
-    let grave = session.queue(none()).await?;
+    let dead_letters = session.queue(none()).await?;
     session.exchange("pattern-dlx", ExchangeKind::Direct, none()).await?;
-    session.bind(&grave, "pattern-dlx", "work.key").await?;
+    session.bind(&dead_letters, "pattern-dlx", "work.key").await?;
     session.exchange("pattern-in", ExchangeKind::Direct, none()).await?;
-    let to_grave = arguments(&[("x-dead-letter-exchange", text("pattern-dlx"))]);
-    let source = session.queue(to_grave).await?;
+    let with_dlx = arguments(&[("x-dead-letter-exchange", text("pattern-dlx"))]);
+    let source = session.queue(with_dlx).await?;
     session.bind(&source, "pattern-in", "work.key").await?;
     let properties = BasicProperties::default()
         .with_headers(arguments(&[("mine", AMQPValue::Boolean(true))]))
@@ -338,7 +338,7 @@ async fn dead_letter_keeps_its_message_and_tells_where_it_died() -> Result<()> {
         within(session.channel.basic_get(source.clone(), BasicGetOptions::default())).await??;
     let nack = BasicNackOptions { requeue: false, multiple: false };
     within(got.context("nothing to get")?.acker.nack(nack)).await??;
-    let dead = next(&mut session.consume(&grave, true).await?).await?;
+    let dead = next(&mut session.consume(&dead_letters, true).await?).await?;
     assert_eq!((dead.exchange.as_str(), dead.routing_key.as_str()), ("pattern-dlx", "work.key"));
     assert_eq!(dead.data, b"bad");
     assert_eq!(dead.properties.message_id().as_ref().map(ShortString::as_str), Some("id-1"));
@@ -357,23 +357,23 @@ async fn dead_letter_keeps_its_message_and_tells_where_it_died() -> Result<()> {
 async fn messages_expire_and_never_early() -> Result<()> {
     let broker = Broker::shared();
     let session = Session::open(&broker).await?;
-    let grave = session.queue(none()).await?;
+    let dead_letters = session.queue(none()).await?;
     let source = session
         .queue(arguments(&[
             ("x-dead-letter-exchange", text("")),
-            ("x-dead-letter-routing-key", text(grave.as_str())),
+            ("x-dead-letter-routing-key", text(dead_letters.as_str())),
         ]))
         .await?;
-    let mut dying = session.consume(&grave, true).await?;
+    let mut expired = session.consume(&dead_letters, true).await?;
     let time = Stopwatch::start();
     for (body, expiration) in [("short", "300"), ("long", "600")] {
         let properties = BasicProperties::default().with_expiration(expiration.into());
         session.publish("", source.as_str(), body, properties).await?;
     }
     for (body, least) in [("short", 300), ("long", 600)] {
-        assert_eq!(next_text(&mut dying).await?, body);
+        assert_eq!(next_text(&mut expired).await?, body);
         let took = time.elapsed();
-        // Clocks that count whole milliseconds may be one apart.
+        // Millisecond clocks can differ by one.
         assert!(took >= Duration::from_millis(least - 1), "{body} after {took:?}");
         assert!(
             took < Duration::from_millis(least) + Duration::from_secs(2),
@@ -389,7 +389,7 @@ async fn higher_priorities_come_first_and_each_in_order() -> Result<()> {
     let broker = Broker::shared();
     let session = Session::open(&broker).await?;
     let queue = session.queue(arguments(&[("x-max-priority", AMQPValue::LongInt(5))])).await?;
-    // None is 0, and what is above the maximum is the maximum.
+    // A missing priority counts as 0, and higher values are capped at the maximum.
     let messages = [
         ("a", Some(1)),
         ("b", None),
@@ -427,7 +427,7 @@ async fn unroutable_messages_go_to_the_alternate_exchange() -> Result<()> {
     let known = session.queue(none()).await?;
     session.bind(&known, "pattern-main", "known").await?;
     session.send("pattern-main", "known", "a").await?;
-    // Routed by the alternate exchange, so not returned either.
+    // The alternate exchange routes the message, so it is not returned.
     session.send("pattern-main", "unknown", "b").await?;
     assert_eq!((session.depth(&known).await?, session.depth(&rest).await?), (1, 1));
     let mut consumer = session.consume(&rest, true).await?;
@@ -440,7 +440,7 @@ async fn unroutable_messages_go_to_the_alternate_exchange() -> Result<()> {
 }
 
 #[tokio::test]
-async fn consumer_is_told_that_its_queue_is_deleted() -> Result<()> {
+async fn consumer_is_cancelled_when_its_queue_is_deleted() -> Result<()> {
     let broker = Broker::shared();
     let (owner, other) = (Session::open(&broker).await?, Session::open(&broker).await?);
     let queue = ShortString::from("pattern-deleted");
@@ -449,7 +449,7 @@ async fn consumer_is_told_that_its_queue_is_deleted() -> Result<()> {
     let mut consumer = owner.consume(&queue, true).await?;
     within(other.channel.queue_delete(queue, QueueDeleteOptions::default())).await??;
     assert!(within(consumer.next()).await?.is_none());
-    // The channel lives on.
+    // The channel stays open.
     owner.queue(none()).await?;
     Ok(())
 }
@@ -465,7 +465,7 @@ async fn exchanges_bound_to_exchanges_pass_on_each_message_once() -> Result<()> 
         let options = lapin::options::ExchangeBindOptions::default();
         session.channel.exchange_bind(to.into(), from.into(), "".into(), options, none())
     };
-    // A circle, and two ways to the same queue.
+    // The bindings form a cycle and two paths to the same queue.
     for (to, from) in [
         ("pattern-e2", "pattern-e1"),
         ("pattern-e3", "pattern-e2"),
@@ -483,7 +483,7 @@ async fn exchanges_bound_to_exchanges_pass_on_each_message_once() -> Result<()> 
 }
 
 #[tokio::test]
-async fn headers_route_by_what_they_hold() -> Result<()> {
+async fn headers_exchange_matches_all_or_any() -> Result<()> {
     let broker = Broker::shared();
     let session = Session::open(&broker).await?;
     session.exchange("pattern-headers", ExchangeKind::Headers, none()).await?;
@@ -525,7 +525,7 @@ fn transaction_takes_effect_with_its_commit_and_not_before() {
     client.call(1, tx::Commit::default());
     assert_eq!(client.counts(2, "pattern-tx").0, 3);
 
-    // An ack that is rolled back leaves the message unacked; the commit of the next one takes it.
+    // A rolled-back ack leaves the message unacked; a committed ack removes it.
     client.publish(1, &Outgoing::number("pattern-tx", 4));
     let first = client.get(1, "pattern-tx", false).unwrap();
     client.ack(1, first.delivery_tag, false);
@@ -548,7 +548,7 @@ fn commit_without_a_transaction_closes_the_channel() {
 }
 
 #[test]
-fn consumer_that_cannot_be_told_of_its_cancel_hears_nothing() {
+fn consumer_without_cancel_notify_gets_no_basic_cancel() {
     let broker = Broker::shared();
     let login = Login { capable: false, ..Login::default() };
     let mut old = Client::login(broker.amqp(), &login);

@@ -1,6 +1,7 @@
-//! What was confirmed survives a power cut: what a broker under load had written and not synced is dropped or torn when it is
-//! killed, and the next one has to make do with the rest. `LEVERET_ROUNDS` and `LEVERET_SEED` say how many rounds and from
-//! which seed. That a broker without the sync is found out is shown first.
+//! Tests that confirmed messages survive power loss. After a broker under load is killed, its
+//! unsynced writes are dropped or torn, and the next broker must recover. `LEVERET_ROUNDS` sets the
+//! number of rounds and `LEVERET_SEED` the first seed. The first test shows that the harness
+//! detects a missing fsync.
 
 use std::fs;
 use std::path::Path;
@@ -12,13 +13,13 @@ use leveret_tests::{Broker, Folder};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Rounds on one folder.
+/// The number of rounds per data directory.
 const SERIES: u32 = 5;
 
-/// Small buffers, so that tables are written and files come and go in every round.
+/// Small buffers, so that every round flushes tables and creates and removes files.
 const BUFFERS: &str = "window:262144,buffers:131072";
 
-/// A series whose folder loses power after its brokers; what broke first, and what the cuts took.
+/// Runs a series with power cuts. Returns the first violation and the totals of unsynced changes.
 fn series(name: &str, seed: u64, failpoints: &str) -> (Result<(), String>, Taken) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut series = Series::new(name, seed);
@@ -29,7 +30,8 @@ fn series(name: &str, seed: u64, failpoints: &str) -> (Result<(), String>, Taken
         environment.push(("LEVERET_FAILPOINT", failpoints.into()));
         let kill_after = rng.random_range(1..900);
         let plan = Round { environment: environment.clone(), checking: environment, kill_after };
-        // Without a cut, what was only written is there after the kill and may go with the next cut.
+        // Some cuts are skipped, so that unsynced data survives a kill and can be lost in a later
+        // cut.
         let mut between = |_: &Path| {
             if rng.random_bool(0.75) {
                 let now = power.cut(&mut rng);
@@ -47,37 +49,37 @@ fn series(name: &str, seed: u64, failpoints: &str) -> (Result<(), String>, Taken
 }
 
 #[test]
-fn a_broker_that_leaves_the_sync_out_is_found_out() {
+fn missing_fsync_is_detected() {
     if !Broker::may_start() {
         return;
     }
     let failpoints = format!("{BUFFERS},no-sync:1");
     let found = (1..=4).find_map(|seed| series("unsynced", seed, &failpoints).0.err());
-    let found = found.expect("without syncs nothing was lost: this test proves nothing");
+    let found = found.expect("the harness did not detect the missing fsync");
     eprintln!("without the sync: {}", found.lines().take(4).collect::<Vec<_>>().join("\n"));
 }
 
 #[test]
-fn nothing_confirmed_is_lost_when_the_power_fails() {
+fn confirmed_messages_survive_power_loss() {
     if !Broker::may_start() {
         return;
     }
     let mut taken = Taken::default();
     for seed in seeds(1, rounds(10).div_ceil(SERIES)) {
-        let (held, now) = series("power", seed, BUFFERS);
+        let (result, now) = series("power", seed, BUFFERS);
         taken.writes += now.writes;
         taken.names += now.names;
-        if let Err(what) = held {
+        if let Err(what) = result {
             panic!("{what}");
         }
     }
     eprintln!("measured: {taken:?}");
-    assert!(taken.writes > 0 && taken.names > 0, "the cuts took nothing: {taken:?}");
+    assert!(taken.writes > 0 && taken.names > 0, "the power cuts found no unsynced changes: {taken:?}");
 }
 
-/// A kill may end a write between two pages.
+/// A kill can tear a journal write at a page boundary.
 #[test]
-fn a_cut_takes_what_was_written_before_and_after_a_kill_in_the_midst_of_the_journal() {
+fn torn_journal_entry_does_not_hide_other_writes() {
     let folder = Folder::new("stump");
     let power = Power::of(folder.path());
     let write = |name: &str| {

@@ -1,4 +1,5 @@
-//! SIGHUP: what changes while the broker runs, what waits for its next start, and that a mistake changes nothing.
+//! Tests SIGHUP: which settings apply at once, which need a restart, and that an invalid file
+//! changes nothing.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::fs;
@@ -7,7 +8,7 @@ use std::path::PathBuf;
 use leveret_tests::{Broker, Client, Folder, Login, Options, Outgoing, PATIENCE, eventually};
 use rustix::process::Signal;
 
-/// A broker and the configuration that it reads.
+/// A broker and its configuration file.
 struct Configured {
     broker: Broker,
     file: PathBuf,
@@ -21,14 +22,14 @@ impl Configured {
         Some(Self { broker, file })
     }
 
-    /// Writes another configuration and waits until the log has `said` about it.
-    fn reload(&self, text: &str, said: &str) {
+    /// Rewrites the configuration, sends SIGHUP and waits until the log contains `expected`.
+    fn reload(&self, text: &str, expected: &str) {
         fs::write(&self.file, text).unwrap();
         let before = self.broker.log().len();
         self.broker.signal(Signal::HUP);
-        eventually(said, PATIENCE, || {
+        eventually(expected, PATIENCE, || {
             let log = self.broker.log();
-            log.get(before..).unwrap_or_default().contains(said).then_some(())
+            log.get(before..).unwrap_or_default().contains(expected).then_some(())
         });
     }
 
@@ -52,20 +53,20 @@ fn connections_and_alarms_follow_the_configuration_without_a_restart() {
         "SIGHUP: changed keys=\"amqp.heartbeat, resources.vm_memory_high_watermark\"",
     );
     assert_eq!(configured.heartbeat(), 7);
-    let held = || configured.broker.log().contains("memory alarm on");
-    eventually("the alarm is on", PATIENCE, || held().then_some(()));
+    let alarm_on = || configured.broker.log().contains("memory alarm on");
+    eventually("the alarm is on", PATIENCE, || alarm_on().then_some(()));
     configured.reload("amqp.heartbeat = 7", "memory alarm off");
-    // Those that were there have lost nothing.
+    // Existing connections still work.
     old.confirms(1);
     let queue = old.declare_own(1);
     old.publish_confirmed(1, &Outgoing::new("", &queue, "x"));
-    // No key may be wrong for any of them to change.
+    // One invalid key rejects the whole reload.
     configured.reload("amqp.heartbeat = 9\namqp.hartbeat = 9", "nothing has been changed");
     assert_eq!(configured.heartbeat(), 7);
 }
 
 #[test]
-fn the_log_changes_its_level_and_keys_that_wait_are_named() {
+fn log_level_reloads_and_restart_only_keys_are_reported() {
     let folder = Folder::new("reload-log");
     let Some(configured) = Configured::start(&folder, "log.level = 'warn'") else { return };
     let connected = || {

@@ -1,4 +1,4 @@
-//! What is durable and not a message is there again after `kill -9`; what is not, is not.
+//! Tests that durable metadata survives `kill -9` and transient metadata does not.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use leveret_tests::codec::amqp::{basic, exchange, queue};
@@ -80,7 +80,7 @@ fn delete_queue(client: &mut Client, name: &str) {
 }
 
 #[test]
-fn what_clients_declared_durable_comes_back_and_the_rest_does_not() {
+fn only_durable_topology_survives_a_kill() {
     let folder = Folder::new("amqp");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
@@ -133,7 +133,7 @@ fn what_clients_declared_durable_comes_back_and_the_rest_does_not() {
         .collect();
     bindings.sort();
     assert_eq!(bindings, [" kept", "amq.direct d", "kept-auto-x ", "kept-x a.#"]);
-    // It still routes, and is still what it was declared as.
+    // The queue is still bound and keeps its declared properties.
     let mut client = Client::connect(&broker);
     client.confirms(1);
     client.publish_confirmed(1, &Outgoing::new("kept-x", "a.b", "body"));
@@ -145,12 +145,12 @@ fn what_clients_declared_durable_comes_back_and_the_rest_does_not() {
 }
 
 #[test]
-fn an_auto_delete_exchange_that_went_stays_away() {
+fn auto_deleted_exchange_stays_deleted() {
     let folder = Folder::new("auto-delete");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
     declare_exchange(&mut client, "x", "fanout", "durable auto-delete");
-    // The last binding is one that no restart would bring back.
+    // The exchange's last binding is transient.
     declare(&mut client, "own", "exclusive", Default::default());
     bind(&mut client, "x", "own", "");
     delete_queue(&mut client, "own");
@@ -163,7 +163,7 @@ fn an_auto_delete_exchange_that_went_stays_away() {
 }
 
 #[test]
-fn an_auto_delete_queue_that_went_with_its_consumer_stays_away() {
+fn auto_deleted_queue_stays_deleted() {
     let folder = Folder::new("auto-delete-queue");
     let Some(broker) = folder.open() else { return };
     let http = Management(broker.management());
@@ -171,7 +171,7 @@ fn an_auto_delete_queue_that_went_with_its_consumer_stays_away() {
     declare(&mut client, "q", "durable auto-delete", Default::default());
     client.consume(1, "q", "tag", true);
     client.call(1, basic::Cancel { consumer_tag: "tag".into(), ..Default::default() });
-    eventually("the queue goes", leveret_tests::PATIENCE, || {
+    eventually("the queue is deleted", leveret_tests::PATIENCE, || {
         (status(http, "/api/queues/%2f/q") == 404).then_some(())
     });
     broker.kill();
@@ -180,7 +180,7 @@ fn an_auto_delete_queue_that_went_with_its_consumer_stays_away() {
 }
 
 #[test]
-fn what_people_set_comes_back_and_what_they_deleted_does_not() {
+fn management_changes_and_deletions_survive_a_kill() {
     let folder = Folder::new("http");
     let Some(broker) = folder.open() else { return };
     let http = Management(broker.management());
@@ -218,7 +218,7 @@ fn what_people_set_comes_back_and_what_they_deleted_does_not() {
         "/api/global-parameters",
         "/api/permissions/kept/kept",
     ];
-    let without_figures = |mut value: Value| {
+    let without_stats = |mut value: Value| {
         if let Some(fields) = value.as_object_mut() {
             fields.retain(|key, _| {
                 !key.contains("messages") && !key.ends_with("oct") && !key.ends_with("details")
@@ -226,12 +226,12 @@ fn what_people_set_comes_back_and_what_they_deleted_does_not() {
         }
         value
     };
-    let before = shown.map(|path| without_figures(http.get(path)));
+    let before = shown.map(|path| without_stats(http.get(path)));
     broker.kill();
 
     let broker = folder.open().unwrap();
     let http = Management(broker.management());
-    assert_eq!(shown.map(|path| without_figures(http.get(path))), before);
+    assert_eq!(shown.map(|path| without_stats(http.get(path))), before);
     for path in ["/api/vhosts/deleted", "/api/users/deleted", "/api/queues/kept/t"] {
         assert_eq!(status(http, path), 404, "{path}");
     }
@@ -244,7 +244,7 @@ fn what_people_set_comes_back_and_what_they_deleted_does_not() {
     assert_eq!(http.get("/api/queues/%2f/q")["policy"], "p");
     let bindings = http.get("/api/bindings/%2f/e/x/q/q");
     assert_eq!(bindings[0]["arguments"]["n"], 1);
-    // The password still fits, and the permission holds.
+    // The password and the permissions still apply.
     let response = b"\0kept\0secret".to_vec();
     let login = Login { response, vhost: "kept", ..Login::default() };
     let mut client = Client::login(broker.amqp(), &login);
@@ -256,7 +256,7 @@ fn what_people_set_comes_back_and_what_they_deleted_does_not() {
 }
 
 #[test]
-fn the_default_user_is_made_once() {
+fn default_user_is_created_only_once() {
     let folder = Folder::new("guest");
     let Some(broker) = folder.open() else { return };
     let http = Management(broker.management());
@@ -268,7 +268,7 @@ fn the_default_user_is_made_once() {
 }
 
 #[test]
-fn every_declare_that_was_answered_is_there_however_many_clients_there_are() {
+fn acknowledged_declares_of_concurrent_clients_survive_a_kill() {
     const CLIENTS: usize = 32;
     const EACH: usize = 20;
     let folder = Folder::new("many");
@@ -293,7 +293,7 @@ fn every_declare_that_was_answered_is_there_however_many_clients_there_are() {
     let names = names(Management(broker.management()), "/api/queues");
     assert_eq!(names.len(), CLIENTS * EACH / 2);
     assert!(names.iter().all(|name| name.ends_with(['0', '2', '4', '6', '8'])));
-    // And again, from what the first restart left.
+    // Restart again from the recovered state.
     broker.kill();
     let broker = folder.open().unwrap();
     let found = self::names(Management(broker.management()), "/api/queues");
@@ -301,7 +301,7 @@ fn every_declare_that_was_answered_is_there_however_many_clients_there_are() {
 }
 
 #[test]
-fn a_graceful_end_keeps_the_same() {
+fn durable_queue_survives_a_graceful_shutdown() {
     let folder = Folder::new("graceful");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);

@@ -1,4 +1,5 @@
-//! Ends and starts: SIGTERM, a data folder in use, a port in use, a configuration that is wrong.
+//! Tests shutdown and startup failures: signals, a locked data directory, a port in use and an
+//! invalid configuration.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::net::TcpListener;
@@ -8,8 +9,8 @@ use std::time::Duration;
 use leveret_tests::{Broker, Client, Login, Options, Outgoing, Stopwatch, free_address, leveret};
 use rustix::process::Signal;
 
-/// Runs `leveret serve` where it must end by itself.
-fn serve_in_vain(arguments: &[&str]) -> (Output, String) {
+/// Runs a `leveret serve` that must fail, and returns its output and stderr.
+fn serve_expecting_failure(arguments: &[&str]) -> (Output, String) {
     let mut command = Command::new(leveret());
     command.arg("serve").args(arguments);
     let child = command
@@ -19,13 +20,13 @@ fn serve_in_vain(arguments: &[&str]) -> (Output, String) {
         .spawn()
         .unwrap();
     let mut child = Some(child);
-    let output = leveret_tests::eventually("leveret gives up", leveret_tests::PATIENCE, || {
+    let output = leveret_tests::eventually("leveret exits", leveret_tests::PATIENCE, || {
         let ended = child.as_mut()?.try_wait().unwrap();
         ended.and_then(|_| child.take()).map(|child| child.wait_with_output().unwrap())
     });
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!said.contains("panicked"), "{said}");
-    (output, said)
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(!stderr.contains("panicked"), "{stderr}");
+    (output, stderr)
 }
 
 fn scratch(name: &str) -> std::path::PathBuf {
@@ -33,7 +34,7 @@ fn scratch(name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn sigterm_says_goodbye_to_every_client_and_ends_well() {
+fn sigterm_closes_every_connection_and_exits_successfully() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let mut busy = Client::connect(&broker);
     busy.confirms(1);
@@ -42,15 +43,15 @@ fn sigterm_says_goodbye_to_every_client_and_ends_well() {
     busy.publish_confirmed(1, &Outgoing::number(&queue, 1));
     let _ = busy.next_message(1);
     let mut idle = Client::login(broker.amqp(), &Login::default());
-    let mut stranger = Client::mute(broker.amqp());
-    stranger.greet();
+    let mut unauthenticated = Client::mute(broker.amqp());
+    unauthenticated.greet();
     broker.signal(Signal::TERM);
     let text = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'";
     for client in [&mut busy, &mut idle] {
         client.expect_close(0, 320, text);
         client.expect_end();
     }
-    stranger.expect_end();
+    unauthenticated.expect_end();
     let (status, log) = broker.wait();
     assert!(status.success(), "{status}:\n{log}");
 }
@@ -58,7 +59,7 @@ fn sigterm_says_goodbye_to_every_client_and_ends_well() {
 #[test]
 fn sigterm_does_not_wait_for_clients_that_never_answer() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
-    // It does not read, so it does not answer connection.close either.
+    // This client does not read, so it never replies to `connection.close`.
     let silent = Client::connect(&broker);
     broker.signal(Signal::TERM);
     let (status, log) = broker.wait();
@@ -67,13 +68,13 @@ fn sigterm_does_not_wait_for_clients_that_never_answer() {
 }
 
 #[test]
-fn second_sigint_ends_at_once() {
+fn second_sigint_exits_immediately() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let silent = Client::connect(&broker);
-    let mut told = Client::connect(&broker);
+    let mut responsive = Client::connect(&broker);
     broker.signal(Signal::INT);
-    // The first has been understood: it says goodbye and waits for the silent one.
-    assert_eq!(told.closed().code, 320);
+    // After the first signal, the broker closes connections and waits for the silent client.
+    assert_eq!(responsive.closed().code, 320);
     let time = Stopwatch::start();
     broker.signal(Signal::INT);
     let (status, log) = broker.wait();
@@ -83,7 +84,7 @@ fn second_sigint_ends_at_once() {
 }
 
 #[test]
-fn broker_starts_again_on_the_data_it_left() {
+fn broker_restarts_on_its_data_directory() {
     let dir = scratch("again");
     let options = Options { data_dir: Some(dir.clone()), ..Options::default() };
     for _ in 0..3 {
@@ -95,7 +96,7 @@ fn broker_starts_again_on_the_data_it_left() {
         let (status, log) = broker.wait();
         assert!(status.success(), "{status}:\n{log}");
     }
-    // The third time after a kill, which leaves the lock file behind.
+    // Also restart after a kill, which leaves the lock file behind.
     drop(Broker::own(&options));
     let Some(broker) = Broker::own(&options) else { return };
     let _ = Client::connect(&broker);
@@ -108,7 +109,7 @@ fn second_broker_on_the_same_data_is_refused() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let dir = broker.data_dir();
     let addresses = [free_address(), free_address(), free_address()].map(|a| a.to_string());
-    let (output, said) = serve_in_vain(&[
+    let (output, stderr) = serve_expecting_failure(&[
         "--data-dir",
         &dir.display().to_string(),
         "--amqp-listen",
@@ -119,9 +120,9 @@ fn second_broker_on_the_same_data_is_refused() {
         &addresses[2],
     ]);
     assert!(!output.status.success());
-    assert!(said.contains("is in use by another leveret"), "{said}");
-    assert!(said.contains(&dir.display().to_string()), "{said}");
-    // The first is not disturbed.
+    assert!(stderr.contains("is in use by another leveret"), "{stderr}");
+    assert!(stderr.contains(&dir.display().to_string()), "{stderr}");
+    // The first broker is unaffected.
     let _ = Client::connect(&broker);
 }
 
@@ -133,7 +134,7 @@ fn port_in_use_is_named() {
         addresses[taken] = holder.local_addr().unwrap();
         let [amqp, management, prometheus] = addresses.map(|address| address.to_string());
         let dir = scratch(&format!("port-{taken}"));
-        let (output, said) = serve_in_vain(&[
+        let (output, stderr) = serve_expecting_failure(&[
             "--data-dir",
             &dir.display().to_string(),
             "--amqp-listen",
@@ -146,7 +147,7 @@ fn port_in_use_is_named() {
         let _ = std::fs::remove_dir_all(&dir);
         assert!(!output.status.success());
         let expected = format!("cannot listen on {}", addresses[taken]);
-        assert!(said.contains(&expected), "{expected} is not in:\n{said}");
+        assert!(stderr.contains(&expected), "{expected} is not in:\n{stderr}");
     }
 }
 
@@ -156,13 +157,13 @@ fn wrong_configuration_is_named() {
     std::fs::create_dir_all(&dir).unwrap();
     let file = dir.join("leveret.toml");
     std::fs::write(&file, "[amqp]\nheartbeet = 5\n").unwrap();
-    let (output, said) = serve_in_vain(&[
+    let (output, stderr) = serve_expecting_failure(&[
         "--config",
         &file.display().to_string(),
         "--data-dir",
         &dir.join("data").display().to_string(),
     ]);
     assert!(!output.status.success());
-    assert!(said.contains("heartbeet") && said.contains("heartbeat"), "{said}");
+    assert!(stderr.contains("heartbeet") && stderr.contains("heartbeat"), "{stderr}");
     std::fs::remove_dir_all(&dir).unwrap();
 }

@@ -1,5 +1,5 @@
-//! Streams over real sockets: what is read stays, many read at once, a kill takes nothing confirmed and moves no
-//! offset, and most of a long stream is not in memory.
+//! Tests streams: non-destructive reads, concurrent readers, stable offsets across a kill, and
+//! reading from disk.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use leveret_tests::codec::PropertiesWriter;
@@ -39,7 +39,7 @@ fn publish(client: &mut Client, name: &str, numbers: std::ops::Range<u64>, size:
     client.all_confirmed(1, tag, count);
 }
 
-/// Reads numbers from the channel and acks each.
+/// Expects `numbers` on the channel, each at the matching offset, and acks them.
 fn expect(client: &mut Client, channel: u16, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let message = client.next_message(channel);
@@ -50,7 +50,7 @@ fn expect(client: &mut Client, channel: u16, numbers: std::ops::Range<u64>) {
 }
 
 #[test]
-fn many_read_one_stream_at_their_own_pace() {
+fn consumers_read_one_stream_independently() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let mut client = Client::connect(&broker);
     client.confirms(1);
@@ -71,7 +71,7 @@ fn many_read_one_stream_at_their_own_pace() {
 }
 
 #[test]
-fn kill_takes_nothing_confirmed_and_moves_no_offset() {
+fn kill_preserves_confirmed_messages_and_offsets() {
     let folder = Folder::new("stream-kill");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
@@ -87,7 +87,7 @@ fn kill_takes_nothing_confirmed_and_moves_no_offset() {
     publish(&mut client, "long", 0..1_000, 100, 1_001);
     let left = u64::from(client.counts(1, "short").0);
     assert!((100..=250).contains(&left), "{left} of 1000 are kept");
-    // Whether these survive nobody knows; what is read of them does.
+    // These unconfirmed messages may be lost, except for those that were delivered.
     for number in 1_000..3_000 {
         client.publish_later(1, &Outgoing::number("long", number));
     }
@@ -129,7 +129,7 @@ fn long_stream_is_read_from_disk() {
 }
 
 #[test]
-fn filter_and_time_choose_what_is_read() {
+fn filter_and_time_offset_select_messages() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let mut client = Client::connect(&broker);
     client.confirms(1);

@@ -1,5 +1,5 @@
-//! TLS: the handshake, mutual TLS, and logging in with a certificate (EXTERNAL). Every certificate is made
-//! by the test.
+//! Tests TLS: the handshake, mutual TLS and certificate login (EXTERNAL). The tests generate all
+//! certificates.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::fs;
@@ -16,7 +16,8 @@ use rustix::process::Signal;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
-/// An authority, a server certificate for localhost, and client certificates, in a folder of its own.
+/// A temporary directory with a CA and a server certificate for localhost. It also issues client
+/// certificates.
 struct Certificates {
     dir: PathBuf,
     authority: CertificateDer<'static>,
@@ -43,13 +44,13 @@ impl Certificates {
         this
     }
 
-    /// What is issued from now on is of another authority.
+    /// Switches to a new CA for later certificates.
     fn change_authority(&mut self) {
         let (certificate, issuer) = authority();
         (self.authority, self.issuer) = (certificate.der().clone(), issuer);
     }
 
-    /// Puts a new server certificate in the place of what is there.
+    /// Replaces the server certificate and key files.
     fn renew(&self) {
         let (certificate, key) = self.issue("localhost", &["localhost".to_owned()]);
         fs::write(self.dir.join("server.pem"), certificate.pem()).unwrap();
@@ -80,7 +81,7 @@ impl Certificates {
             .set("LEVERET_TLS_CERT_LOGIN_FROM", "common_name")
     }
 
-    /// A client's configuration, with a certificate for `common_name` where there is one.
+    /// Returns a client configuration, with a client certificate if `common_name` is given.
     fn client(&self, common_name: Option<&str>) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority.clone()).unwrap();
@@ -107,16 +108,17 @@ impl Drop for Certificates {
     }
 }
 
-/// A client that is let in.
+/// Connects over TLS and logs in.
 fn log_in(broker: &Broker, config: Arc<ClientConfig>, login: &Login) -> Client {
     let mut client = Client::mute_tls(broker.amqp_tls(), config).unwrap();
     client.try_log_in(login).unwrap();
     client
 }
 
-/// A client that is turned away before a word of AMQP.
+/// Asserts that the broker refuses the client before any AMQP method.
 fn expect_refusal(broker: &Broker, config: Arc<ClientConfig>) {
-    // In TLS 1.3 the client's handshake may be over before the broker has seen its certificate.
+    // In TLS 1.3, the client can finish its handshake before the broker has checked its
+    // certificate.
     if let Ok(mut client) = Client::mute_tls(broker.amqp_tls(), config) {
         // The socket may be closed already.
         let _ = client.try_send_bytes(&REFUSAL);
@@ -124,7 +126,7 @@ fn expect_refusal(broker: &Broker, config: Arc<ClientConfig>) {
     }
 }
 
-/// Publishes and consumes bodies of many sizes.
+/// Publishes and consumes bodies of several sizes.
 fn exchange(mut client: Client) {
     client.open(1);
     client.confirms(1);
@@ -145,12 +147,12 @@ fn messages_pass_over_tls() {
     let Some(broker) = Broker::own(&certificates.options()) else { return };
     let config = certificates.client(None);
     exchange(log_in(&broker, config, &Login::default()));
-    // The plain listener is there as well.
+    // The plain listener still works.
     let _ = Client::connect(&broker);
 }
 
 #[test]
-fn client_that_speaks_plain_to_the_tls_port_disturbs_nobody() {
+fn plaintext_client_on_the_tls_port_does_not_affect_others() {
     let certificates = Certificates::new("confused");
     let Some(broker) = Broker::own(&certificates.options()) else { return };
     let mut confused = Client::mute(broker.amqp_tls());
@@ -175,7 +177,7 @@ fn certificate_of_another_authority_is_refused() {
     let certificates = Certificates::new("ours");
     let others = Certificates::new("theirs");
     let Some(broker) = Broker::own(&certificates.mutual()) else { return };
-    let (stranger, key) = others.issue("guest", &[]);
+    let (foreign, key) = others.issue("guest", &[]);
     let mut roots = RootCertStore::empty();
     roots.add(certificates.authority.clone()).unwrap();
     let provider = Arc::new(crypto::ring::default_provider());
@@ -184,7 +186,7 @@ fn certificate_of_another_authority_is_refused() {
         .unwrap()
         .with_root_certificates(roots)
         .with_client_auth_cert(
-            vec![stranger.der().clone()],
+            vec![foreign.der().clone()],
             PrivateKeyDer::try_from(key.serialize_der()).unwrap(),
         )
         .unwrap();
@@ -204,7 +206,7 @@ fn certificate_is_the_login_with_external() {
     let config = certificates.client(Some("robot"));
     exchange(log_in(&broker, config, &external));
 
-    // A certificate in order, but nobody of that name.
+    // A valid certificate for an unknown user.
     let config = certificates.client(Some("nobody"));
     let mut client = Client::mute_tls(broker.amqp_tls(), config).unwrap();
     let refused = client.try_log_in(&external).unwrap_err();
@@ -214,29 +216,29 @@ fn certificate_is_the_login_with_external() {
 }
 
 #[test]
-fn renewed_certificate_is_shown_after_a_hangup() {
+fn renewed_certificate_is_served_after_sighup() {
     let mut certificates = Certificates::new("renewed");
     let Some(broker) = Broker::own(&certificates.options()) else { return };
     let old = certificates.client(None);
     exchange(log_in(&broker, Arc::clone(&old), &Login::default()));
-    // Half of a pair is a mistake, and the old pair goes on.
+    // An invalid key file is rejected, and the old certificate stays in use.
     fs::write(certificates.dir.join("server.key"), "no key").unwrap();
     broker.signal(Signal::HUP);
-    let said = |text: &str| broker.log().contains(text).then_some(());
-    eventually("the mistake is named", PATIENCE, || said("nothing has been changed"));
+    let logged = |text: &str| broker.log().contains(text).then_some(());
+    eventually("the reload is rejected", PATIENCE, || logged("nothing has been changed"));
     exchange(log_in(&broker, Arc::clone(&old), &Login::default()));
 
     certificates.change_authority();
     certificates.renew();
     broker.signal(Signal::HUP);
-    eventually("the files are read", PATIENCE, || said("certificates were read again"));
+    eventually("the files are read", PATIENCE, || logged("certificates were read again"));
     exchange(log_in(&broker, certificates.client(None), &Login::default()));
     let stale = Client::mute_tls(broker.amqp_tls(), old);
-    assert!(stale.is_err(), "a client that trusts only the old authority");
+    assert!(stale.is_err(), "a client that trusts only the old CA must fail");
 }
 
 #[test]
-fn a_broker_is_managed_over_tls_by_whoever_trusts_its_authority_or_anybody() {
+fn ctl_over_https_needs_the_ca_or_insecure() {
     let certificates = Certificates::new("managed");
     let options = certificates.options().set("LEVERET_MANAGEMENT_TLS_LISTEN", "127.0.0.1:0");
     let Some(broker) = Broker::own(&options) else { return };
@@ -244,16 +246,16 @@ fn a_broker_is_managed_over_tls_by_whoever_trusts_its_authority_or_anybody() {
     let mut listeners = overview["listeners"].as_array().unwrap().iter();
     let port = &listeners.find(|listener| listener["protocol"] == "https").unwrap()["port"];
     let url = format!("https://guest:guest@localhost:{port}");
-    let asks = |trust: &[&str]| {
+    let pings = |trust: &[&str]| {
         let mut ctl = Command::new(leveret());
         ctl.args(["ctl", "--url", &url, "ping"]).args(trust).output().unwrap().status.success()
     };
     let authority = certificates.dir.join("ca.pem");
-    assert!(asks(&["--tls-ca-cert-file", authority.to_str().unwrap()]));
-    assert!(asks(&["--insecure"]));
-    assert!(!asks(&["--tls-ca-cert-file", "/nonexistent"]));
+    assert!(pings(&["--tls-ca-cert-file", authority.to_str().unwrap()]));
+    assert!(pings(&["--insecure"]));
+    assert!(!pings(&["--tls-ca-cert-file", "/nonexistent"]));
     let other = Certificates::new("managed-other");
-    assert!(!asks(&["--tls-ca-cert-file", other.dir.join("ca.pem").to_str().unwrap()]));
+    assert!(!pings(&["--tls-ca-cert-file", other.dir.join("ca.pem").to_str().unwrap()]));
 }
 
 #[test]

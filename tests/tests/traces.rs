@@ -1,5 +1,5 @@
-//! Messages of distributed traces: the publisher's context reaches the consumer as it was, and the broker's own part is
-//! told to an OTLP server.
+//! Tests distributed tracing: the trace context reaches the consumer unchanged, and the broker
+//! exports its spans over OTLP.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";
 
-/// Publishes a message of a trace that its publisher keeps, or does not, and gets it back.
+/// Publishes a message with the given trace flags and checks that it is delivered unchanged.
 #[track_caller]
 fn pass(client: &mut Client, queue: &str, flags: &str) {
     let (context, mut headers) = (format!("00-{TRACE}-{PARENT}-{flags}"), Vec::new());
@@ -22,7 +22,7 @@ fn pass(client: &mut Client, queue: &str, flags: &str) {
     assert_eq!(message.properties().headers().unwrap().as_bytes(), headers);
 }
 
-/// The attributes of a span by their names.
+/// Returns a span attribute by name.
 fn attribute<'a>(span: &'a Value, name: &str) -> &'a Value {
     let all = span["attributes"].as_array().unwrap();
     let found = all.iter().find(|attribute| attribute["key"] == name);
@@ -35,13 +35,13 @@ fn attribute<'a>(span: &'a Value, name: &str) -> &'a Value {
 }
 
 #[test]
-fn the_broker_adds_its_spans_to_traces_that_are_kept() {
-    let kept: Arc<Mutex<Vec<Value>>> = Arc::default();
-    let told = Arc::clone(&kept);
-    let server = web_server(move |asked| {
-        assert!(asked.head.starts_with("post /v1/traces http/1.1"), "{}", asked.head);
-        assert!(asked.head.contains("\r\napi-key: known\r\n"), "{}", asked.head);
-        told.lock().unwrap().push(asked.body.clone());
+fn broker_exports_spans_for_sampled_traces() {
+    let exported: Arc<Mutex<Vec<Value>>> = Arc::default();
+    let sink = Arc::clone(&exported);
+    let server = web_server(move |request| {
+        assert!(request.head.starts_with("post /v1/traces http/1.1"), "{}", request.head);
+        assert!(request.head.contains("\r\napi-key: known\r\n"), "{}", request.head);
+        sink.lock().unwrap().push(request.body.clone());
         (200, "{}".to_owned())
     });
     let options = Options::default()
@@ -55,16 +55,16 @@ fn the_broker_adds_its_spans_to_traces_that_are_kept() {
     for flags in ["00", "01", "01"] {
         pass(&mut client, "orders", flags);
     }
-    let spans: Vec<Value> = eventually("all spans are told", PATIENCE, || {
-        let kept = kept.lock().unwrap();
-        let scopes = kept.iter().map(|body| &body["resourceSpans"][0]["scopeSpans"][0]);
+    let spans: Vec<Value> = eventually("all spans are exported", PATIENCE, || {
+        let exported = exported.lock().unwrap();
+        let scopes = exported.iter().map(|body| &body["resourceSpans"][0]["scopeSpans"][0]);
         let all = scopes.flat_map(|scope| scope["spans"].as_array().unwrap());
         let all: Vec<Value> = all.cloned().collect();
         (all.len() >= 4).then_some(all)
     });
     let names: Vec<&Value> = spans.iter().map(|span| &span["name"]).collect();
     let pair = ["publish amq.default", "deliver orders"];
-    assert_eq!(names, [pair, pair].concat(), "none of the trace that is not kept");
+    assert_eq!(names, [pair, pair].concat(), "an unsampled trace must have no spans");
     for span in &spans {
         assert_eq!((&span["traceId"], &span["parentSpanId"]), (&json!(TRACE), &json!(PARENT)));
         assert_eq!(span["spanId"].as_str().unwrap().len(), 16);
@@ -76,6 +76,6 @@ fn the_broker_adds_its_spans_to_traces_that_are_kept() {
     }
     assert_eq!(attribute(&spans[0], "leveret.queues"), "1");
     assert_eq!(attribute(&spans[1], "leveret.redelivered"), false);
-    let resource = &kept.lock().unwrap()[0]["resourceSpans"][0]["resource"];
+    let resource = &exported.lock().unwrap()[0]["resourceSpans"][0]["resource"];
     assert_eq!(attribute(resource, "service.name"), "leveret");
 }

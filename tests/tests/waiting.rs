@@ -1,5 +1,5 @@
-//! Messages that wait in a queue for something else than a consumer, over real sockets and over a kill: dead letters for
-//! their targets, retries and delayed messages for their time; and duplicates that a queue knows after a kill.
+//! Tests parked messages, also across a kill: dead letters without a target, delayed retries and
+//! delayed messages. Also covers deduplication, the recent-history exchange and the event exchange.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
@@ -9,7 +9,7 @@ use leveret_tests::{
 };
 use std::time::Duration;
 
-/// A persistent message with one header.
+/// Builds a persistent message with the headers that `put` writes.
 fn with_header(
     exchange: &str,
     key: &str,
@@ -30,7 +30,7 @@ fn ready(client: &mut Client, name: &str) -> u32 {
     client.counts(1, name).0
 }
 
-fn comes(client: &mut Client, name: &str, n: u32) {
+fn wait_for_count(client: &mut Client, name: &str, n: u32) {
     let what = format!("{n} messages in {name}");
     eventually(&what, PATIENCE, || (ready(client, name) == n).then_some(()));
 }
@@ -56,21 +56,21 @@ fn dead_letters_wait_for_a_target_and_survive_a_kill() {
         let message = client.get(1, "work", false).unwrap();
         client.reject(1, message.delivery_tag, false);
     }
-    // Its confirm says that what came before it on this channel is on disk.
+    // This confirm proves that the channel's earlier rejects are on disk.
     client.publish_confirmed(1, &Outgoing::number("work", 5));
     assert_eq!(ready(&mut client, "work"), 3);
     broker.kill();
     let broker = folder.open().unwrap();
     let mut client = Client::connect(&broker);
-    assert_eq!(ready(&mut client, "work"), 3, "what was rejected is not ready again");
+    assert_eq!(ready(&mut client, "work"), 3, "rejected messages must stay parked");
     client.declare_durable(1, "dead", FieldTable::default());
-    comes(&mut client, "dead", 3);
+    wait_for_count(&mut client, "dead", 3);
     let numbers: Vec<_> = (0..3).map(|_| client.get(1, "dead", true).unwrap().number()).collect();
     assert_eq!(numbers, [0, 1, 2]);
 }
 
 #[test]
-fn what_failed_comes_again_later_and_later() {
+fn failed_deliveries_are_retried_with_increasing_delay() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let mut client = Client::connect(&broker);
     client.confirms(1);
@@ -91,7 +91,7 @@ fn what_failed_comes_again_later_and_later() {
             client.reject(1, message.delivery_tag, true);
             message = client.next_message(1);
             let waited = clock.elapsed();
-            // The broker's clock counts whole milliseconds, the last of which may be almost over.
+            // The broker's clock has millisecond resolution, so the wait can be up to 1 ms short.
             let least = Duration::from_millis(failures * 150 - 1);
             assert!(waited >= least, "{kind}: {waited:?}");
         }
@@ -108,7 +108,7 @@ fn deduplicated(number: u64, key: &str) -> Outgoing {
 }
 
 #[test]
-fn queue_knows_after_a_kill_what_it_has() {
+fn deduplication_state_survives_a_kill() {
     let folder = Folder::new("once");
     let Some(broker) = folder.open() else { return };
     let mut client = Client::connect(&broker);
@@ -128,7 +128,7 @@ fn queue_knows_after_a_kill_what_it_has() {
     let numbers: Vec<_> = (0..3).map(|_| client.get(1, "once", true).unwrap().number()).collect();
     assert_eq!(numbers, [0, 1, 4]);
     client.publish_confirmed(1, &deduplicated(5, "a"));
-    assert_eq!(client.get(1, "once", true).unwrap().number(), 5, "a is not there any more");
+    assert_eq!(client.get(1, "once", true).unwrap().number(), 5, "key `a` has left the queue");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn delayed_messages_survive_a_kill_are_never_early_and_can_be_cancelled() {
     for (number, delay) in [(2, 600), (1, 1200)] {
         let message: Message = client.next_message(1);
         assert_eq!(message.number(), number);
-        // The broker's clock counts whole milliseconds, the last of which may be almost over.
+        // The broker's clock has millisecond resolution, so the wait can be up to 1 ms short.
         assert!(clock.elapsed() >= Duration::from_millis(delay - 1), "{number} came early");
     }
     let api = Management(broker.management());
@@ -185,7 +185,7 @@ fn delayed_messages_survive_a_kill_are_never_early_and_can_be_cancelled() {
 #[test]
 fn recent_messages_of_a_durable_exchange_survive_a_kill() {
     let folder = Folder::new("history");
-    // What is older than the latest 128 KiB is in chunks, which the next start reads.
+    // Data older than the latest 128 KiB is flushed to chunks, which the restart has to read.
     let small = || Options::default().set("LEVERET_FAILPOINT", "window:131072,buffers:131072");
     let Some(broker) = folder.broker(small()) else { return };
     let mut client = Client::connect(&broker);
@@ -207,26 +207,26 @@ fn recent_messages_of_a_durable_exchange_survive_a_kill() {
         let large = Outgoing::new("", "other", vec![0; 50_000]);
         client.publish_confirmed(1, &large.with(&persistent));
     }
-    // A transient one is kept as well.
+    // Transient messages are retained too.
     client.publish_confirmed(1, &Outgoing::new("recent", "k", 5_u64.to_be_bytes()));
-    let hears = |client: &mut Client, name: &str, expected: &[u64]| {
+    let assert_history = |client: &mut Client, name: &str, expected: &[u64]| {
         client.declare_durable(1, name, FieldTable::default());
         let bind =
             queue::Bind { queue: name.into(), exchange: "recent".into(), ..queue::Bind::default() };
         client.call(1, bind);
-        comes(client, name, expected.len() as u32);
+        wait_for_count(client, name, expected.len() as u32);
         let numbers: Vec<_> =
             expected.iter().map(|_| client.get(1, name, true).unwrap().number()).collect();
         assert_eq!(numbers, expected);
     };
-    hears(&mut client, "before", &[3, 4, 5]);
+    assert_history(&mut client, "before", &[3, 4, 5]);
     broker.kill();
     let broker = folder.broker(small()).unwrap();
     let mut client = Client::connect(&broker);
     client.confirms(1);
-    hears(&mut client, "after", &[3, 4, 5]);
+    assert_history(&mut client, "after", &[3, 4, 5]);
     client.publish_confirmed(1, &with_header("recent", "k", 6, |_| ()));
-    hears(&mut client, "later", &[4, 5, 6]);
+    assert_history(&mut client, "later", &[4, 5, 6]);
     client.call(1, exchange::Delete { exchange: "recent".into(), ..exchange::Delete::default() });
     assert!(
         !Management(broker.management()).get("/api/queues").to_string().contains("amq.history")
@@ -234,7 +234,7 @@ fn recent_messages_of_a_durable_exchange_survive_a_kill() {
 }
 
 #[test]
-fn event_exchange_tells_of_queues_and_clients() {
+fn event_exchange_publishes_queue_and_connection_events() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let mut client = Client::connect(&broker);
     let events = client.declare_own(1);

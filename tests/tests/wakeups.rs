@@ -1,5 +1,5 @@
-//! The hunt for lost wake-ups: short bursts with silence between them, where a consumer that is not woken
-//! would wait for ever. Every message has a limit far above what it needs and far below for ever.
+//! Tests for lost wake-ups. Short bursts alternate with idle periods, so a consumer that misses a
+//! wake-up stalls and times out.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{Broker, Client, Outgoing, queue};
 
-/// How long a message may take. A lost wake-up shows as this and nothing else.
+/// The timeout per message. A lost wake-up shows only as this timeout.
 const LIMIT: Duration = Duration::from_secs(4);
 
 fn connect(broker: &Broker) -> Client {
@@ -52,7 +52,8 @@ fn consumer_that_acks_hundreds_at_once_is_woken_each_time() {
     consumer.consume(1, "wake-busy", "", false);
     let mut number = 0;
     for _ in 0..60 {
-        // Below and above what the broker takes for a busy client, and more than it hands out at once.
+        // Burst sizes below and above the broker's busy-client threshold, and above its delivery
+        // batch size.
         for burst in [1, 100, 200, 700] {
             for _ in 0..burst {
                 number += 1;
@@ -75,21 +76,21 @@ fn two_consumers_with_prefetch_1_are_woken_each_time() {
     let broker = Broker::shared();
     let mut publisher = connect(&broker);
     publisher.declare(1, "wake-two");
-    let (tell, told) = sync_channel(16);
+    let (sender, receiver) = sync_channel(16);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..2 {
             let mut consumer = connect(&broker);
             consumer.prefetch(1, 1);
             consumer.consume(1, "wake-two", "", false);
-            let (tell, stop) = (tell.clone(), &stop);
+            let (sender, stop) = (sender.clone(), &stop);
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    // Whoever has nothing looks now and then whether all is over.
+                    // An idle consumer checks the stop flag periodically.
                     let wait = Duration::from_millis(200);
                     if let Some(message) = consumer.message_within(1, wait) {
                         consumer.ack(1, message.delivery_tag, false);
-                        tell.send(message.number()).unwrap();
+                        sender.send(message.number()).unwrap();
                     }
                 }
             });
@@ -104,7 +105,7 @@ fn two_consumers_with_prefetch_1_are_woken_each_time() {
             }
             publisher.flush_publishes();
             for _ in 0..burst {
-                let came = told.recv_timeout(LIMIT);
+                let came = receiver.recv_timeout(LIMIT);
                 if came.is_err() {
                     stop.store(true, Ordering::Relaxed);
                 }
@@ -178,7 +179,7 @@ fn confirms_come_for_every_single_publish() {
 }
 
 #[test]
-fn calls_go_there_and_back_20000_times() {
+fn request_reply_completes_20000_round_trips() {
     const ROUNDS: u64 = 20_000;
     let broker = Broker::shared();
     let mut server = connect(&broker);
@@ -213,7 +214,7 @@ fn consumer_that_joins_late_and_leaves_at_once_loses_nothing() {
     publisher.declare(1, "wake-join");
     let mut consumer = connect(&broker);
     for number in 0..1_000 {
-        // Publish and consume race; the message is there before, between or after.
+        // The publish races with the consume.
         publisher.publish(1, &Outgoing::number("wake-join", number));
         let tag = format!("c{number}");
         consumer.consume(1, "wake-join", &tag, false);
@@ -229,7 +230,7 @@ fn consumer_that_joins_late_and_leaves_at_once_loses_nothing() {
 }
 
 #[test]
-fn requeued_message_wakes_whose_turn_it_is() {
+fn requeued_message_wakes_the_next_consumer() {
     let broker = Broker::shared();
     let mut first = connect(&broker);
     first.declare(1, "wake-requeue");
@@ -240,7 +241,7 @@ fn requeued_message_wakes_whose_turn_it_is() {
     let mut second = connect(&broker);
     second.prefetch(1, 1);
     second.consume(1, "wake-requeue", "", false);
-    // It came back before it was anybody else's turn.
+    // The first requeue returns to this consumer, before the round-robin reaches the second.
     first.reject(1, held.delivery_tag, true);
     held = first.next_message(1);
     for round in 0..2_000 {
@@ -253,7 +254,7 @@ fn requeued_message_wakes_whose_turn_it_is() {
 }
 
 #[test]
-fn whole_sessions_are_answered_each_time() {
+fn short_sessions_always_complete() {
     const SESSIONS: u64 = 700;
     let broker = Broker::shared();
     std::thread::scope(|scope| {

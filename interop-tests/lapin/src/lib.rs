@@ -1,5 +1,4 @@
-//! What the lapin tests share: a connection, a channel and a queue of their own, and waiting with
-//! a limit.
+//! Helpers for the lapin tests: a connection with a channel and a private queue, and timeouts.
 #![forbid(unsafe_code)]
 
 use std::time::Duration;
@@ -12,33 +11,33 @@ use lapin::options::{BasicPublishOptions, ConfirmSelectOptions, QueueDeclareOpti
 use lapin::types::{FieldTable, ShortString};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Consumer};
 
-/// How long anything may take that the broker is expected to do.
+/// The timeout for every broker operation.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// A connection with one channel in confirm mode, and a queue that goes with the connection.
+/// A connection with one channel in confirm mode and an exclusive queue.
 #[derive(Debug)]
 pub struct Session {
     /// The connection.
     pub connection: Connection,
-    /// Its first channel, with confirms.
+    /// The first channel, in confirm mode.
     pub channel: Channel,
-    /// An exclusive queue named by the broker.
+    /// A server-named exclusive queue.
     pub queue: ShortString,
 }
 
 impl Session {
-    /// Connects to the broker that `AMQP_URL` names.
+    /// Connects to the broker at `AMQP_URL`.
     ///
     /// # Errors
-    /// When there is no such variable or the broker refuses.
+    /// If the variable is not set or the broker refuses.
     pub async fn open() -> anyhow::Result<Self> {
         Self::with_queue_arguments(FieldTable::default()).await
     }
 
-    /// As [`Session::open`], with arguments for the queue.
+    /// Like [`Session::open`], with queue arguments.
     ///
     /// # Errors
-    /// When there is no such variable or the broker refuses.
+    /// If the variable is not set or the broker refuses.
     pub async fn with_queue_arguments(arguments: FieldTable) -> anyhow::Result<Self> {
         let url = std::env::var("AMQP_URL").context("AMQP_URL names the broker under test")?;
         let connecting = Connection::connect(&url, ConnectionProperties::default());
@@ -58,10 +57,10 @@ impl Session {
     }
 }
 
-/// An exclusive queue with a name from the broker.
+/// Declares a server-named exclusive queue.
 ///
 /// # Errors
-/// When the broker refuses it.
+/// If the broker refuses.
 pub async fn declare(channel: &Channel, arguments: FieldTable) -> anyhow::Result<ShortString> {
     let options = QueueDeclareOptions::exclusive();
     Ok(channel.queue_declare("".into(), options, arguments).await?.name().clone())
@@ -84,20 +83,20 @@ pub async fn publish(
     Ok(within(confirm).await??)
 }
 
-/// The consumer's next delivery.
+/// Returns the consumer's next delivery.
 ///
 /// # Errors
-/// When none comes or the consumer has ended.
+/// On timeout, or if the consumer has ended.
 pub async fn next(consumer: &mut Consumer) -> anyhow::Result<Delivery> {
     within(consumer.next()).await?.context("the consumer has ended")?.context("no delivery")
 }
 
-/// Waits with the limit that every step of these tests has.
+/// Awaits `future` with the standard timeout.
 ///
 /// # Errors
-/// When the limit is over.
+/// On timeout.
 pub async fn within<T>(future: impl Future<Output = T>) -> anyhow::Result<T> {
     tokio::time::timeout(LIMIT, future)
         .await
-        .with_context(|| format!("nothing happened for {} s", LIMIT.as_secs()))
+        .with_context(|| format!("timed out after {} s", LIMIT.as_secs()))
 }

@@ -1,4 +1,4 @@
-//! What Rust programs do with lapin, against the broker that `AMQP_URL` names.
+//! Tests typical lapin usage against the broker at `AMQP_URL`.
 
 use lapin::options::{
     BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicGetOptions, BasicNackOptions,
@@ -37,7 +37,7 @@ fn text(value: &str) -> AMQPValue {
     AMQPValue::LongString(value.into())
 }
 
-/// The reply code with which the broker closed the channel.
+/// Returns the channel-level error in `error`, if it is one.
 fn soft_error(error: &lapin::Error) -> Option<&AMQPSoftError> {
     match error.kind() {
         ErrorKind::ProtocolError(error) => match error.kind() {
@@ -151,7 +151,7 @@ async fn prefetch_limits_what_is_unacknowledged() -> Outcome {
 }
 
 #[tokio::test]
-async fn requeued_message_comes_back_marked_and_in_its_place() -> Outcome {
+async fn requeued_message_is_redelivered_in_its_position() -> Outcome {
     let session = Session::open().await?;
     session.publish(b"first").await?;
     session.publish(b"second").await?;
@@ -225,7 +225,7 @@ async fn deleting_the_queue_ends_its_consumer() -> Outcome {
 }
 
 #[tokio::test]
-async fn missing_queue_closes_the_channel_with_404_and_no_other() -> Outcome {
+async fn missing_queue_closes_only_its_channel_with_404() -> Outcome {
     let session = Session::open().await?;
     let options = QueueDeclareOptions::default().passive();
     let doomed = session.connection.create_channel().await?;
@@ -240,10 +240,10 @@ async fn missing_queue_closes_the_channel_with_404_and_no_other() -> Outcome {
 }
 
 #[tokio::test]
-async fn other_arguments_close_the_channel_with_406() -> Outcome {
+async fn inequivalent_arguments_close_the_channel_with_406() -> Outcome {
     let session = Session::open().await?;
     let options = QueueDeclareOptions::exclusive();
-    // Not the session's queue: names of the broker's making cannot be declared again at all.
+    // The session's queue is unsuitable, because a server-generated name cannot be redeclared.
     let name = ShortString::from(format!("lapin-{}", session.queue));
     session.channel.queue_declare(name.clone(), options, FieldTable::default()).await?;
     let other = arguments(&[("x-max-length", AMQPValue::LongInt(5))]);
@@ -264,7 +264,7 @@ async fn exclusive_queue_is_locked_to_other_connections() -> Outcome {
         .channel
         .queue_declare(owner.queue.clone(), options, FieldTable::default())
         .await
-        .expect_err("the queue is another connection's");
+        .expect_err("the queue belongs to another connection");
     assert_eq!(soft_error(&error), Some(&AMQPSoftError::RESOURCELOCKED));
     Ok(())
 }

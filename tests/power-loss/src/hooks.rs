@@ -1,17 +1,18 @@
-//! What takes the place of the system's functions. Each notes what it is about to change, if that is watched, and then does
-//! it. What the C library calls inside itself does not come by here: RocksDB's own log of events, written with `fwrite`.
+//! Replacements for libc functions. Each journals the change that it is about to make to a watched
+//! file, then makes it. Calls inside libc bypass them, so RocksDB's info log, written with
+//! `fwrite`, is not tracked.
 
 use libc::{c_char, c_int, c_long, c_void, iovec, mode_t, off_t, size_t, ssize_t};
 
 use crate::state::{State, state, whole_path};
 use crate::system::{call, fail, status, status_at};
 
-/// The state, if it watches the descriptor.
+/// Returns the state if the descriptor is watched.
 fn watched(fd: c_int) -> Option<&'static State> {
     state().filter(|state| state.watches_descriptor(fd))
 }
 
-/// The state and the whole path, if it watches that.
+/// Returns the state and the absolute path if the path is watched.
 fn watched_path(dir: c_int, path: *const c_char) -> Option<(&'static State, Vec<u8>)> {
     let state = state()?;
     let path = whole_path(dir, path)?;
@@ -28,8 +29,8 @@ fn write_at(fd: c_int, offset: u64, len: u64, write: impl FnOnce() -> c_long) ->
     write()
 }
 
-/// Where a write without a place goes.
-fn place(fd: c_int) -> u64 {
+/// Returns the file offset of a write that specifies none.
+fn current_offset(fd: c_int) -> u64 {
     let flags = call!(SYS_fcntl, fd, libc::F_GETFL);
     let at = if flags & c_long::from(libc::O_APPEND) != 0 {
         status(fd).map_or(0, |found| found.st_size)
@@ -39,38 +40,38 @@ fn place(fd: c_int) -> u64 {
     u64::try_from(at).unwrap_or(0)
 }
 
-/// As the system's.
+/// Intercepts `write`.
 #[unsafe(no_mangle)]
 pub extern "C" fn write(fd: c_int, bytes: *const c_void, len: size_t) -> ssize_t {
-    write_at(fd, place(fd), len as u64, || call!(SYS_write, fd, bytes, len)) as ssize_t
+    write_at(fd, current_offset(fd), len as u64, || call!(SYS_write, fd, bytes, len)) as ssize_t
 }
 
-/// As the system's.
+/// Intercepts `pwrite`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pwrite(fd: c_int, bytes: *const c_void, len: size_t, at: off_t) -> ssize_t {
     write_at(fd, at as u64, len as u64, || call!(SYS_pwrite64, fd, bytes, len, at)) as ssize_t
 }
 
-/// As the system's.
+/// Intercepts `pwrite64`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, len: size_t, at: off_t) -> ssize_t {
     pwrite(fd, bytes, len, at)
 }
 
-/// As the system's.
+/// Intercepts `writev`.
 ///
 /// # Safety
-/// `parts` are `count` parts, as the system's function expects it.
+/// `parts` must point to `count` valid `iovec`s.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn writev(fd: c_int, parts: *const iovec, count: c_int) -> ssize_t {
     let n = usize::try_from(count).unwrap_or(0);
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     let all = unsafe { std::slice::from_raw_parts(parts, n) };
     let len: usize = all.iter().map(|part| part.iov_len).sum();
-    write_at(fd, place(fd), len as u64, || call!(SYS_writev, fd, parts, count)) as ssize_t
+    write_at(fd, current_offset(fd), len as u64, || call!(SYS_writev, fd, parts, count)) as ssize_t
 }
 
-/// As the system's.
+/// Intercepts `ftruncate`.
 #[unsafe(no_mangle)]
 pub extern "C" fn ftruncate(fd: c_int, size: off_t) -> c_int {
     let Some(state) = watched(fd) else { return call!(SYS_ftruncate, fd, size) as c_int };
@@ -79,20 +80,20 @@ pub extern "C" fn ftruncate(fd: c_int, size: off_t) -> c_int {
     call!(SYS_ftruncate, fd, size) as c_int
 }
 
-/// As the system's.
+/// Intercepts `ftruncate64`.
 #[unsafe(no_mangle)]
 pub extern "C" fn ftruncate64(fd: c_int, size: off_t) -> c_int {
     ftruncate(fd, size)
 }
 
-/// As the system's. What is allocated holds zeros; only the size can change.
+/// Intercepts `fallocate`. Allocated space holds zeros, so only the size can change.
 #[unsafe(no_mangle)]
 pub extern "C" fn fallocate(fd: c_int, mode: c_int, at: off_t, len: off_t) -> c_int {
     let allocate = || call!(SYS_fallocate, fd, mode, at, len);
     write_at(fd, u64::MAX, 0, allocate) as c_int
 }
 
-/// As the system's, which answers with the error itself.
+/// Intercepts `posix_fallocate`, which returns the error number directly.
 #[unsafe(no_mangle)]
 pub extern "C" fn posix_fallocate(fd: c_int, at: off_t, len: off_t) -> c_int {
     if fallocate(fd, 0, at, len) == 0 {
@@ -114,19 +115,19 @@ fn sync(fd: c_int, sync: impl FnOnce() -> c_long) -> c_int {
     0
 }
 
-/// As the system's, but that what is watched is only noted.
+/// Intercepts `fsync`. For a watched file, the sync is only journaled.
 #[unsafe(no_mangle)]
 pub extern "C" fn fsync(fd: c_int) -> c_int {
     sync(fd, || call!(SYS_fsync, fd))
 }
 
-/// As the system's, but that what is watched is only noted.
+/// Intercepts `fdatasync`. For a watched file, the sync is only journaled.
 #[unsafe(no_mangle)]
 pub extern "C" fn fdatasync(fd: c_int) -> c_int {
     sync(fd, || call!(SYS_fdatasync, fd))
 }
 
-/// Makes nothing durable, as its manual says.
+/// Intercepts `sync_file_range` and does nothing, because it guarantees no durability.
 #[unsafe(no_mangle)]
 pub extern "C" fn sync_file_range(_: c_int, _: off_t, _: off_t, _: u32) -> c_int {
     0
@@ -153,32 +154,32 @@ fn open_at(dir: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int
     fd
 }
 
-/// As the system's. It takes a mode with `O_CREAT` only; what is in its place otherwise is not looked at.
+/// Intercepts `open`. `mode` is meaningful only with `O_CREAT` and is otherwise ignored.
 #[unsafe(no_mangle)]
 pub extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     open_at(libc::AT_FDCWD, path, flags, mode)
 }
 
-/// As [`open`].
+/// Same as [`open`].
 #[unsafe(no_mangle)]
 pub extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     open_at(libc::AT_FDCWD, path, flags, mode)
 }
 
-/// As [`open`].
+/// Same as [`open`], relative to `dir`.
 #[unsafe(no_mangle)]
 pub extern "C" fn openat(dir: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     open_at(dir, path, flags, mode)
 }
 
-/// As [`open`].
+/// Same as [`open`], relative to `dir`.
 #[unsafe(no_mangle)]
 pub extern "C" fn openat64(dir: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     open_at(dir, path, flags, mode)
 }
 
-/// Does what makes a name, and notes it.
-fn making(dir: c_int, path: *const c_char, make: impl FnOnce() -> c_long) -> c_int {
+/// Runs a call that creates a directory entry, and journals it.
+fn create_entry(dir: c_int, path: *const c_char, make: impl FnOnce() -> c_long) -> c_int {
     let Some((state, whole)) = watched_path(dir, path) else { return make() as c_int };
     let journal = state.journal();
     let made = make();
@@ -188,19 +189,19 @@ fn making(dir: c_int, path: *const c_char, make: impl FnOnce() -> c_long) -> c_i
     made as c_int
 }
 
-/// As the system's.
+/// Intercepts `mkdir`.
 #[unsafe(no_mangle)]
 pub extern "C" fn mkdir(path: *const c_char, mode: mode_t) -> c_int {
-    making(libc::AT_FDCWD, path, || call!(SYS_mkdirat, libc::AT_FDCWD, path, mode))
+    create_entry(libc::AT_FDCWD, path, || call!(SYS_mkdirat, libc::AT_FDCWD, path, mode))
 }
 
-/// As the system's.
+/// Intercepts `link`.
 #[unsafe(no_mangle)]
 pub extern "C" fn link(from: *const c_char, to: *const c_char) -> c_int {
     linkat(libc::AT_FDCWD, from, libc::AT_FDCWD, to, 0)
 }
 
-/// As the system's.
+/// Intercepts `linkat`.
 #[unsafe(no_mangle)]
 pub extern "C" fn linkat(
     from_dir: c_int,
@@ -209,10 +210,10 @@ pub extern "C" fn linkat(
     to: *const c_char,
     flags: c_int,
 ) -> c_int {
-    making(to_dir, to, || call!(SYS_linkat, from_dir, from, to_dir, to, flags))
+    create_entry(to_dir, to, || call!(SYS_linkat, from_dir, from, to_dir, to, flags))
 }
 
-/// As the system's.
+/// Intercepts `rename`.
 #[unsafe(no_mangle)]
 pub extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     let here = libc::AT_FDCWD;
@@ -225,13 +226,13 @@ pub extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     rename()
 }
 
-/// As the system's.
+/// Intercepts `unlink`.
 #[unsafe(no_mangle)]
 pub extern "C" fn unlink(path: *const c_char) -> c_int {
     unlinkat(libc::AT_FDCWD, path, 0)
 }
 
-/// As the system's. A folder that is removed stays removed.
+/// Intercepts `unlinkat`. Directory removals are not journaled.
 #[unsafe(no_mangle)]
 pub extern "C" fn unlinkat(dir: c_int, path: *const c_char, flags: c_int) -> c_int {
     let remove = || call!(SYS_unlinkat, dir, path, flags) as c_int;
@@ -245,7 +246,7 @@ pub extern "C" fn unlinkat(dir: c_int, path: *const c_char, flags: c_int) -> c_i
     }
 }
 
-/// Not there for what is watched, so that copies are written as everything else.
+/// Fails with `ENOSYS` for watched files, so that callers fall back to ordinary writes.
 #[unsafe(no_mangle)]
 pub extern "C" fn sendfile64(to: c_int, from: c_int, at: *mut off_t, len: size_t) -> ssize_t {
     if watched(to).is_some() {
@@ -254,7 +255,7 @@ pub extern "C" fn sendfile64(to: c_int, from: c_int, at: *mut off_t, len: size_t
     call!(SYS_sendfile, to, from, at, len) as ssize_t
 }
 
-/// As [`sendfile64`].
+/// Same as [`sendfile64`].
 #[unsafe(no_mangle)]
 pub extern "C" fn copy_file_range(
     from: c_int,

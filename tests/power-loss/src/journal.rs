@@ -1,8 +1,9 @@
-//! The journal on disk: entries of a length in 4 bytes, a kind and numbers in 8 bytes each, little endian, names with a
-//! length of 8 bytes, and old content at the end. What loses its last name is kept in the journal's folder under a number.
+//! Writes the journal. An entry has a 4-byte length, a kind byte, 8-byte numbers, names with an
+//! 8-byte length, and any old content at the end, all little-endian. A removed or replaced file is
+//! hard-linked into the journal directory under a number.
 //!
-//! Each process has a file of its own, `journal-0` and on: a kill may end a write between two pages, and nothing could be read
-//! behind such a stump.
+//! Each process writes its own file, `journal-0` and up, because a kill can tear a write at a page
+//! boundary and make later entries unreadable.
 
 use std::ffi::CString;
 
@@ -27,7 +28,7 @@ mod kind {
     pub(super) const DROPPED: u8 = 6;
 }
 
-/// One entry in the making.
+/// An entry being built.
 struct Entry(Vec<u8>);
 
 impl Entry {
@@ -51,19 +52,20 @@ impl Entry {
 }
 
 impl Journal {
-    /// The next file of the journal, in a folder that exists.
+    /// Creates the next journal file in an existing directory.
     pub(crate) fn open(folder: &[u8]) -> Option<Self> {
         let mut paths = (0..).map(|n| [folder, format!("/journal-{n}").as_bytes()].concat());
         let path = CString::new(paths.find(|path| status_at(path).is_none())?).ok()?;
         let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | libc::O_CLOEXEC;
         let fd = call!(SYS_openat, libc::AT_FDCWD, path.as_ptr(), flags, 0o600);
         let fd = c_int::try_from(fd).ok().filter(|fd| *fd >= 0)?;
-        // Names of different processes must not meet.
+        // The process id keeps link names unique across processes.
         let kept = u64::from(std::process::id()) << 32;
         Some(Self { fd, folder: folder.to_vec(), kept })
     }
 
-    /// Ends the process where it fails: a journal with a hole would prove nothing.
+    /// Appends an entry. Aborts on failure, because an incomplete journal would invalidate the
+    /// test.
     fn append(&self, Entry(mut bytes): Entry) {
         let length = (bytes.len() - 4) as u32;
         if let Some(head) = bytes.get_mut(..4) {
@@ -75,7 +77,7 @@ impl Journal {
         }
     }
 
-    /// `len` bytes at `offset` are about to be written, or cut off.
+    /// Records that `len` bytes at `offset` are about to be overwritten or truncated.
     pub(crate) fn write(&self, fd: c_int, offset: u64, len: u64) {
         let Some(found) = status(fd) else { return };
         let size = u64::try_from(found.st_size).unwrap_or(0);
@@ -85,31 +87,31 @@ impl Journal {
         self.append(entry.bytes(&old));
     }
 
-    /// The file gets another size.
+    /// Records that a file is about to be resized.
     pub(crate) fn resize(&self, fd: c_int, size: u64) {
         self.write(fd, size, u64::MAX - size);
     }
 
-    /// A file or a folder was synced.
+    /// Records an fsync of a file or directory.
     pub(crate) fn synced(&self, fd: c_int) {
         let Some(found) = status(fd) else { return };
         self.append(Entry::new(kind::SYNCED).number(found.st_ino));
     }
 
-    /// A sync failed, and no later sync covers the writes before it.
+    /// Records a failed fsync whose writes no later fsync covers.
     pub(crate) fn dropped(&self, fd: c_int) {
         let Some(found) = status(fd) else { return };
         let size = u64::try_from(found.st_size).unwrap_or(0);
         self.append(Entry::new(kind::DROPPED).number(found.st_ino).number(size));
     }
 
-    /// A file, a folder or a further name was made.
+    /// Records a new file, directory or hard link.
     pub(crate) fn created(&self, path: &[u8]) {
         let (Some((folder, name)), Some(found)) = (parent(path), status_at(path)) else { return };
         self.append(Entry::new(kind::CREATED).number(folder).number(found.st_ino).name(name));
     }
 
-    /// A file is about to lose a name.
+    /// Records that a file is about to be unlinked.
     pub(crate) fn removing(&mut self, path: &[u8]) {
         let (Some((folder, name)), Some(found)) = (parent(path), status_at(path)) else { return };
         let kept = self.keep(path);
@@ -117,20 +119,20 @@ impl Journal {
         self.append(entry.name(name));
     }
 
-    /// A file or folder is about to get another name, which may be that of another file.
+    /// Records that a file or directory is about to be renamed, possibly over another file.
     pub(crate) fn renaming(&mut self, from: &[u8], to: &[u8]) {
         let (Some((old_folder, old_name)), Some((folder, name)), Some(found)) =
             (parent(from), parent(to), status_at(from))
         else {
             return;
         };
-        // Zero where there is none, or it is a folder.
+        // Zero if the target does not exist or is a directory.
         let replaced = if status_at(to).is_some() { self.keep(to) } else { 0 };
         let entry = Entry::new(kind::RENAMED).number(folder).number(found.st_ino).number(replaced);
         self.append(entry.number(old_folder).name(name).name(old_name));
     }
 
-    /// Gives a file a name among the kept ones, so that its content and number stay.
+    /// Hard-links a file into the journal directory, preserving its content and inode.
     fn keep(&mut self, path: &[u8]) -> u64 {
         self.kept += 1;
         let kept = format!("/{}", self.kept);

@@ -1,10 +1,17 @@
-//! A library for `LD_PRELOAD` that remembers what a power cut would take: for every file below `LEVERET_POWER_DIR` what was
-//! there before each write since its last sync, and every change of a folder. The journal of that goes to the folder
-//! `LEVERET_POWER_LOG`; `leveret_tests::power` reads it and makes the files what the cut would have left. Syncs are noted
-//! and not carried out. `LEVERET_POWER_FAIL=ENOSPC:17` lets the 17th write and all after it fail, `EIO:17` the 17th alone,
-//! `EIO-SYNC:17` the 17th sync. `EIO-DROP:17` also notes that the writes which this sync covered stay readable and
-//! never reach the disk, as with Linux. `EIO-DROP:17:db/*.log` counts only the syncs of matching files.
-//! It must not be linked into anything.
+//! An `LD_PRELOAD` library that records the changes that power loss could undo. It must not be
+//! linked into any program.
+//!
+//! For every file under `LEVERET_POWER_DIR`, it journals the data replaced by each write and every
+//! directory change, into the directory `LEVERET_POWER_LOG`. Syncs are journaled but not executed.
+//! `leveret_tests::power` reads the journal and simulates the power cut.
+//!
+//! `LEVERET_POWER_FAIL` injects errors:
+//!
+//! - `ENOSPC:17` fails the 17th write and all later ones.
+//! - `EIO:17` fails only the 17th write.
+//! - `EIO-SYNC:17` fails the 17th sync.
+//! - `EIO-DROP:17` also marks the writes of that sync as readable but never durable, as on Linux.
+//! - `EIO-DROP:17:db/*.log` counts only the syncs of matching files.
 
 mod hooks;
 mod journal;

@@ -1,4 +1,4 @@
-//! What is watched, and which call is to fail.
+//! The process-wide configuration: the watched directory and the error to inject.
 
 use std::ffi::{CStr, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -10,27 +10,27 @@ use libc::{c_char, c_int};
 use crate::journal::Journal;
 use crate::system::{self, link_target};
 
-/// The one state of the process; none when it is not watched.
+/// The state of a watched process.
 pub(crate) struct State {
     dir: Vec<u8>,
     journal: Mutex<Journal>,
-    fails: Option<Fails>,
+    fails: Option<InjectedFault>,
 }
 
-struct Fails {
+struct InjectedFault {
     error: c_int,
     sync: bool,
-    /// Whether all calls after it fail too.
+    /// Whether all later calls fail too.
     lasts: bool,
     /// Whether the failed sync drops the writes that it covered.
     drops: bool,
-    /// Only syncs of files whose path contains the first text and ends with the second count.
+    /// Only syncs of paths that contain the first string and end with the second are counted.
     files: (String, String),
     at: u64,
     passed: AtomicU64,
 }
 
-/// The state of this process.
+/// Returns the process state, or `None` if the process is not watched.
 pub(crate) fn state() -> Option<&'static State> {
     static STATE: OnceLock<Option<State>> = OnceLock::new();
     STATE.get_or_init(State::from_environment).as_ref()
@@ -41,7 +41,7 @@ impl State {
         let variable = |name| std::env::var_os(name).map(OsString::into_vec);
         let dir = variable("LEVERET_POWER_DIR")?;
         let journal = Journal::open(&variable("LEVERET_POWER_LOG")?)?;
-        let fails = std::env::var("LEVERET_POWER_FAIL").ok().and_then(|text| Fails::parse(&text));
+        let fails = std::env::var("LEVERET_POWER_FAIL").ok().and_then(|text| InjectedFault::parse(&text));
         Some(Self { dir, journal: Mutex::new(journal), fails })
     }
 
@@ -49,23 +49,23 @@ impl State {
         self.journal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a path is that of the folder or below it.
+    /// Returns whether a path is the watched directory or inside it.
     pub(crate) fn watches(&self, path: &[u8]) -> bool {
         path.strip_prefix(self.dir.as_slice())
             .is_some_and(|rest| rest.first().is_none_or(|byte| *byte == b'/'))
     }
 
-    /// Whether a descriptor is that of something in the folder.
+    /// Returns whether a descriptor refers to a watched path.
     pub(crate) fn watches_descriptor(&self, fd: c_int) -> bool {
         link_target(&format!("/proc/self/fd/{fd}")).is_some_and(|path| self.watches(&path))
     }
 
-    /// The error that a write is to fail with.
+    /// Counts a write and returns the error to inject, if any.
     pub(crate) fn write_fails(&self) -> Option<c_int> {
         self.fails.as_ref().filter(|fails| !fails.sync)?.pass()
     }
 
-    /// The error that a sync is to fail with.
+    /// Counts a sync and returns the error to inject, if any.
     pub(crate) fn sync_fails(&self, fd: c_int) -> Option<c_int> {
         let fails = self.fails.as_ref().filter(|fails| fails.sync)?;
         let path = link_target(&format!("/proc/self/fd/{fd}"))?;
@@ -79,7 +79,7 @@ impl State {
     }
 }
 
-impl Fails {
+impl InjectedFault {
     fn parse(text: &str) -> Option<Self> {
         let (what, at) = text.split_once(':')?;
         let (at, pattern) = at.split_once(':').unwrap_or((at, "*"));
@@ -109,12 +109,12 @@ impl Fails {
     }
 }
 
-/// The whole path of what a call names.
+/// Resolves a call's path argument to an absolute path.
 pub(crate) fn whole_path(dir: c_int, path: *const c_char) -> Option<Vec<u8>> {
     if path.is_null() {
         return None;
     }
-    // SAFETY: whoever calls the function that we stand for passes a text that ends with a zero.
+    // SAFETY: callers of the intercepted function pass a NUL-terminated string.
     let path = unsafe { CStr::from_ptr(path) }.to_bytes();
     if path.first() == Some(&b'/') {
         return Some(path.to_vec());
@@ -129,7 +129,7 @@ pub(crate) fn whole_path(dir: c_int, path: *const c_char) -> Option<Vec<u8>> {
     Some(whole)
 }
 
-/// The folder that a path is in, by its number, and the name there.
+/// Returns the inode of a path's parent directory, and the file name.
 pub(crate) fn parent(path: &[u8]) -> Option<(u64, &[u8])> {
     let at = path.iter().rposition(|byte| *byte == b'/')?;
     let (folder, name) = (path.get(..at)?, path.get(at + 1..)?);

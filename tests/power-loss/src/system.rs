@@ -1,20 +1,20 @@
-//! The system's own functions, called by number so that our own do not meet themselves.
+//! Raw system calls, which bypass this library's own hooks.
 
 use std::ffi::CString;
 
 use libc::{c_int, c_long, off_t, stat};
 
-/// A call by number.
+/// Makes a system call by number.
 macro_rules! call {
     ($number:ident $(, $argument:expr)*) => {
-        // SAFETY: the arguments are those of the system call, and pointers among them come from the caller of the
-        // function that we stand for, or from values that live until it returns.
+        // SAFETY: the arguments match the system call. Pointers come from the caller of the
+        // intercepted function, or refer to values that outlive the call.
         unsafe { libc::syscall(libc::$number $(, $argument)*) }
     };
 }
 pub(crate) use call;
 
-/// Sets `errno` and answers with what failing calls return.
+/// Sets `errno` and returns -1.
 pub(crate) fn fail(error: c_int) -> c_long {
     // SAFETY: the location of this thread's `errno` is always valid.
     unsafe { *libc::__errno_location() = error };
@@ -22,22 +22,22 @@ pub(crate) fn fail(error: c_int) -> c_long {
 }
 
 pub(crate) fn status(fd: c_int) -> Option<stat> {
-    // SAFETY: `stat` is made of integers, for which zeros are values.
+    // SAFETY: `stat` consists of integers, so all zeros is a valid value.
     let mut found: stat = unsafe { std::mem::zeroed() };
     // SAFETY: `found` is valid and as large as the function expects.
     (unsafe { libc::fstat(fd, &raw mut found) } == 0).then_some(found)
 }
 
-/// Of the name itself, not of what a link points to.
+/// Returns the `lstat` of a path, without following a symbolic link.
 pub(crate) fn status_at(path: &[u8]) -> Option<stat> {
     let path = CString::new(path).ok()?;
-    // SAFETY: `stat` is made of integers, for which zeros are values.
+    // SAFETY: `stat` consists of integers, so all zeros is a valid value.
     let mut found: stat = unsafe { std::mem::zeroed() };
-    // SAFETY: the path ends with a zero, and `found` is valid.
+    // SAFETY: the path is NUL-terminated, and `found` is valid.
     (unsafe { libc::lstat(path.as_ptr(), &raw mut found) } == 0).then_some(found)
 }
 
-/// What a link of `/proc` says.
+/// Returns the target of a `/proc` symbolic link.
 pub(crate) fn link_target(path: &str) -> Option<Vec<u8>> {
     let path = CString::new(path).ok()?;
     let mut target = vec![0; 4096];
@@ -47,7 +47,7 @@ pub(crate) fn link_target(path: &str) -> Option<Vec<u8>> {
     Some(target)
 }
 
-/// Bytes of a file, fewer where it ends.
+/// Reads `len` bytes at `offset`, or fewer at end of file.
 pub(crate) fn read_at(fd: c_int, len: usize, offset: off_t) -> Option<Vec<u8>> {
     let mut bytes = vec![0; len];
     let mut have = 0;
@@ -63,7 +63,7 @@ pub(crate) fn read_at(fd: c_int, len: usize, offset: off_t) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// The content of a file that may be open for writing only: by a descriptor of our own.
+/// Reads from a file through a new descriptor, because `fd` may be write-only.
 pub(crate) fn read_again(fd: c_int, len: usize, offset: off_t) -> Option<Vec<u8>> {
     if len == 0 {
         return Some(Vec::new());

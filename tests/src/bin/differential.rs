@@ -1,11 +1,11 @@
-//! Plays scenarios against a broker: `leveret-differential COMMAND ...`, in the root of the checkout.
-//! `cargo xtask differential` starts the broker and calls it. Commands:
+//! Plays or records differential scenarios: `leveret-differential COMMAND ...`, run from the root
+//! of the checkout. `cargo xtask differential` starts a broker and calls this program.
 //!
 //! ```text
-//! play AMQP MANAGEMENT [PATTERN...]           compare with what was recorded
-//! record VERSION AMQP MANAGEMENT [PATTERN...] record the answers of RabbitMQ 3.10 or 4.3
-//! record-own AMQP MANAGEMENT                  record leveret's answers where it is meant to differ
-//! doc                                         write docs/conformance.md
+//! play AMQP MANAGEMENT [PATTERN...]           compare the broker with the recordings
+//! record VERSION AMQP MANAGEMENT [PATTERN...] record the responses of RabbitMQ 3.10 or 4.3
+//! record-own AMQP MANAGEMENT                  record leveret's intended differences
+//! doc                                         write docs/reference/conformance.md
 //! ```
 
 #![expect(clippy::print_stdout, reason = "a development command talks to the person who ran it")]
@@ -18,11 +18,11 @@ use leveret_tests::differential::{
     Library, Outcome, Version, conformance, play_all, record_all, record_own,
 };
 
-/// Where the scenarios lie.
+/// The scenario directory.
 const SCENARIOS: &str = "tests/differential";
 
-/// The page that is made of them.
-const PAGE: &str = "docs/conformance.md";
+/// The generated conformance page.
+const PAGE: &str = "docs/reference/conformance.md";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Answers whether all is well.
+/// Runs the command and returns whether it succeeded.
 fn run(arguments: &[String]) -> Result<bool, Box<dyn std::error::Error>> {
     let library = Library::load(Path::new(SCENARIOS))?;
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -62,11 +62,11 @@ fn run(arguments: &[String]) -> Result<bool, Box<dyn std::error::Error>> {
             std::fs::write(PAGE, conformance(&library))?;
             Ok(true)
         }
-        other => Err(format!("not a command: {other:?}").into()),
+        other => Err(format!("unknown command: {other:?}").into()),
     }
 }
 
-/// Prints what went wrong and the count.
+/// Prints the failures and a summary. Returns `true` if scenarios ran and none failed.
 fn report(outcomes: &[Outcome]) -> bool {
     for outcome in outcomes {
         match (&outcome.problem, &outcome.not_yet) {

@@ -1,5 +1,5 @@
-//! Records the tables of `tests/http` anew, or plays them: `leveret-http record|play AMQP MANAGEMENT`, in
-//! the root of the checkout. Record from RabbitMQ 4.3 whose vhost `/` is as it was after its first start.
+//! Records or plays the tables in `tests/http`: `leveret-http record|play AMQP MANAGEMENT`, run
+//! from the root of the checkout. Record from a RabbitMQ 4.3 whose vhost `/` is unmodified.
 
 #![expect(clippy::print_stdout, reason = "a development command talks to the person who ran it")]
 
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use leveret_tests::Target;
 use leveret_tests::http::{play_all, record_all};
 
-/// Where the tables lie.
+/// The table directory.
 const TABLES: &str = "tests/http";
 
 fn main() -> ExitCode {
@@ -30,7 +30,7 @@ fn run(arguments: &[String]) -> Result<bool, String> {
     match words.as_slice() {
         ["record", amqp, management] => {
             let asked = record_all(folder, Target::parse(amqp, management)?)?;
-            println!("{asked} answers recorded");
+            println!("{asked} responses recorded");
             Ok(true)
         }
         ["play", amqp, management] => {
@@ -41,6 +41,6 @@ fn run(arguments: &[String]) -> Result<bool, String> {
             println!("{asked} requests, {} differences", problems.len());
             Ok(problems.is_empty())
         }
-        _ => Err("leveret-http record|play AMQP MANAGEMENT".to_owned()),
+        _ => Err("usage: leveret-http record|play AMQP MANAGEMENT".to_owned()),
     }
 }

@@ -1,5 +1,5 @@
-//! A client that does one thing until it is killed: `leveret-tests-victim ADDRESS DEED ARGUMENT...`.
-//! It says `ready` when it is at it. Deeds:
+//! A client that performs one action until it is killed: `leveret-tests-victim ADDRESS ACTION
+//! ARGUMENT...`. It prints `ready` once the action is under way.
 //!
 //! ```text
 //! hold QUEUE COUNT HEARTBEAT   consume, and keep COUNT messages unacked
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use leveret_tests::{Client, Login, Outgoing, pause, queue, tx};
 
-/// Publishes that wait for their confirm at any time.
+/// The maximum number of unconfirmed publishes.
 const WINDOW: u64 = 200;
 
 fn main() {
@@ -28,7 +28,7 @@ fn main() {
             publish(connect(address, 0), queue, number(bytes) as usize);
         }
         [address, "commit", queue] => uncommitted(connect(address, 0), queue),
-        other => panic!("not a deed: {other:?}"),
+        other => panic!("unknown action: {other:?}"),
     }
 }
 
@@ -45,11 +45,11 @@ fn connect(address: &str, heartbeat: u16) -> Client {
 }
 
 #[expect(clippy::print_stdout, reason = "the pipe to the test")]
-fn say(line: &str) {
+fn report(line: &str) {
     println!("{line}");
 }
 
-fn wait_for_the_end() -> ! {
+fn wait_until_killed() -> ! {
     loop {
         pause(Duration::from_secs(1));
     }
@@ -60,8 +60,8 @@ fn hold(mut client: Client, queue: &str, count: u64) {
     for _ in 0..count {
         let _ = client.next_message(1);
     }
-    say("ready");
-    wait_for_the_end();
+    report("ready");
+    wait_until_killed();
 }
 
 fn own(mut client: Client, queue: &str) {
@@ -69,8 +69,8 @@ fn own(mut client: Client, queue: &str) {
         queue::Declare { queue: queue.into(), exclusive: true, ..queue::Declare::default() };
     client.call(1, declare);
     client.consume(1, queue, "own", false);
-    say("ready");
-    wait_for_the_end();
+    report("ready");
+    wait_until_killed();
 }
 
 fn publish(mut client: Client, queue: &str, bytes: usize) {
@@ -87,14 +87,14 @@ fn publish(mut client: Client, queue: &str, bytes: usize) {
         client.publish(1, &message);
         while number - confirmed > WINDOW {
             let (tag, multiple, ack) = client.next_confirm(1);
-            assert!(ack && (multiple || tag == confirmed + 1), "confirms in order");
+            assert!(ack && (multiple || tag == confirmed + 1), "confirms must arrive in order");
             confirmed = tag;
         }
         if number == WINDOW * 10 {
-            say("ready");
+            report("ready");
         }
         if number > WINDOW * 10 && number % WINDOW == 0 {
-            say(&confirmed.to_string());
+            report(&confirmed.to_string());
         }
     }
 }
@@ -104,8 +104,8 @@ fn uncommitted(mut client: Client, queue: &str) {
     for number in 0..100 {
         client.publish(1, &Outgoing::number(queue, number));
     }
-    // Answered after the publishes have been taken.
+    // The reply shows that the broker has read the publishes.
     client.open(2);
-    say("ready");
-    wait_for_the_end();
+    report("ready");
+    wait_until_killed();
 }

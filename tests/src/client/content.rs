@@ -1,4 +1,4 @@
-//! Messages out and in: publishing, confirms, deliveries, settling.
+//! Publishing, confirms, deliveries and acknowledgements for the test client.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use leveret_codec::{
 use super::{Client, Event, Message};
 use crate::clock::Deadline;
 
-/// Bytes that are collected before they are written, where many messages are published at once.
+/// The number of buffered bytes at which batched publishes are flushed.
 const WRITE_SIZE: usize = 64 * 1024;
 
 /// A message to be published.
@@ -26,7 +26,7 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// A message without properties.
+    /// Creates a message without properties.
     #[must_use]
     pub fn new(exchange: &str, routing_key: &str, body: impl Into<Vec<u8>>) -> Self {
         let mut address = Vec::with_capacity(exchange.len() + routing_key.len() + 2);
@@ -38,16 +38,16 @@ impl Outgoing {
         Self { address, mandatory: false, properties: vec![0, 0], body: body.into() }
     }
 
-    /// A message to a queue whose body is a number in eight bytes.
+    /// Creates a message for `queue` whose body is `number` as eight big-endian bytes.
     #[must_use]
     pub fn number(queue: &str, number: u64) -> Self {
         Self::new("", queue, number.to_be_bytes())
     }
 
-    /// The message with properties.
+    /// Sets the properties.
     ///
     /// # Panics
-    /// When one of them does not fit into a short string.
+    /// If a property does not fit into a short string.
     #[must_use]
     pub fn with(mut self, properties: &PropertiesWriter<'_>) -> Self {
         self.properties =
@@ -55,20 +55,20 @@ impl Outgoing {
         self
     }
 
-    /// The message, to be returned when no queue matches.
+    /// Sets the mandatory flag.
     #[must_use]
     pub fn mandatory(mut self) -> Self {
         self.mandatory = true;
         self
     }
 
-    /// Another body in the same message.
+    /// Replaces the body.
     pub fn set_body(&mut self, body: &[u8]) {
         self.body.clear();
         self.body.extend_from_slice(body);
     }
 
-    /// The frames of it.
+    /// Encodes the message's frames into `out`.
     pub fn put(&self, out: &mut BytesMut, channel: u16, frame_max: u32) {
         put_publish(out, channel, &self.address, self.mandatory);
         put_content_header(out, channel, self.body.len() as u64, &self.properties);
@@ -80,17 +80,17 @@ impl Client {
     /// Publishes one message.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn publish(&mut self, channel: u16, message: &Outgoing) {
         self.publish_later(channel, message);
         self.flush();
     }
 
-    /// Publishes one message with the next [`Client::flush_publishes`], or when enough have come together.
+    /// Buffers a publish until [`Client::flush_publishes`] is called or the buffer is full.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn publish_later(&mut self, channel: u16, message: &Outgoing) {
         message.put(&mut self.output, channel, self.frame_max);
@@ -99,29 +99,29 @@ impl Client {
         }
     }
 
-    /// Writes what [`Client::publish_later`] has collected.
+    /// Writes the publishes buffered by [`Client::publish_later`].
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn flush_publishes(&mut self) {
         self.flush();
     }
 
-    /// Publishes on a channel in confirm mode and waits for the confirm, which must be the next one.
+    /// Publishes on a channel in confirm mode and waits for the next confirm.
     ///
     /// # Panics
-    /// When the broker does not take it.
+    /// If the confirm is a nack or does not arrive.
     #[track_caller]
     pub fn publish_confirmed(&mut self, channel: u16, message: &Outgoing) {
         self.publish(channel, message);
-        assert!(self.next_confirm(channel).2, "the broker does not take the message");
+        assert!(self.next_confirm(channel).2, "the broker nacked the message");
     }
 
-    /// The next confirm of the channel: tag, multiple, and whether it is an ack.
+    /// Returns the channel's next confirm: the tag, the multiple flag, and whether it is an ack.
     ///
     /// # Panics
-    /// When none comes.
+    /// On timeout.
     #[track_caller]
     pub fn next_confirm(&mut self, channel: u16) -> (u64, bool, bool) {
         let wanted =
@@ -132,10 +132,10 @@ impl Client {
         }
     }
 
-    /// Waits until `count` messages, counted from `first`, are confirmed, each once and positively.
+    /// Waits until `count` publishes, starting at tag `first`, are each acked exactly once.
     ///
     /// # Panics
-    /// When one is not.
+    /// If one is nacked, confirmed twice or not confirmed.
     #[track_caller]
     pub fn all_confirmed(&mut self, channel: u16, first: u64, count: u64) {
         let mut open: std::collections::BTreeSet<u64> = (first..first + count).collect();
@@ -149,10 +149,10 @@ impl Client {
         }
     }
 
-    /// The next message on the channel.
+    /// Returns the channel's next message.
     ///
     /// # Panics
-    /// When none comes.
+    /// On timeout.
     #[track_caller]
     pub fn next_message(&mut self, channel: u16) -> Message {
         let patience = self.patience;
@@ -162,7 +162,7 @@ impl Client {
         }
     }
 
-    /// The next message on the channel; `None` where none comes within `limit`.
+    /// Returns the channel's next message, or `None` if none arrives within `limit`.
     #[track_caller]
     pub fn message_within(&mut self, channel: u16, limit: Duration) -> Option<Message> {
         let wanted = |event: &Event| matches!(event, Event::Message(m) if m.channel == channel);
@@ -172,23 +172,23 @@ impl Client {
         }
     }
 
-    /// The next message that came back on the channel, and the reply text.
+    /// Returns the channel's next `basic.return`: the message and the reply text.
     ///
     /// # Panics
-    /// When none comes.
+    /// On timeout.
     #[track_caller]
     pub fn next_returned(&mut self, channel: u16) -> (Message, String) {
         let wanted = |event: &Event| matches!(event, Event::Returned(m, _) if m.channel == channel);
         match self.find_event(self.patience, wanted) {
             Some(Event::Returned(message, text)) => (message, text),
-            _ => panic!("nothing came back on channel {channel} within {:?}", self.patience),
+            _ => panic!("no basic.return on channel {channel} within {:?}", self.patience),
         }
     }
 
-    /// The next method on the channel that answers no call, such as basic.cancel.
+    /// Returns the channel's next asynchronous method, such as `basic.cancel`.
     ///
     /// # Panics
-    /// When none comes.
+    /// On timeout.
     #[track_caller]
     pub fn next_notice(&mut self, channel: u16) -> AMQPClass {
         let wanted =
@@ -199,10 +199,10 @@ impl Client {
         }
     }
 
-    /// basic.get.
+    /// Fetches a message with `basic.get`.
     ///
     /// # Panics
-    /// When it is not answered.
+    /// On timeout.
     #[track_caller]
     pub fn get(&mut self, channel: u16, queue: &str, no_ack: bool) -> Option<Message> {
         let get = basic::AMQPMethod::Get(basic::Get { queue: queue.into(), no_ack });
@@ -213,7 +213,7 @@ impl Client {
             };
             *at == channel && matches!(method, basic::AMQPMethod::GetEmpty(_))
         };
-        // Deliveries of consumers carry a tag; the answer of a get does not.
+        // Deliveries carry a consumer tag; `basic.get-ok` does not.
         let got = |event: &Event| matches!(event, Event::Message(m) if m.channel == channel && m.consumer_tag.is_empty());
         match self.find_event(self.patience, |event| empty(event) || got(event)) {
             Some(Event::Message(message)) => Some(message),
@@ -222,10 +222,10 @@ impl Client {
         }
     }
 
-    /// Messages ready in a queue, and its consumers.
+    /// Returns a queue's ready message count and consumer count.
     ///
     /// # Panics
-    /// When there is no such queue.
+    /// If the queue does not exist.
     #[track_caller]
     pub fn counts(&mut self, channel: u16, queue: &str) -> (u32, u32) {
         let passive = queue::Declare { queue: queue.into(), passive: true, ..Default::default() };
@@ -233,10 +233,10 @@ impl Client {
         (counts.message_count, counts.consumer_count)
     }
 
-    /// Declares a durable queue; what it holds stays.
+    /// Declares a durable queue without purging it.
     ///
     /// # Panics
-    /// When the broker refuses it.
+    /// If the broker refuses.
     #[track_caller]
     pub fn declare_durable(&mut self, channel: u16, queue: &str, arguments: FieldTable) {
         let queue = queue.into();
@@ -244,20 +244,20 @@ impl Client {
         self.call(channel, declare);
     }
 
-    /// Acks a delivery, or all up to it.
+    /// Acks a delivery, or all up to it if `multiple` is set.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn ack(&mut self, channel: u16, tag: u64, multiple: bool) {
         put_ack(&mut self.output, channel, tag, multiple);
         self.flush();
     }
 
-    /// Nacks a delivery, or all up to it.
+    /// Nacks a delivery, or all up to it if `multiple` is set.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn nack(&mut self, channel: u16, tag: u64, multiple: bool, requeue: bool) {
         put_nack(&mut self.output, channel, tag, multiple, requeue);
@@ -267,7 +267,7 @@ impl Client {
     /// Rejects a delivery.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn reject(&mut self, channel: u16, tag: u64, requeue: bool) {
         let reject = basic::AMQPMethod::Reject(basic::Reject { delivery_tag: tag, requeue });
@@ -275,10 +275,10 @@ impl Client {
         self.flush();
     }
 
-    /// Takes `count` messages of a consumer without acks and throws them away; answers with their bytes.
+    /// Receives and discards `count` messages without acking. Returns their total body size.
     ///
     /// # Panics
-    /// When they do not come within `limit`.
+    /// If they do not arrive within `limit`.
     #[track_caller]
     pub fn drain(&mut self, channel: u16, count: u64, limit: Duration) -> u64 {
         let deadline = Deadline::after(limit);
@@ -292,29 +292,29 @@ impl Client {
         bytes
     }
 
-    /// A durable queue, declared and empty; deleted with the broker.
+    /// Declares and purges a durable queue.
     ///
     /// # Panics
-    /// When the broker refuses.
+    /// If the broker refuses.
     #[track_caller]
     pub fn declare(&mut self, channel: u16, queue: &str) {
         self.declare_with(channel, queue, FieldTable::default());
     }
 
-    /// As [`Client::declare`], with arguments.
+    /// Like [`Client::declare`], with arguments.
     ///
     /// # Panics
-    /// When the broker refuses.
+    /// If the broker refuses.
     #[track_caller]
     pub fn declare_with(&mut self, channel: u16, queue: &str, arguments: FieldTable) {
         self.declare_durable(channel, queue, arguments);
         self.call(channel, queue::Purge { queue: queue.into(), nowait: false });
     }
 
-    /// An exclusive queue with a name from the broker.
+    /// Declares a server-named exclusive queue and returns its name.
     ///
     /// # Panics
-    /// When the broker refuses.
+    /// If the broker refuses.
     #[track_caller]
     pub fn declare_own(&mut self, channel: u16) -> String {
         let declare = queue::Declare { exclusive: true, ..Default::default() };

@@ -1,4 +1,5 @@
-//! From the protocol header to connection.open-ok, in one go or step by step.
+//! The connection handshake, from the protocol header to `connection.open-ok`, as a whole or step
+//! by step.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,22 +14,22 @@ use super::{Client, Closed, arguments};
 use crate::call::Call as _;
 use crate::stream::Stream;
 
-/// How a client logs in.
+/// Login and tuning parameters.
 #[derive(Clone, Debug)]
 pub struct Login {
     /// The SASL mechanism.
     pub mechanism: &'static str,
-    /// Its response.
+    /// The SASL response.
     pub response: Vec<u8>,
     /// The vhost.
     pub vhost: &'static str,
     /// Seconds between heartbeats, 0 for none.
     pub heartbeat: u16,
-    /// The largest frame; 0 takes what the broker proposes.
+    /// The maximum frame size; 0 accepts the broker's proposal.
     pub frame_max: u32,
-    /// The most channels; 0 takes what the broker proposes.
+    /// The maximum channel count; 0 accepts the broker's proposal.
     pub channel_max: u16,
-    /// Whether the client tells that it knows RabbitMQ's extensions.
+    /// Whether the client announces support for RabbitMQ's extensions.
     pub capable: bool,
 }
 
@@ -47,7 +48,7 @@ impl Default for Login {
 }
 
 impl Login {
-    /// What the client says of itself.
+    /// Returns the client properties for `connection.start-ok`.
     #[must_use]
     pub fn client_properties(&self) -> FieldTable {
         let names = [
@@ -78,23 +79,23 @@ impl Client {
         client
     }
 
-    /// Connects over TLS and says nothing.
+    /// Opens a TLS connection without sending any AMQP.
     ///
     /// # Errors
-    /// When the TLS handshake fails. With TLS 1.3 a client may learn only afterwards that the broker does
-    /// not want it.
+    /// If the TLS handshake fails. With TLS 1.3, a rejected client certificate may only show on a
+    /// later read.
     pub fn mute_tls(address: SocketAddr, config: Arc<ClientConfig>) -> std::io::Result<Self> {
         let name = ServerName::try_from("localhost").map_err(std::io::Error::other)?;
         Ok(Self::over(Stream::tls(address, config, name)?))
     }
 
-    /// Goes through the handshake on a connection that has said nothing yet.
+    /// Performs the handshake on a fresh connection.
     ///
     /// # Errors
-    /// When the broker closes the connection with a reason.
+    /// If the broker sends `connection.close`.
     ///
     /// # Panics
-    /// When it closes it without, or says something unexpected.
+    /// If the broker closes the socket or sends an unexpected method.
     #[track_caller]
     pub fn try_log_in(&mut self, login: &Login) -> Result<(), Closed> {
         self.greet();
@@ -109,10 +110,10 @@ impl Client {
         }
     }
 
-    /// Sends the protocol header and waits for connection.start.
+    /// Sends the protocol header and waits for `connection.start`.
     ///
     /// # Panics
-    /// When something else is said.
+    /// If the broker sends anything else.
     #[track_caller]
     pub fn greet(&mut self) -> connection::Start {
         self.send_bytes(&REFUSAL);
@@ -125,10 +126,10 @@ impl Client {
         }
     }
 
-    /// Sends connection.start-ok.
+    /// Sends `connection.start-ok`.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn start_ok(&mut self, login: &Login, client_properties: FieldTable) {
         let start_ok = connection::StartOk {
@@ -141,13 +142,13 @@ impl Client {
         self.send_method(0, &AMQPClass::Connection(method));
     }
 
-    /// Waits for connection.tune.
+    /// Waits for `connection.tune`.
     ///
     /// # Errors
-    /// When the broker closes the connection with a reason.
+    /// If the broker sends `connection.close`.
     ///
     /// # Panics
-    /// When something else is said.
+    /// If the broker sends anything else.
     #[track_caller]
     pub fn tune(&mut self) -> Result<connection::Tune, Closed> {
         match self.next_method(0)? {
@@ -156,13 +157,13 @@ impl Client {
         }
     }
 
-    /// Sends connection.tune-ok with what the login asks for.
+    /// Sends `connection.tune-ok` with the values from `login`.
     ///
     /// # Panics
-    /// When the socket takes no bytes.
+    /// If the write fails.
     #[track_caller]
     pub fn tune_ok(&mut self, login: &Login, proposed: &connection::Tune) {
-        let or = |asked: u32, proposed: u32| if asked == 0 { proposed } else { asked };
+        let or = |requested: u32, proposed: u32| if requested == 0 { proposed } else { requested };
         let frame_max = or(login.frame_max, proposed.frame_max);
         let channel_max = or(login.channel_max.into(), proposed.channel_max.into()) as u16;
         let heartbeat = login.heartbeat;

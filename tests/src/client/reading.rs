@@ -1,4 +1,5 @@
-//! What arrives, as events: methods, whole messages, confirms, closes, the end.
+//! Decodes received frames into events: methods, complete messages, confirms, closes and end of
+//! stream.
 
 use std::time::Duration;
 
@@ -12,54 +13,54 @@ use leveret_codec::{
 use super::{Client, Closed};
 use crate::clock::Deadline;
 
-/// Bytes read at once.
+/// The read buffer size in bytes.
 const READ_SIZE: usize = 64 * 1024;
 
-/// Something that the broker did.
+/// An event received from the broker.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// A method that is none of the others.
+    /// A method that no other variant covers.
     Method {
-        /// Its channel.
+        /// The channel.
         channel: u16,
-        /// It.
+        /// The method.
         method: AMQPClass,
     },
-    /// A message: delivered, or the answer of basic.get.
+    /// A message from `basic.deliver` or `basic.get-ok`.
     Message(Message),
-    /// A message that came back, with the reply text.
+    /// A message from `basic.return`, with the reply text.
     Returned(Message, String),
-    /// A confirm.
+    /// A publisher confirm.
     Confirm {
-        /// Its channel.
+        /// The channel.
         channel: u16,
-        /// The message.
+        /// The publish sequence number.
         tag: u64,
-        /// Whether all before it are meant too.
+        /// Whether the confirm also covers all earlier publishes.
         multiple: bool,
-        /// Whether the broker took it.
+        /// `true` for an ack, `false` for a nack.
         ack: bool,
     },
-    /// The broker closed a channel or the connection. It is acknowledged already.
+    /// The broker closed a channel or the connection. The close is already acknowledged.
     Closed(Closed),
     /// The broker closed the socket.
     End,
 }
 
-/// A message as it arrived.
+/// A received message.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Message {
-    /// Its channel.
+    /// The channel.
     pub channel: u16,
-    /// The consumer, empty for basic.get.
+    /// The consumer tag; empty for `basic.get`.
     pub consumer_tag: String,
-    /// The number to settle it with.
+    /// The delivery tag.
     pub delivery_tag: u64,
     /// Whether it may have been delivered before.
     pub redelivered: bool,
     /// The exchange it was published to.
     pub exchange: String,
-    /// Its routing key.
+    /// The routing key.
     pub routing_key: String,
     /// Messages left in the queue, for basic.get.
     pub message_count: u32,
@@ -70,51 +71,51 @@ pub struct Message {
 }
 
 impl Message {
-    /// The properties, read in place.
+    /// Returns a view of the properties.
     #[must_use]
     pub fn properties(&self) -> Properties<'_> {
         Properties::new(&self.properties)
     }
 
-    /// The headers; empty where there are none.
+    /// Returns the headers; empty if there are none.
     #[must_use]
     pub fn headers(&self) -> TableView<'_> {
         self.properties().headers().unwrap_or_default()
     }
 
-    /// The body as text.
+    /// Returns the body as text.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as a number in eight bytes, as [`Outgoing::number`](super::Outgoing::number) makes them.
+    /// Returns the number that [`Outgoing::number`](super::Outgoing::number) put in the body.
     ///
     /// # Panics
-    /// When it is shorter.
+    /// If the body is shorter than eight bytes.
     #[must_use]
     #[track_caller]
     pub fn number(&self) -> u64 {
         match self.body.first_chunk() {
             Some(bytes) => u64::from_be_bytes(*bytes),
-            None => panic!("the body is no number: {:?}", self.body),
+            None => panic!("the body is not a number: {:?}", self.body),
         }
     }
 
-    /// The headers as an owned table.
+    /// Returns the headers as an owned table.
     ///
     /// # Panics
-    /// When they are damaged.
+    /// If the headers are malformed.
     #[must_use]
     #[track_caller]
     pub fn headers_table(&self) -> FieldTable {
         match leveret_codec::Table::try_from(self.headers()) {
             Ok(table) => FieldTable::from(&table),
-            Err(error) => panic!("the headers are damaged: {error}"),
+            Err(error) => panic!("malformed headers: {error}"),
         }
     }
 
-    /// A text among the headers.
+    /// Returns the value of a string header.
     #[must_use]
     pub fn header_text(&self, name: &str) -> Option<String> {
         match self.headers().get(name) {
@@ -124,13 +125,13 @@ impl Message {
     }
 }
 
-/// A message whose header or body is still to come.
+/// A message whose header or body is incomplete.
 #[derive(Debug)]
 pub(super) struct Partial {
     message: Message,
-    /// Why it came back.
+    /// The reply text, for a returned message.
     returned: Option<String>,
-    /// The body's size, once the header is there.
+    /// The body size, once the header has arrived.
     size: Option<usize>,
 }
 
@@ -139,13 +140,13 @@ impl Partial {
         Self { message, returned, size: None }
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.size.is_some_and(|size| self.message.body.len() >= size)
     }
 }
 
 impl Client {
-    /// The next event, one that was kept first; `None` where there is none within `limit`.
+    /// Returns the next event, buffered ones first, or `None` if none arrives within `limit`.
     #[track_caller]
     pub fn next_event(&mut self, limit: Duration) -> Option<Event> {
         match self.inbox.pop_front() {
@@ -154,7 +155,7 @@ impl Client {
         }
     }
 
-    /// The first event, kept or new, that is `wanted`. The others are kept.
+    /// Returns the first buffered or new event that matches `wanted`. Buffers the others.
     #[track_caller]
     pub(super) fn find_event(
         &mut self,
@@ -175,7 +176,7 @@ impl Client {
         }
     }
 
-    /// The next event from the socket.
+    /// Reads the next event from the socket.
     #[track_caller]
     pub(super) fn next_event_by(&mut self, deadline: Deadline) -> Option<Event> {
         loop {
@@ -190,7 +191,7 @@ impl Client {
         }
     }
 
-    /// Events out of the bytes that are there.
+    /// Decodes buffered bytes until an event is complete.
     #[track_caller]
     fn take_frames(&mut self) -> Option<Event> {
         loop {
@@ -198,7 +199,7 @@ impl Client {
             let rest = input.get(self.read..).unwrap_or_default();
             let frame = match self.splitter.split(rest) {
                 Ok(frame) => frame,
-                Err(error) => panic!("the broker sent a frame that is none: {error}: {rest:?}"),
+                Err(error) => panic!("the broker sent a malformed frame: {error}: {rest:?}"),
             };
             let used = frame.map_or(0, |(_, used)| used);
             let event =
@@ -211,7 +212,7 @@ impl Client {
         }
     }
 
-    /// Reads once: `None` when nothing came, `Some(false)` at the end.
+    /// Reads once. Returns `None` on timeout and `Some(false)` at end of stream.
     fn fill(&mut self, deadline: Deadline) -> Option<bool> {
         self.input.drain(..self.read);
         self.read = 0;
@@ -219,7 +220,7 @@ impl Client {
         self.input.resize(have + READ_SIZE, 0);
         let room = self.input.get_mut(have..).unwrap_or_default();
         let read = self.stream.read(room, deadline.left());
-        // A reset is an end as well.
+        // A connection reset counts as end of stream.
         let n = read.unwrap_or(Some(0));
         self.input.truncate(have + n.unwrap_or(0));
         n.map(|n| n > 0)
@@ -234,7 +235,7 @@ impl Client {
             }
             FrameKind::METHOD => match decode_method(payload) {
                 Ok(method) => self.method(channel, method),
-                Err(error) => panic!("the broker sent a method that is none: {error}: {payload:?}"),
+                Err(error) => panic!("the broker sent a malformed method: {error}: {payload:?}"),
             },
             _ => self.content(kind, channel, payload),
         }
@@ -254,13 +255,13 @@ impl Client {
                 }
             },
             Method::Other(method) => return Some(self.closing(channel, method)),
-            other => panic!("the broker sent what only clients send: {other:?}"),
+            other => panic!("the broker sent a client-only method: {other:?}"),
         };
         self.partial.insert(channel, Partial::new(message, returned));
         None
     }
 
-    /// Acknowledges closes.
+    /// Converts a method to an event, acknowledging it if it is a close.
     fn closing(&mut self, channel: u16, method: AMQPClass) -> Event {
         let (code, text, answer) = match method {
             AMQPClass::Connection(connection::AMQPMethod::Close(close)) => {
@@ -291,12 +292,12 @@ impl Client {
                     partial.size = Some(header.body_size as usize);
                     partial.message.properties = header.properties.to_vec();
                 }
-                Err(error) => panic!("the broker sent a header that is none: {error}"),
+                Err(error) => panic!("the broker sent a malformed header: {error}"),
             }
         } else {
             partial.message.body.extend_from_slice(payload);
         }
-        if !partial.is_whole() {
+        if !partial.is_complete() {
             return None;
         }
         self.partial.remove(&channel).map(|whole| match whole.returned {
@@ -306,7 +307,8 @@ impl Client {
     }
 }
 
-/// The message that a method announces and why it came back, or the method itself.
+/// Returns the message that a method starts and its reply text, or the method itself if it has no
+/// content.
 fn content_method(
     channel: u16,
     method: basic::AMQPMethod,

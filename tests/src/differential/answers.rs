@@ -1,4 +1,4 @@
-//! What was recorded beside a scenario, and how a new transcript compares with it.
+//! Reads and writes a scenario's recordings, and compares a transcript with them.
 
 use std::fmt;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use super::scenario::Scenario;
 
-/// A RabbitMQ whose answers are recorded.
+/// A recorded RabbitMQ version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     /// 3.10.
@@ -25,10 +25,10 @@ impl fmt::Display for Version {
     }
 }
 
-/// The suffix of an answer in which both versions agree.
+/// The file suffix of a recording that is identical for both versions.
 const BOTH: &str = ".rabbitmq.txt";
 
-/// The suffix of leveret's own answer where it is meant to differ.
+/// The file suffix of leveret's recording for an intended difference.
 const OWN: &str = ".leveret.txt";
 
 fn suffix(version: Version) -> &'static str {
@@ -38,7 +38,7 @@ fn suffix(version: Version) -> &'static str {
     }
 }
 
-/// The recorded answers of one scenario.
+/// The recordings of one scenario.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     old: Option<String>,
@@ -47,7 +47,7 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// Reads what there is.
+    /// Reads the recordings that exist.
     pub(super) fn read(scenario: &Scenario) -> Self {
         let text = |suffix: &str| fs::read_to_string(scenario.beside(suffix)).ok();
         let both = text(BOTH);
@@ -58,17 +58,17 @@ impl Answers {
         }
     }
 
-    /// Whether both versions are there and answer differently.
+    /// Returns whether the two versions' recordings differ.
     pub(super) fn disagree(&self) -> bool {
         self.old != self.new
     }
 
-    /// Whether both versions are there.
+    /// Returns whether both versions are recorded.
     pub(super) fn are_complete(&self) -> bool {
         self.old.is_some() && self.new.is_some()
     }
 
-    /// Everything that was recorded, as one text.
+    /// Returns all recordings concatenated.
     pub(super) fn all_text(&self) -> String {
         let parts = [&self.old, &self.new, &self.own].map(|text| text.clone().unwrap_or_default());
         parts.join("\n")
@@ -81,15 +81,15 @@ impl Answers {
         }
     }
 
-    /// Replaces the answer of one version in the files.
+    /// Replaces one version's recording on disk.
     pub(super) fn write(scenario: &Scenario, version: Version, transcript: &str) -> io::Result<()> {
-        let mut answers = Self::read(scenario);
-        *answers.of(version) = Some(transcript.to_owned());
-        let both = answers.old == answers.new;
+        let mut recordings = Self::read(scenario);
+        *recordings.of(version) = Some(transcript.to_owned());
+        let both = recordings.old == recordings.new;
         let files = [
-            (scenario.beside(BOTH), answers.old.as_ref().filter(|_| both)),
-            (scenario.beside(suffix(Version::Old)), answers.old.as_ref().filter(|_| !both)),
-            (scenario.beside(suffix(Version::New)), answers.new.as_ref().filter(|_| !both)),
+            (scenario.beside(BOTH), recordings.old.as_ref().filter(|_| both)),
+            (scenario.beside(suffix(Version::Old)), recordings.old.as_ref().filter(|_| !both)),
+            (scenario.beside(suffix(Version::New)), recordings.new.as_ref().filter(|_| !both)),
         ];
         for (path, text) in files {
             put(&path, text)?;
@@ -97,7 +97,7 @@ impl Answers {
         Ok(())
     }
 
-    /// Writes leveret's own answer, which only a scenario that is meant to differ has.
+    /// Writes leveret's recording, which only a scenario with a `differs` line has.
     pub(super) fn write_own(scenario: &Scenario, transcript: &str) -> io::Result<()> {
         put(
             &scenario.beside(OWN),
@@ -105,16 +105,16 @@ impl Answers {
         )
     }
 
-    /// What is wrong with a transcript; nothing is `None`.
+    /// Checks a transcript and describes the mismatch, if any.
     pub(super) fn judge(&self, scenario: &Scenario, transcript: &str) -> Option<String> {
         let is = |text: &Option<String>| text.as_deref() == Some(transcript);
         let (old, new) = (is(&self.old), is(&self.new));
         if self.old.is_none() && self.new.is_none() {
-            return Some("nothing was recorded for it".to_owned());
+            return Some("the scenario has no recording".to_owned());
         }
         if scenario.differs.is_some() {
             return match (old || new, is(&self.own)) {
-                (true, _) => Some("it answers as RabbitMQ: `differs` is no longer true".to_owned()),
+                (true, _) => Some("matches RabbitMQ: remove the `differs` line".to_owned()),
                 (false, true) => None,
                 (false, false) => Some(diff(self.own.as_deref().unwrap_or_default(), transcript)),
             };
@@ -122,17 +122,17 @@ impl Answers {
         match (old, new, &scenario.follows) {
             (true, true, None) | (false, true, None) | (true, false, Some(_)) => None,
             (true, false, None) => Some(
-                "it answers as RabbitMQ 3.10 and not as 4.3: a line `follows 3.10: REASON` is due"
+                "matches RabbitMQ 3.10 but not 4.3: add a line `follows 3.10: REASON`"
                     .to_owned(),
             ),
             (_, true, Some(_)) => {
-                Some("it answers as RabbitMQ 4.3: `follows 3.10` is no longer true".to_owned())
+                Some("matches RabbitMQ 4.3: remove the `follows 3.10` line".to_owned())
             }
             (false, false, _) => Some(self.nearest_diff(transcript)),
         }
     }
 
-    /// The shorter of the two differences.
+    /// Returns the shorter of the diffs against the two versions.
     fn nearest_diff(&self, transcript: &str) -> String {
         let against = |text: &Option<String>| text.as_deref().map(|text| diff(text, transcript));
         if !self.disagree() {
@@ -156,10 +156,10 @@ fn put(path: &PathBuf, text: Option<&String>) -> io::Result<()> {
     }
 }
 
-/// Lines around a difference that are shown with it.
+/// The number of context lines in a diff.
 const CONTEXT: usize = 2;
 
-/// The lines that differ: `-` was recorded, `+` is new.
+/// Returns a line diff: `-` is recorded, `+` is new.
 fn diff(recorded: &str, new: &str) -> String {
     let old: Vec<&str> = recorded.lines().collect();
     let new: Vec<&str> = new.lines().collect();
@@ -180,7 +180,7 @@ fn diff(recorded: &str, new: &str) -> String {
     shown.map(|(_, (sign, line))| format!("    {sign} {line}\n")).collect()
 }
 
-/// Pairs of places of a longest common subsequence.
+/// Returns the index pairs of a longest common subsequence.
 fn longest_common(a: &[&str], b: &[&str]) -> Vec<(usize, usize)> {
     let width = b.len() + 1;
     let mut table = vec![0_u32; (a.len() + 1) * width];
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_is_shown_with_its_neighbours() {
+    fn diff_includes_context_lines() {
         let shown = diff("a\nb\nc\nd\ne\nf\n", "a\nb\nc\nx\ne\nf\n");
         assert_eq!(shown, "      b\n      c\n    - d\n    + x\n      e\n      f\n");
         assert_eq!(diff("a\n", "a\n"), "");

@@ -1,5 +1,5 @@
-//! One socket to the broker: what arrives becomes events by channel, and closes are answered. It never
-//! waits without a limit, and knows nothing of transcripts.
+//! A scenario's connection to the broker. It sorts received events by channel and acknowledges
+//! closes. Every read has a deadline. Transcripts are written elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use super::wire;
 use crate::clock::Deadline;
 use crate::stream::Stream;
 
-/// Octets read at once.
+/// The read buffer size in bytes.
 const READ_SIZE: usize = 64 * 1024;
 
 /// A connection of a scenario.
@@ -22,14 +22,14 @@ pub(super) struct Connection {
     splitter: Splitter,
     input: Vec<u8>,
     channels: BTreeMap<u16, Channel>,
-    /// Whether closes are answered by itself.
+    /// Whether closes are acknowledged automatically.
     pub(super) automatic: bool,
-    /// Whether the broker has ended the socket.
+    /// Whether the broker has closed the socket.
     ended: bool,
     pub(super) frame_max: u32,
 }
 
-/// What is known of a channel.
+/// The client-side state of a channel.
 #[derive(Debug, Default)]
 pub(super) struct Channel {
     pub(super) open: bool,
@@ -41,12 +41,12 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    /// Publishes that wait for their confirm.
+    /// Returns the number of unconfirmed publishes.
     pub(super) fn outstanding(&self) -> usize {
         self.outstanding.len()
     }
 
-    /// The first event that is `wanted`.
+    /// Removes and returns the first event that matches `wanted`.
     pub(super) fn take(&mut self, wanted: impl Fn(&Event) -> bool) -> Option<Event> {
         let at = self.inbox.iter().position(wanted)?;
         self.inbox.remove(at)
@@ -86,41 +86,41 @@ impl Connection {
         self.channels.entry(number).or_default()
     }
 
-    /// The channels that have been used.
+    /// Returns the numbers of all channels used so far.
     pub(super) fn channel_numbers(&self) -> Vec<u16> {
         self.channels.keys().copied().collect()
     }
 
-    /// What ends the connection, if it has come.
+    /// Takes the event that ends the connection, if one has arrived.
     pub(super) fn take_ending(&mut self) -> Option<Event> {
         self.channel(0).take(|event| {
             event.is("connection.close") || matches!(event, Event::End | Event::Odd(_))
         })
     }
 
-    /// A close of the channel that has come and was answered, but not shown yet.
+    /// Takes a channel close that was acknowledged but is not in the transcript yet.
     pub(super) fn take_pending_close(&mut self, number: u16) -> Option<Event> {
         let automatic = self.automatic;
         self.channel(number).take(|event| automatic && event.is("channel.close"))
     }
 
-    /// Whether the scenario opens channels and answers closes itself. Without a frame size nobody has
-    /// logged in yet: it shakes hands itself.
-    pub(super) fn is_by_hand(&self) -> bool {
+    /// Returns whether the scenario opens channels and acknowledges closes itself. A zero
+    /// `frame_max` means that the scenario is performing the handshake itself.
+    pub(super) fn is_manual(&self) -> bool {
         !self.automatic || self.frame_max == 0
     }
 
-    /// Whether the broker has ended the socket.
+    /// Returns whether the broker has closed the socket.
     pub(super) fn is_ended(&self) -> bool {
         self.ended
     }
 
-    /// Writes; a socket that takes nothing has ended, which reading finds.
+    /// Writes bytes. A write error is ignored, because the next read reports the closed socket.
     pub(super) fn write(&mut self, bytes: &[u8]) {
         let _ = self.stream.write(bytes);
     }
 
-    /// Writes a method frame and remembers what it means for confirms.
+    /// Writes a method frame and updates the channel's confirm state.
     pub(super) fn write_method(&mut self, number: u16, name: &str, payload: &[u8]) {
         let channel = self.channel(number);
         match name {
@@ -138,7 +138,7 @@ impl Connection {
         self.write(&wire::encode_frame(FrameKind::METHOD.0, number, payload, None, None));
     }
 
-    /// Reads what comes until the deadline, at most once; `false` when nothing came.
+    /// Reads once, waiting until the deadline. Returns `false` if nothing arrived.
     pub(super) fn pump(&mut self, deadline: Deadline) -> bool {
         if self.ended {
             return false;
@@ -147,7 +147,7 @@ impl Connection {
         let read = match self.stream.read(&mut room, deadline.left()) {
             Ok(None) => return false,
             Ok(Some(n)) => n,
-            // A reset is an end as well.
+            // A connection reset counts as end of stream.
             Err(_) => 0,
         };
         self.input.extend_from_slice(room.get(..read).unwrap_or_default());
@@ -190,7 +190,7 @@ impl Connection {
 
     fn frame(&mut self, kind: FrameKind, number: u16, payload: &[u8]) {
         let event = match kind {
-            // When they come is nobody's promise.
+            // Heartbeat timing is not deterministic, so heartbeats are ignored.
             FrameKind::HEARTBEAT if number == 0 && payload.is_empty() => return,
             FrameKind::METHOD => self.method(number, payload),
             FrameKind::HEADER | FrameKind::BODY => self.content(kind, number, payload),

@@ -1,4 +1,4 @@
-//! What the steps of a scenario send, and the answers to it.
+//! Executes scenario actions: sends frames and logs the responses.
 
 use leveret_codec::FrameKind;
 
@@ -10,7 +10,7 @@ use super::step::{Deed, Login, Place};
 use super::wire::{self, Argument, Arguments};
 
 impl Stage {
-    /// Does one thing.
+    /// Executes one action.
     pub(super) fn perform(&mut self, place: &Place, deed: &Deed) -> Result<(), Stuck> {
         match deed {
             Deed::Connect => self.connect(&place.connection),
@@ -18,7 +18,7 @@ impl Stage {
                 self.connect(&place.connection)?;
                 match self.greet(&place.connection) {
                     Ok(()) => Ok(()),
-                    Err(outcome) => Err(Stuck(format!("{place} is not greeted: {outcome}"))),
+                    Err(outcome) => Err(Stuck(format!("{place} got no connection.start: {outcome}"))),
                 }
             }
             Deed::Login(login) => {
@@ -41,7 +41,7 @@ impl Stage {
             Deed::Call { method, arguments } => {
                 match self.send(place, method, arguments, None)? {
                     Sent::Yes => self.show_answer(place),
-                    Sent::AnsweredBefore => {}
+                    Sent::AlreadyClosed => {}
                 }
                 Ok(())
             }
@@ -73,7 +73,8 @@ impl Stage {
         }
     }
 
-    /// The connection, logged in and with the channel open, unless it does everything by hand.
+    /// Returns the connection, logging in and opening the channel first unless it is in manual
+    /// mode.
     pub(super) fn ready(&mut self, place: &Place) -> Result<&mut Connection, Stuck> {
         if self.connection(&place.connection).is_none() {
             self.connect(&place.connection)?;
@@ -113,15 +114,15 @@ impl Stage {
         arguments: &Arguments,
         content: Option<&(Arguments, Vec<u8>)>,
     ) -> Result<Sent, Stuck> {
-        // A channel that the scenario opens is not opened for it.
+        // Do not open a channel automatically if this step opens it.
         let opens = method.name == "channel.open";
         let channel = if opens { 0 } else { place.channel };
         let connection = self.ready(&Place { connection: place.connection.clone(), channel })?;
         if let Some(close) = connection.take_pending_close(place.channel) {
-            // The broker drops what is sent now: the answer is the close.
+            // The broker would discard this method, so the pending close is its response.
             self.show(place, &close);
             self.after(place, &close);
-            return Ok(Sent::AnsweredBefore);
+            return Ok(Sent::AlreadyClosed);
         }
         connection.write_call(place.channel, method.name, arguments);
         if let Some((properties, body)) = content {
@@ -157,7 +158,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Shows what answers a method.
+    /// Waits for a method's response and logs it.
     fn show_answer(&mut self, place: &Place) {
         match self.wait_for_answer(place) {
             Some((at, event)) => {
@@ -168,13 +169,13 @@ impl Stage {
         }
     }
 
-    /// The next event that is no notice.
+    /// Waits for the next event that is not asynchronous.
     pub(super) fn wait_for_answer(&mut self, place: &Place) -> Option<(Place, Event)> {
         let deadline = self.patience();
         self.wait(place, deadline, |event| !event.is_notice())
     }
 
-    /// What an event that was shown means for the connection.
+    /// Updates the connection state after an event was logged.
     pub(super) fn after(&mut self, place: &Place, event: &Event) {
         let Some(connection) = self.connection(&place.connection) else { return };
         if event.is("channel.close") || event.is("channel.close-ok") {
@@ -186,7 +187,7 @@ impl Stage {
         }
     }
 
-    /// Gets without acks until the queue is empty.
+    /// Calls `basic.get` with no-ack until the queue is empty.
     fn get_all(&mut self, place: &Place, queue: &[u8]) -> Result<(), Stuck> {
         let arguments =
             [("queue", Argument::String(queue.to_vec())), ("no-ack", Argument::Bit(true))];
@@ -205,17 +206,17 @@ impl Stage {
     }
 }
 
-/// What a login is said to have come to when it went well.
+/// The transcript text of a successful login.
 pub(super) const LOGGED_IN: &str = "logged in";
 
 /// Whether a method was sent.
 enum Sent {
     Yes,
-    /// A close that had come before was shown as its answer.
-    AnsweredBefore,
+    /// An earlier close was logged as the response.
+    AlreadyClosed,
 }
 
-/// A content header and body frames as large as may be.
+/// Encodes a content header and maximum-size body frames.
 fn content_frames(channel: u16, frame_max: u32, properties: &Arguments, body: &[u8]) -> Vec<u8> {
     let header = wire::encode_header(60, 0, body.len() as u64, properties);
     let mut out = wire::encode_frame(FrameKind::HEADER.0, channel, &header, None, None);
@@ -227,7 +228,7 @@ fn content_frames(channel: u16, frame_max: u32, properties: &Arguments, body: &[
 }
 
 impl Connection {
-    /// Writes a method by its name.
+    /// Writes a method, looked up by name.
     pub(super) fn write_call(
         &mut self,
         channel: u16,

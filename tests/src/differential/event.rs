@@ -1,21 +1,21 @@
-//! What arrived on a channel, and how a line shows it.
+//! Events received on a channel, and their transcript lines.
 
 use super::catalogue::Method;
 use super::text::{Order, show_quoted};
 use super::wire::{self, Arguments};
 
-/// Something that the broker did.
+/// An event received from the broker.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     /// A method without content.
     Method { method: &'static Method, arguments: Arguments },
     /// A method with content.
     Content(Content),
-    /// A confirm of publishes that were outstanding.
+    /// A confirm of outstanding publishes.
     Confirm { ack: bool, tags: Vec<u64> },
-    /// Something that is no method: a protocol header, a frame out of place.
+    /// Unexpected input, such as a protocol header or a misplaced frame.
     Odd(String),
-    /// The end of the socket.
+    /// The broker closed the socket.
     End,
 }
 
@@ -24,12 +24,12 @@ pub(super) enum Event {
 pub(super) struct Content {
     pub(super) method: &'static Method,
     pub(super) arguments: Arguments,
-    /// The announced size, once the header is there.
+    /// The announced body size, once the header has arrived.
     pub(super) size: Option<u64>,
-    /// Flags and values.
+    /// Property flags and values.
     pub(super) properties: Vec<u8>,
     pub(super) body: Vec<u8>,
-    /// Octets of each body frame.
+    /// The size of each body frame in bytes.
     pub(super) pieces: Vec<usize>,
 }
 
@@ -69,7 +69,7 @@ impl Content {
 }
 
 impl Event {
-    /// The line, without its label. Confirms are shown by `spans`.
+    /// Formats the transcript line, without its label. `spans` formats confirm tags.
     pub(super) fn show(&self, order: Order) -> String {
         match self {
             Self::Method { method, arguments } => {
@@ -88,7 +88,7 @@ impl Event {
         }
     }
 
-    /// Whether it comes by itself, and not as an answer to a method.
+    /// Returns whether the event is asynchronous, not a response to a method.
     pub(super) fn is_notice(&self) -> bool {
         match self {
             Self::Method { method, .. } => matches!(
@@ -110,8 +110,8 @@ impl Event {
     }
 }
 
-/// What every broker says of itself differently is left out: its name and version. The order of the
-/// mechanisms means nothing.
+/// Normalises `connection.start`: masks broker-specific properties such as name and version, and
+/// sorts the mechanisms.
 fn describe(method: &Method, arguments: &Arguments) -> Arguments {
     let mut shown = arguments.clone();
     if method.name != "connection.start" {
@@ -138,7 +138,7 @@ fn describe(method: &Method, arguments: &Arguments) -> Arguments {
     shown
 }
 
-/// Numbers as ranges: `1-3, 5`.
+/// Formats numbers as ranges: `1-3, 5`.
 pub(super) fn spans(tags: &[u64]) -> String {
     let mut sorted = tags.to_vec();
     sorted.sort_unstable();

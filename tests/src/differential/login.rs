@@ -1,4 +1,4 @@
-//! How a scenario logs in where it does not do so frame by frame.
+//! The automatic login, for scenarios that do not perform the handshake frame by frame.
 
 use leveret_codec::{REFUSAL, Table, Value};
 
@@ -8,7 +8,7 @@ use super::stage::{Stage, Stuck};
 use super::step::{Login, Place};
 use super::wire::{self, Argument, Arguments};
 
-/// What a client that knows everything declares.
+/// The capabilities announced by default.
 const CAPABILITIES: [&str; 6] = [
     "authentication_failure_close",
     "basic.nack",
@@ -19,14 +19,15 @@ const CAPABILITIES: [&str; 6] = [
 ];
 
 impl Stage {
-    /// Goes through the handshake on a new socket; answers with `logged in` or with what came instead.
+    /// Performs the handshake on a new socket. Returns `logged in` or the event that arrived
+    /// instead.
     pub(super) fn log_in(&mut self, label: &str, login: &Login) -> Result<String, Stuck> {
         let place = Place { connection: label.to_owned(), channel: 0 };
         let vhost = self.mask.reveal(&login.vhost);
         if let Err(outcome) = self.greet(label) {
             return Ok(outcome);
         }
-        self.say(label, "connection.start-ok", &start_ok(login));
+        self.send_handshake_method(label, "connection.start-ok", &start_ok(login));
         let tune = match self.wait_for_answer(&place) {
             Some((_, Event::Method { method, arguments })) if method.name == "connection.tune" => {
                 arguments
@@ -34,19 +35,20 @@ impl Stage {
             other => return Ok(self.refused(label, other)),
         };
         let tune_ok = tune_ok(login, &tune);
-        self.say(label, "connection.tune-ok", &tune_ok);
+        self.send_handshake_method(label, "connection.tune-ok", &tune_ok);
         if let Some(connection) = self.connection(label) {
             connection.frame_max = wire::number(&tune_ok, "frame-max") as u32;
         }
         let open = vec![("virtual-host", Argument::String(vhost.into_bytes()))];
-        self.say(label, "connection.open", &open);
+        self.send_handshake_method(label, "connection.open", &open);
         match self.wait_for_answer(&place) {
             Some((_, ok)) if ok.is("connection.open-ok") => Ok(LOGGED_IN.to_owned()),
             other => Ok(self.refused(label, other)),
         }
     }
 
-    /// Sends the protocol header and waits for connection.start; the error is what came instead.
+    /// Sends the protocol header and waits for `connection.start`. The error is the event that
+    /// arrived instead.
     pub(super) fn greet(&mut self, label: &str) -> Result<(), String> {
         let place = Place { connection: label.to_owned(), channel: 0 };
         if let Some(connection) = self.connection(label) {
@@ -58,7 +60,7 @@ impl Stage {
         }
     }
 
-    fn say(&mut self, label: &str, name: &str, arguments: &Arguments) {
+    fn send_handshake_method(&mut self, label: &str, name: &str, arguments: &Arguments) {
         if let Some(connection) = self.connection(label) {
             connection.write_call(0, name, arguments);
         }

@@ -1,22 +1,22 @@
-//! Names that differ from one run to the next, and the aliases under which a transcript shows them: vhosts
-//! and users of the scenario, and what the broker names itself. Scenarios may use the aliases too.
+//! Replaces names that change between runs with stable aliases: the scenario's vhosts and users,
+//! and server-generated names. Scenarios may use the aliases too.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Names that a broker makes up start so; what follows is its own.
+/// The prefixes of server-generated names, and their alias kinds.
 const GENERATED: [(&str, &str); 3] =
     [("amq.gen-", "gen"), ("amq.ctag-", "ctag"), ("amq.rabbitmq.reply-to.", "reply")];
 
-/// A timestamp this close to now is now: a day, for clocks that disagree.
+/// Timestamps this close to the present are masked. One day allows for clock skew.
 const NOW_SECONDS: u64 = 86_400;
 
 /// The aliases of one scenario.
 #[derive(Debug)]
 pub(super) struct Mask {
-    /// What the names of this run have in common.
+    /// The common prefix of this run's names.
     run: String,
     /// Real names and aliases.
-    known: Vec<(String, String)>,
+    aliases: Vec<(String, String)>,
     now: u64,
 }
 
@@ -24,10 +24,10 @@ impl Mask {
     pub(super) fn new(run: String) -> Self {
         #[expect(clippy::disallowed_methods, reason = "black-box tests run in real time")]
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
-        Self { run, known: Vec::new(), now }
+        Self { run, aliases: Vec::new(), now }
     }
 
-    /// The line with aliases replaced by real names. Vhosts and users that are new get one.
+    /// Replaces aliases with real names, allocating names for new vhosts and users.
     pub(super) fn reveal(&mut self, line: &str) -> String {
         let mut out = line.to_owned();
         for kind in ["<vhost", "<user"] {
@@ -41,60 +41,60 @@ impl Mask {
                 from = start + real.len();
             }
         }
-        for (real, alias) in &self.known {
+        for (real, alias) in &self.aliases {
             out = out.replace(alias, real);
         }
         out
     }
 
     fn real(&mut self, alias: &str) -> String {
-        if let Some((real, _)) = self.known.iter().find(|(_, known)| known == alias) {
+        if let Some((real, _)) = self.aliases.iter().find(|(_, aliases)| aliases == alias) {
             return real.clone();
         }
         let inner = alias.trim_matches(['<', '>']);
-        // `<vhost>` is the run's own name, `<vhost-b>` and `<user-a>` are it with an ending.
+        // `<vhost>` is the run's name; `<vhost-b>` and `<user-a>` add a suffix to it.
         let real = match inner.split_once('-') {
             Some((kind, name)) => {
                 format!("{}-{}{name}", self.run, kind.get(..1).unwrap_or_default())
             }
             None => self.run.clone(),
         };
-        self.known.push((real.clone(), alias.to_owned()));
-        // The longest first, since the run's name is the start of the others.
-        self.known.sort_by_key(|(real, _)| std::cmp::Reverse(real.len()));
+        self.aliases.push((real.clone(), alias.to_owned()));
+        // Longest first, because the run's name is a prefix of the others.
+        self.aliases.sort_by_key(|(real, _)| std::cmp::Reverse(real.len()));
         real
     }
 
-    /// The line as a transcript shows it.
+    /// Replaces real names with aliases, for the transcript.
     pub(super) fn hide(&mut self, line: &str) -> String {
         let mut out = line.to_owned();
         for (prefix, kind) in GENERATED {
             self.learn(&out, prefix, kind);
         }
-        for (real, alias) in &self.known {
+        for (real, alias) in &self.aliases {
             out = out.replace(real, alias);
         }
         self.hide_times(&hide_connections(&hide_processes(&out)))
     }
 
-    /// Gives every generated name in the line an alias.
+    /// Assigns an alias to each new server-generated name in the line.
     fn learn(&mut self, line: &str, prefix: &str, kind: &str) {
         for (start, _) in line.match_indices(prefix) {
             let rest = line.get(start..).unwrap_or_default();
             let part = |c: char| c.is_ascii_alphanumeric() || "-_.+/=@".contains(c);
             let end = rest.find(|c| !part(c)).unwrap_or(rest.len());
             let name = rest.get(..end).unwrap_or_default().trim_end_matches('.');
-            let is_new = self.known.iter().all(|(real, _)| real != name);
+            let is_new = self.aliases.iter().all(|(real, _)| real != name);
             if name.len() > prefix.len() && is_new {
                 let tag = format!("<{kind}-");
-                let count = self.known.iter().filter(|(_, alias)| alias.starts_with(&tag)).count();
-                self.known.push((name.to_owned(), format!("{tag}{}>", count + 1)));
-                self.known.sort_by_key(|(real, _)| std::cmp::Reverse(real.len()));
+                let count = self.aliases.iter().filter(|(_, alias)| alias.starts_with(&tag)).count();
+                self.aliases.push((name.to_owned(), format!("{tag}{}>", count + 1)));
+                self.aliases.sort_by_key(|(real, _)| std::cmp::Reverse(real.len()));
             }
         }
     }
 
-    /// Times of today, in seconds or milliseconds.
+    /// Masks current timestamps, in seconds or milliseconds.
     fn hide_times(&self, line: &str) -> String {
         let is_now = |number: u64| {
             number.abs_diff(self.now) < NOW_SECONDS
@@ -114,17 +114,17 @@ impl Mask {
         out
     }
 
-    /// Vhosts and users of this run.
+    /// Returns the names and aliases of this run's vhosts and users.
     pub(super) fn made(&self) -> impl Iterator<Item = (&str, &str)> {
         let made = |alias: &str| alias.starts_with("<vhost") || alias.starts_with("<user");
-        self.known
+        self.aliases
             .iter()
             .filter(move |(_, alias)| made(alias))
             .map(|(real, alias)| (real.as_str(), alias.as_str()))
     }
 }
 
-/// Connections by their names, `address:port -> address:port`.
+/// Masks connection names of the form `address:port -> address:port`.
 fn hide_connections(line: &str) -> String {
     const ARROW: &str = " -> 127.0.0.1:";
     let Some(at) = line.find(ARROW) else { return line.to_owned() };
@@ -134,11 +134,11 @@ fn hide_connections(line: &str) -> String {
     format!("{}<connection>{}", line.get(..start).unwrap_or_default(), hide_connections(after))
 }
 
-/// Processes and nodes of the broker.
+/// Masks Erlang process ids and node names.
 fn hide_processes(line: &str) -> String {
     let mut out = line.to_owned();
     for node in ["rabbit@localhost", "leveret@localhost"] {
-        // Some processes are told of with their node in front.
+        // Some process ids are prefixed with their node name.
         out = out.replace(&format!("<{node}."), "<").replace(node, "<node>");
     }
     let mut from = 0;
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn only_times_of_today_are_hidden() {
+    fn only_current_timestamps_are_hidden() {
         let mut mask = Mask::new("dx-1".into());
         let now = mask.now;
         assert_eq!(mask.hide(&format!("a: time {now}, b: time 5")), "a: time <now>, b: time 5");

@@ -1,4 +1,4 @@
-//! One scenario from beginning to end: what it is played on, its steps, its transcript.
+//! Plays one scenario: setup, steps and teardown.
 
 use std::net::SocketAddr;
 
@@ -6,8 +6,8 @@ use super::scenario::Scenario;
 use super::stage::{Pace, Stage, Stuck};
 use super::step::Step;
 
-/// Plays a scenario and answers with its transcript. A scenario that cannot go on ends with a line that
-/// starts with `!!`, which is equal to nothing that was recorded.
+/// Plays a scenario and returns its transcript. An aborted scenario gets a line that starts with
+/// `!!`, which never matches a recording.
 pub(super) fn play(
     scenario: &Scenario,
     amqp: SocketAddr,
@@ -30,11 +30,11 @@ pub(super) fn play(
 fn steps(scenario: &Scenario, stage: &mut Stage) -> Result<(), Stuck> {
     for (line, _) in &scenario.steps {
         if stage.is_over() {
-            return Err(Stuck("out of time".to_owned()));
+            return Err(Stuck("scenario timed out".to_owned()));
         }
         let revealed = stage.mask.reveal(line);
         let step = Step::read(&revealed).map_err(Stuck)?;
-        // Waiting is shown by what came.
+        // A waiting step logs only the events that it receives.
         if !matches!(&step, Step::On { deed, .. } if deed.waits()) {
             stage.log(line);
         }

@@ -1,4 +1,4 @@
-//! Many scenarios at the same time against one broker: comparing, or recording.
+//! Plays or records many scenarios concurrently against one broker.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,62 +10,63 @@ use super::scenario::{Library, Scenario, matches};
 use super::stage::Pace;
 use crate::Target;
 
-/// How many scenarios are played at once. Most of them wait most of the time.
-const AT_ONCE: usize = 24;
+/// The number of scenarios played concurrently. They spend most of their time waiting.
+const PLAY_CONCURRENCY: usize = 24;
 
-/// How many are recorded at once. RabbitMQ shares the machine, and its answers must not hurry.
-const RECORDED_AT_ONCE: usize = 6;
+/// The number of scenarios recorded concurrently. It is low because RabbitMQ shares the machine.
+const RECORD_CONCURRENCY: usize = 6;
 
-/// How often a scenario is played before it counts as one without a certain answer.
-const TURNS_MAX: usize = 4;
+/// The number of attempts after which a scenario counts as nondeterministic.
+const ATTEMPTS_MAX: usize = 4;
 
-/// The pace of a scenario that is to pass.
+/// The timeouts for a scenario that is expected to pass.
 const PLAYING: Pace = Pace { patience: Duration::from_secs(30), quiet: Duration::from_millis(60) };
 
-/// The pace of a scenario that is known not to pass: nobody waits long for what does not come.
+/// Shorter timeouts, for a scenario that is known to fail.
 const TRYING: Pace = Pace { patience: Duration::from_secs(3), ..PLAYING };
 
-/// The pace of recording: what comes late is to be seen.
+/// The timeouts for recording. The longer quiet period captures late events.
 const RECORDING: Pace =
     Pace { patience: Duration::from_secs(30), quiet: Duration::from_millis(400) };
 
-/// What became of one scenario.
+/// The result of one scenario.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Its name.
+    /// The scenario name.
     pub name: String,
-    /// What is wrong; nothing where it passed.
+    /// The failure description; `None` if the scenario passed.
     pub problem: Option<String>,
-    /// Why it is known not to pass.
+    /// The reason, if the scenario is a known failure.
     pub not_yet: Option<String>,
 }
 
 impl Outcome {
-    /// Whether the run has failed because of it.
+    /// Returns whether this outcome fails the run.
     #[must_use]
     pub fn is_failure(&self) -> bool {
         self.problem.is_some() && self.not_yet.is_none()
     }
 }
 
-/// Plays the scenarios that one of `patterns` names (all where there is none) and compares.
+/// Plays the scenarios that match `patterns` (all, if it is empty) and compares them with their
+/// recordings.
 #[must_use]
 pub fn play_all(library: &Library, target: Target, patterns: &[String]) -> Vec<Outcome> {
-    for_each(chosen(library, patterns), AT_ONCE, |scenario, run| {
+    for_each(chosen(library, patterns), PLAY_CONCURRENCY, |scenario, run| {
         let not_yet = library.not_yet(&scenario.name).map(ToOwned::to_owned);
         let pace = if not_yet.is_some() { TRYING } else { PLAYING };
         let transcript = play(scenario, target.amqp, target.management, run, pace);
         let problem = Answers::read(scenario).judge(scenario, &transcript);
         if problem.is_none() && library.is_named_not_yet(&scenario.name) {
-            let problem = "it passes, but is listed as not passing yet".to_owned();
+            let problem = "passes, but is listed in not-yet.txt".to_owned();
             return Outcome { name: scenario.name.clone(), problem: Some(problem), not_yet: None };
         }
         Outcome { name: scenario.name.clone(), problem, not_yet }
     })
 }
 
-/// Plays every scenario until it is answered the same twice running, and records that. What is not within
-/// some turns is a problem, and is not recorded.
+/// Plays each scenario until two consecutive transcripts are equal, and records that transcript. A
+/// nondeterministic scenario is reported and not recorded.
 #[must_use]
 pub fn record_all(
     library: &Library,
@@ -73,10 +74,10 @@ pub fn record_all(
     version: Version,
     patterns: &[String],
 ) -> Vec<Outcome> {
-    for_each(chosen(library, patterns), RECORDED_AT_ONCE, |scenario, run| {
+    for_each(chosen(library, patterns), RECORD_CONCURRENCY, |scenario, run| {
         let mut last = String::new();
         let mut problem = None;
-        for turn in 0..TURNS_MAX {
+        for turn in 0..ATTEMPTS_MAX {
             let run = format!("{run}{turn}");
             let next = play(scenario, target.amqp, target.management, run, RECORDING);
             if next == last && !next.contains("!! ") {
@@ -85,7 +86,7 @@ pub fn record_all(
                 break;
             }
             if turn > 0 {
-                problem = Some(format!("it was answered in two ways:\n{last}\nand\n{next}"));
+                problem = Some(format!("nondeterministic responses:\n{last}\nand\n{next}"));
             }
             last = next;
         }
@@ -93,11 +94,11 @@ pub fn record_all(
     })
 }
 
-/// Records leveret's own answers to the scenarios in which it is meant to differ.
+/// Records leveret's responses for the scenarios with an intended difference.
 #[must_use]
 pub fn record_own(library: &Library, target: Target) -> Vec<Outcome> {
     let wanted = library.scenarios.iter().filter(|scenario| scenario.differs.is_some()).collect();
-    for_each(wanted, AT_ONCE, |scenario, run| {
+    for_each(wanted, PLAY_CONCURRENCY, |scenario, run| {
         let transcript = play(scenario, target.amqp, target.management, run, PLAYING);
         let problem = Answers::write_own(scenario, &transcript).err();
         let problem = problem.map(|error| error.to_string());
@@ -112,17 +113,17 @@ fn chosen<'a>(library: &'a Library, patterns: &[String]) -> Vec<&'a Scenario> {
     library.scenarios.iter().filter(wanted).collect()
 }
 
-/// Does the work for each scenario on some threads; the outcomes are in the order of the scenarios.
+/// Runs `work` for each scenario on `concurrency` threads. The outcomes are sorted by name.
 fn for_each(
     scenarios: Vec<&Scenario>,
-    at_once: usize,
+    concurrency: usize,
     work: impl Fn(&Scenario, String) -> Outcome + Sync,
 ) -> Vec<Outcome> {
     let next = AtomicUsize::new(0);
     let outcomes = Mutex::new(Vec::new());
     let (scenarios, next, outcomes, work) = (&scenarios, &next, &outcomes, &work);
     std::thread::scope(|scope| {
-        for _ in 0..at_once.min(scenarios.len()) {
+        for _ in 0..concurrency.min(scenarios.len()) {
             scope.spawn(move || {
                 loop {
                     let index = next.fetch_add(1, Ordering::Relaxed);
@@ -141,18 +142,18 @@ fn for_each(
     outcomes
 }
 
-/// A scenario that panics is one that failed.
+/// Runs one scenario, turning a panic into a failure.
 fn guarded(
     scenario: &Scenario,
     index: usize,
     work: &(impl Fn(&Scenario, String) -> Outcome + Sync),
 ) -> Outcome {
-    // Names of the same length in every run: some texts are cut at 255 octets.
+    // Names have the same length in every run, because some reply texts are truncated at 255 bytes.
     let run = format!("dx-{:06x}{:03x}", std::process::id() & 0xff_ffff, index & 0xfff);
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| work(scenario, run)));
     result.unwrap_or_else(|panic| {
         let why = panic.downcast_ref::<String>().cloned();
-        let problem = Some(format!("it panicked: {}", why.unwrap_or_default()));
+        let problem = Some(format!("panicked: {}", why.unwrap_or_default()));
         Outcome { name: scenario.name.clone(), problem, not_yet: None }
     })
 }

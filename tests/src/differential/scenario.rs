@@ -1,4 +1,4 @@
-//! A scenario and its file: a head of `name: value` lines, an empty line, then one step a line.
+//! Loads scenario files: a header of `name: value` lines, an empty line, then one step per line.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -6,33 +6,33 @@ use std::path::{Path, PathBuf};
 use super::step::Step;
 use super::text::Order;
 
-/// The end of a scenario's file name.
+/// The file extension of scenarios.
 const SUFFIX: &str = ".scenario";
 
-/// The file that names the scenarios which are known not to pass.
+/// The file that lists known failures.
 const NOT_YET: &str = "not-yet.txt";
 
-/// A conversation that is played.
+/// A scripted conversation with a broker.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Its folder and file name without the end, such as `2.04-bindings/bind-missing`.
+    /// The directory and file name without extension, such as `2.04-bindings/bind-missing`.
     pub name: String,
-    /// What it is about, in a line.
+    /// A one-line description.
     pub title: String,
-    /// Why leveret follows RabbitMQ 3.10 where 3.10 and 4.3 answer differently.
+    /// The reason why leveret follows RabbitMQ 3.10 and not 4.3.
     pub follows: Option<String>,
-    /// Why leveret answers as neither does.
+    /// The reason why leveret differs from both versions.
     pub differs: Option<String>,
-    /// What a scenario that differs differs in: names of methods, arguments and the like.
+    /// The names of the methods, arguments or properties that an intended difference concerns.
     pub(super) about: Vec<String>,
     /// Whether the order of fields in tables is compared.
     pub(super) order: Order,
-    /// What is done: the line and its meaning.
+    /// The steps, as source line and parsed form.
     pub(super) steps: Vec<(String, Step)>,
     path: PathBuf,
 }
 
-/// A file that is no scenario.
+/// A scenario file that cannot be read or parsed.
 #[derive(Debug)]
 pub struct LoadError {
     path: PathBuf,
@@ -48,20 +48,20 @@ impl fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
-/// All scenarios, and those among them that are known not to pass.
+/// All scenarios and the list of known failures.
 #[derive(Debug)]
 pub struct Library {
-    /// In the order of their names.
+    /// The scenarios, sorted by name.
     pub scenarios: Vec<Scenario>,
-    /// Patterns and why.
+    /// The known failures, as pattern and reason.
     not_yet: Vec<(String, String)>,
 }
 
 impl Library {
-    /// Reads a folder of folders.
+    /// Loads the scenarios from the subdirectories of `folder`.
     ///
     /// # Errors
-    /// When one of the files cannot be read or is no scenario.
+    /// If a file cannot be read or parsed.
     pub fn load(folder: &Path) -> Result<Self, LoadError> {
         let mut scenarios: Vec<Scenario> = Vec::new();
         for group in entries(folder)? {
@@ -83,26 +83,26 @@ impl Library {
         Ok(Self { scenarios, not_yet })
     }
 
-    /// Why a scenario is known not to pass.
+    /// Returns the reason if the scenario is a known failure.
     #[must_use]
     pub fn not_yet(&self, name: &str) -> Option<&str> {
         let found = self.not_yet.iter().find(|(pattern, _)| matches(pattern, name));
         found.map(|(_, why)| why.as_str())
     }
 
-    /// Whether the scenario is named itself, and not by a pattern, among those known not to pass.
+    /// Returns whether the known failures list this scenario by its exact name.
     #[must_use]
     pub fn is_named_not_yet(&self, name: &str) -> bool {
         self.not_yet.iter().any(|(pattern, _)| pattern == name)
     }
 
-    /// Patterns of scenarios that are known not to pass, and why.
+    /// Returns the known failures, as pattern and reason.
     pub fn not_yet_patterns(&self) -> impl Iterator<Item = (&str, &str)> {
         self.not_yet.iter().map(|(pattern, why)| (pattern.as_str(), why.as_str()))
     }
 }
 
-/// Whether a pattern names it: equal, or equal up to a star at the end.
+/// Returns whether `name` matches `pattern`. A trailing `*` matches any suffix.
 #[must_use]
 pub(super) fn matches(pattern: &str, name: &str) -> bool {
     match pattern.strip_suffix('*') {
@@ -142,7 +142,7 @@ impl Scenario {
             result.map_err(|what| LoadError { path: path.to_owned(), line: number, what })?;
         }
         if scenario.title.is_empty() || scenario.steps.is_empty() {
-            let what = "a scenario has a title and steps".to_owned();
+            let what = "a scenario needs a title and steps".to_owned();
             return Err(LoadError { path: path.to_owned(), line: 1, what });
         }
         Ok(scenario)
@@ -157,12 +157,12 @@ impl Scenario {
             "differs" => self.differs = Some(value),
             "about" => self.about = value.split_whitespace().map(ToOwned::to_owned).collect(),
             "tables" if value == "in order" => self.order = Order::AsReceived,
-            _ => return Err(format!("there is no `{name}` in the head of a scenario")),
+            _ => return Err(format!("unknown scenario header `{name}`")),
         }
         Ok(())
     }
 
-    /// The reference section: the number at the start of its folder's name, without zeros in front.
+    /// Returns the section number that starts the directory name.
     #[must_use]
     pub fn section(&self) -> (u32, u32) {
         let number = self.name.split('-').next().unwrap_or_default();
@@ -170,19 +170,19 @@ impl Scenario {
         (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
     }
 
-    /// Whether the answers of both versions of RabbitMQ lie beside it.
+    /// Returns whether both RabbitMQ versions are recorded.
     #[must_use]
     pub fn is_recorded(&self) -> bool {
         super::answers::Answers::read(self).are_complete()
     }
 
-    /// The name of its folder.
+    /// Returns the directory name.
     #[must_use]
     pub fn group(&self) -> &str {
         self.name.split('/').next().unwrap_or_default()
     }
 
-    /// A file beside it.
+    /// Returns the path of the sibling file with `suffix`.
     pub(super) fn beside(&self, suffix: &str) -> PathBuf {
         let path = self.path.to_string_lossy();
         PathBuf::from(format!("{}{suffix}", path.trim_end_matches(SUFFIX)))

@@ -1,5 +1,5 @@
-//! What a scenario is played on: its vhost, users and connections, and the transcript that it writes. This
-//! file sets up, waits and cleans up; `deeds` does what the steps say.
+//! The state of a running scenario: its vhost, users, connections and transcript. This file sets
+//! up, waits and tears down; `actions` executes the steps.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,25 +13,25 @@ use super::text::Order;
 use crate::clock::{Deadline, pause};
 use crate::management::Management;
 
-/// How long a scenario waits.
+/// A scenario's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
-    /// For what must come. A busy machine is slow, so a scenario that is expected to pass has patience.
+    /// The timeout for expected events. It is long because a busy machine is slow.
     pub(super) patience: Duration,
-    /// For what must not come, before the scenario is over.
+    /// The time to wait for unexpected events before the scenario ends.
     pub(super) quiet: Duration,
 }
 
-/// How long a request to the management API may take: RabbitMQ deletes a vhost at leisure.
+/// The timeout for management API requests. RabbitMQ is slow to delete a vhost.
 const HTTP_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a scenario may take altogether.
+/// The timeout for a whole scenario.
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// The pause between two questions to the broker.
+/// The polling interval.
 pub(super) const PAUSE: Duration = Duration::from_millis(15);
 
-/// One scenario at work.
+/// A running scenario.
 #[derive(Debug)]
 pub(super) struct Stage {
     amqp: SocketAddr,
@@ -44,13 +44,13 @@ pub(super) struct Stage {
     patience: Duration,
 }
 
-/// What a scenario cannot go on after.
+/// The reason why a scenario cannot continue.
 #[derive(Debug)]
 pub(super) struct Stuck(pub(super) String);
 
 impl Stage {
-    /// A vhost of its own, in which guest may do everything.
-    pub(super) fn set(
+    /// Creates the scenario's vhost and gives guest full permissions in it.
+    pub(super) fn set_up(
         amqp: SocketAddr,
         management: SocketAddr,
         run: String,
@@ -73,39 +73,39 @@ impl Stage {
         Ok(stage)
     }
 
-    /// Deletes what the scenario made, as far as it is still there.
+    /// Deletes the vhosts and users that the scenario created.
     pub(super) fn strike(&mut self) {
         self.connections.clear();
         let made: Vec<_> =
             self.mask.made().map(|(real, alias)| (real.to_owned(), alias.to_owned())).collect();
         for (real, alias) in made {
             let kind = if alias.starts_with("<vhost") { "vhosts" } else { "users" };
-            // What cannot be deleted is in nobody's way.
+            // A failed delete is harmless, because each run has its own names.
             let path = format!("/api/{kind}/{real}");
             let _ = self.management.status("DELETE", &path, "", HTTP_PATIENCE);
         }
     }
 
-    /// The transcript so far.
+    /// Returns the transcript so far.
     pub(super) fn transcript(&self) -> String {
         let mut text = self.transcript.join("\n");
         text.push('\n');
         text
     }
 
-    /// Adds a line.
+    /// Appends a line to the transcript.
     pub(super) fn log(&mut self, line: &str) {
         let line = self.mask.hide(line);
         self.transcript.push(line);
     }
 
-    /// Adds what the broker did.
+    /// Appends an event to the transcript.
     pub(super) fn show(&mut self, place: &Place, event: &Event) {
         let line = format!("{place}< {}", event.show(self.order));
         self.log(&line);
     }
 
-    /// A request to the management API; answers with the status.
+    /// Sends a management API request and returns the status.
     pub(super) fn request(&mut self, verb: &str, path: &str, body: &str) -> Result<u16, Stuck> {
         let (path, body) = (self.mask.reveal(path), self.mask.reveal(body));
         match self.management.status(verb, &path, &body, HTTP_PATIENCE) {
@@ -115,27 +115,27 @@ impl Stage {
         }
     }
 
-    /// The time until when to wait for what must come.
+    /// Returns the deadline for an expected event.
     pub(super) fn patience(&self) -> Deadline {
         self.deadline(self.patience)
     }
 
-    /// The time until when to wait now.
+    /// Returns the deadline `limit` from now, capped by the scenario's timeout.
     pub(super) fn deadline(&self, limit: Duration) -> Deadline {
         if self.end.left() < limit { self.end } else { Deadline::after(limit) }
     }
 
-    /// Whether the scenario has taken its time.
+    /// Returns whether the scenario has timed out.
     pub(super) fn is_over(&self) -> bool {
         self.end.is_over()
     }
 
-    /// Lets time pass.
+    /// Sleeps, at most until the scenario times out.
     pub(super) fn pass(&self, time: Duration) {
         pause(time.min(self.end.left()));
     }
 
-    /// A new socket under the label.
+    /// Opens a socket under `label`.
     pub(super) fn connect(&mut self, label: &str) -> Result<(), Stuck> {
         match Connection::open(self.amqp) {
             Ok(connection) => {
@@ -146,23 +146,23 @@ impl Stage {
         }
     }
 
-    /// The connection of a label, where there is one.
+    /// Returns the connection with `label`, if it is open.
     pub(super) fn connection(&mut self, label: &str) -> Option<&mut Connection> {
         self.connections.get_mut(label)
     }
 
-    /// Closes the socket; the label is free for a new one.
+    /// Closes the socket and frees its label.
     pub(super) fn forget(&mut self, label: &str) {
         self.connections.remove(label);
     }
 
-    /// Labels of the open connections.
+    /// Returns the labels of the open connections.
     pub(super) fn labels(&self) -> Vec<String> {
         self.connections.keys().cloned().collect()
     }
 
-    /// The first event of a channel that is `wanted`; whatever ends the connection comes too. `None` where
-    /// nothing of it comes by the deadline.
+    /// Returns the channel's first event that matches `wanted`, or the event that ends the
+    /// connection. Returns `None` at the deadline.
     pub(super) fn wait(
         &mut self,
         place: &Place,

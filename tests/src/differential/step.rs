@@ -1,4 +1,4 @@
-//! The lines of a scenario as steps. `tests/differential/README.md` explains them to those who write some.
+//! Parses scenario lines into steps. `tests/differential/README.md` documents the syntax.
 
 use std::time::Duration;
 
@@ -8,21 +8,21 @@ use super::catalogue::{self, Kind, Method};
 use super::text::{Reader, Result, octet, parse};
 use super::wire::{self, Argument, Arguments};
 
-/// How long `nothing` waits where the line does not say.
+/// The default duration of `nothing`.
 const NOTHING: Duration = Duration::from_millis(200);
 
 /// One line of a scenario.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// A request to the management API, which must be granted.
+    /// A management API request.
     Http { verb: String, path: String, body: String },
-    /// Time passes.
+    /// A pause.
     Sleep(Duration),
-    /// Something on a connection.
+    /// An action on a connection.
     On { place: Place, times: u32, deed: Deed },
 }
 
-/// A connection and a channel of it, 0 where none is named.
+/// A connection label and a channel number; 0 if the line names no channel.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     pub(super) connection: String,
@@ -38,12 +38,12 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// What is done on a connection.
+/// An action on a connection.
 #[derive(Clone, Debug)]
 pub(super) enum Deed {
     /// Sends a method, with content where `content` is given.
     Send { method: &'static Method, arguments: Arguments, content: Option<(Arguments, Vec<u8>)> },
-    /// As `Send`, and waits for the answer.
+    /// Like `Send`, and waits for the response.
     Call { method: &'static Method, arguments: Arguments },
     /// Sends a content header alone.
     Header { class: u16, weight: u16, size: u64, properties: Arguments },
@@ -51,35 +51,35 @@ pub(super) enum Deed {
     Body(Vec<u8>),
     /// Sends a frame.
     Frame { kind: u8, size: Option<u32>, end: Option<u8>, payload: Vec<u8> },
-    /// Sends octets.
+    /// Sends raw bytes.
     Octets(Vec<u8>),
-    /// Opens the socket and says nothing.
+    /// Opens the socket without sending anything.
     Connect,
     /// Opens the socket, sends the protocol header and waits for connection.start.
     Greet,
-    /// Logs in as told.
+    /// Logs in with the given parameters.
     Login(Box<Login>),
-    /// Closes the socket without a word.
+    /// Closes the socket without `connection.close`.
     Drop,
-    /// From now on closes are not answered, channels not opened by themselves.
+    /// Stops acknowledging closes and opening channels automatically.
     Manual,
-    /// Gets and acks until the queue is empty.
+    /// Calls `basic.get` with no-ack until the queue is empty.
     GetAll { queue: Vec<u8> },
-    /// Waits until the broker says that of a queue.
+    /// Polls until a queue is in `state`.
     Until { queue: Vec<u8>, state: QueueState },
-    /// Waits for so many events, confirms apart.
+    /// Waits for this many events, not counting confirms.
     Take(usize),
-    /// Waits for so many events, confirms among them.
+    /// Waits for this many events, counting confirms.
     TakeInOrder(usize),
-    /// Waits for confirms: so many, or all that are outstanding.
+    /// Waits for this many confirms, or for all outstanding ones.
     Confirms(Option<usize>),
-    /// Waits for the time and shows what came in it.
+    /// Waits for the duration and logs the events that arrive.
     Nothing(Duration),
-    /// Waits for the end of the socket, and may tell whether it came after some seconds.
+    /// Waits until the socket closes. If `timed`, logs whether the close was delayed.
     End { timed: bool },
 }
 
-/// What `until` waits for.
+/// The state that `until` waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueueState {
     Ready(u64),
@@ -87,7 +87,7 @@ pub(super) enum QueueState {
     Gone,
 }
 
-/// How a connection logs in.
+/// Login and tuning parameters.
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     pub(super) user: String,
@@ -115,7 +115,7 @@ impl Default for Login {
 }
 
 impl Step {
-    /// Reads a line.
+    /// Parses a line.
     pub(super) fn read(line: &str) -> Result<Self> {
         if let Some(rest) = line.strip_prefix("http ") {
             return Self::http(rest);
@@ -135,7 +135,7 @@ impl Step {
         let place = Place::read(place)?;
         let deed = match rest.as_bytes() {
             [b'>', b'>', ..] => Deed::sending(rest.get(2..).unwrap_or_default(), Wait::Never)?,
-            [b'>', ..] => Deed::sending(rest.get(1..).unwrap_or_default(), Wait::AsDue)?,
+            [b'>', ..] => Deed::sending(rest.get(1..).unwrap_or_default(), Wait::IfSynchronous)?,
             [b'<', ..] => Deed::waiting(rest.get(1..).unwrap_or_default())?,
             _ => Deed::until(rest.get(1..).unwrap_or_default())?,
         };
@@ -167,15 +167,15 @@ impl Place {
     }
 }
 
-/// Whether the step waits for the method's answer.
+/// Whether the step waits for the method's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
-    AsDue,
+    IfSynchronous,
     Never,
 }
 
 impl Deed {
-    /// Whether it only waits.
+    /// Returns whether the action only waits.
     pub(super) fn waits(&self) -> bool {
         matches!(
             self,
@@ -204,7 +204,7 @@ impl Deed {
             "header" => Self::header(&mut reader),
             name => match catalogue::by_name(name) {
                 Some(method) => Self::method(method, &mut reader, wait),
-                None => Err(format!("`{name}` is neither a method nor a word of scenarios")),
+                None => Err(format!("`{name}` is neither a method nor a scenario keyword")),
             },
         }
     }
@@ -220,7 +220,7 @@ impl Deed {
         }
         finished(reader)?;
         let answered = method.is_answered() && !wire::is_set(&arguments, "nowait");
-        if answered && wait == Wait::AsDue {
+        if answered && wait == Wait::IfSynchronous {
             return Ok(Self::Call { method, arguments });
         }
         Ok(Self::Send { method, arguments, content: None })
@@ -243,7 +243,7 @@ impl Deed {
         })
     }
 
-    /// `frame 1 size=5 end=00: OCTETS`.
+    /// Parses `frame 1 size=5 end=00: OCTETS`.
     fn frame(reader: &mut Reader<'_>) -> Result<Self> {
         let (head, payload) =
             reader.rest().split_once(':').ok_or("`frame KIND: OCTETS` expected")?;
@@ -277,7 +277,7 @@ impl Deed {
             match (name, value) {
                 ("user", Argument::String(user)) => {
                     login.user = lossy(&user);
-                    // What every scenario gives the users that it makes.
+                    // The password of all users that scenarios create.
                     login.password = "pw".into();
                 }
                 ("password", Argument::String(password)) => login.password = lossy(&password),
@@ -286,7 +286,7 @@ impl Deed {
                 ("frame-max", Argument::Number(n)) => login.frame_max = Some(n as u32),
                 ("heartbeat", Argument::Number(n)) => login.heartbeat = n as u16,
                 ("capabilities", Argument::Table(table)) => login.capabilities = Some(table),
-                (name, _) => return Err(format!("`{name}` of a wrong type")),
+                (name, _) => return Err(format!("`{name}` has the wrong type")),
             }
         }
         Ok(Self::Login(Box::new(login)))
@@ -303,11 +303,11 @@ impl Deed {
             ["end"] => Ok(Self::End { timed: false }),
             ["end", "timed"] => Ok(Self::End { timed: true }),
             [count] => Ok(Self::Take(parse(count)?)),
-            _ => Err(format!("`{}` is nothing to wait for", text.trim())),
+            _ => Err(format!("unknown wait step `{}`", text.trim())),
         }
     }
 
-    /// `queue q ready 3`, `queue q consumers 1`, `queue q gone`.
+    /// Parses `queue q ready 3`, `queue q consumers 1` or `queue q gone`.
     fn until(text: &str) -> Result<Self> {
         let mut reader = Reader::new(text);
         if reader.word("") != "queue" {
@@ -320,7 +320,7 @@ impl Deed {
             ["ready", count] => QueueState::Ready(parse(count)?),
             ["consumers", count] => QueueState::Consumers(parse(count)?),
             ["gone"] => QueueState::Gone,
-            _ => return Err("a queue is `ready N`, has `consumers N`, or is `gone`".into()),
+            _ => return Err("`ready N`, `consumers N` or `gone` expected".into()),
         };
         Ok(Self::Until { queue, state })
     }
@@ -341,18 +341,18 @@ fn properties(reader: &mut Reader<'_>) -> Result<Arguments> {
 }
 
 fn finished(reader: &Reader<'_>) -> Result<()> {
-    if reader.is_done() { Ok(()) } else { Err(format!("`{}` is too much", reader.rest())) }
+    if reader.is_done() { Ok(()) } else { Err(format!("unexpected trailing `{}`", reader.rest())) }
 }
 
 fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// `200ms` or `3s`.
+/// Parses `200ms` or `3s`.
 fn duration(text: &str) -> Result<Duration> {
     match (text.strip_suffix("ms"), text.strip_suffix('s')) {
         (Some(ms), _) => parse(ms).map(Duration::from_millis),
         (None, Some(seconds)) => parse(seconds).map(Duration::from_secs),
-        _ => Err(format!("`{text}` is not such as 200ms or 3s")),
+        _ => Err(format!("`{text}` is not a duration such as 200ms or 3s")),
     }
 }

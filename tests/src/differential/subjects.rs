@@ -1,5 +1,5 @@
-//! What scenarios are about: methods, arguments, properties, and what the tables of RabbitMQ's extensions
-//! hold. It finds them in the steps and answers of a scenario.
+//! Finds the subjects that a scenario covers, from its steps and recordings: methods, arguments,
+//! properties and the names used by RabbitMQ's extensions.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::scenario::Scenario;
 use super::step::{Deed, Step};
 use super::wire::{Argument, Arguments};
 
-/// Something that a scenario may be about.
+/// A protocol element that a scenario can cover.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
     Method(&'static str),
@@ -19,7 +19,7 @@ pub(super) enum Subject {
     Extension(Family, &'static str),
 }
 
-/// Where a name of an extension stands.
+/// A category of extension names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Family {
     ExchangeType,
@@ -32,7 +32,7 @@ pub(super) enum Family {
 }
 
 impl Family {
-    /// All of them, in the order of the page.
+    /// All categories, in page order.
     pub(super) const ALL: [Self; 7] = [
         Self::ExchangeType,
         Self::ExchangeArgument,
@@ -43,20 +43,20 @@ impl Family {
         Self::Policy,
     ];
 
-    /// The heading of its table.
+    /// Returns the category's label on the conformance page.
     pub(super) fn heading(self) -> &'static str {
         match self {
             Self::ExchangeType => "Exchange types",
-            Self::ExchangeArgument => "Arguments of exchanges",
-            Self::QueueArgument => "Arguments of queues",
-            Self::BindingArgument => "Arguments of bindings",
-            Self::ConsumerArgument => "Arguments of consumers",
-            Self::Header => "Headers that mean something",
-            Self::Policy => "Keys of policies",
+            Self::ExchangeArgument => "Exchange arguments",
+            Self::QueueArgument => "Queue arguments",
+            Self::BindingArgument => "Binding arguments",
+            Self::ConsumerArgument => "Consumer arguments",
+            Self::Header => "Message headers",
+            Self::Policy => "Policy keys",
         }
     }
 
-    /// Every name in it.
+    /// Returns all names in the category.
     // rabbitmq: declare arguments, policy keys
     pub(super) fn names(self) -> &'static [&'static str] {
         match self {
@@ -118,7 +118,7 @@ impl Family {
     }
 }
 
-/// Everything that a page of conformance has a row for.
+/// Returns all subjects that need a scenario.
 pub(super) fn all() -> Vec<Subject> {
     let mut subjects = Vec::new();
     for method in &METHODS {
@@ -134,7 +134,7 @@ pub(super) fn all() -> Vec<Subject> {
     subjects
 }
 
-/// What a scenario is about, by its steps and by what was recorded.
+/// Returns the subjects covered by a scenario's steps and recordings.
 pub(super) fn of(scenario: &Scenario, recorded: &str) -> BTreeSet<Subject> {
     let mut found = BTreeSet::new();
     for (line, step) in &scenario.steps {
@@ -205,7 +205,7 @@ fn of_table(family: Family, table: &Table, found: &mut BTreeSet<Subject>) {
     found.extend(names.map(|name| Subject::Extension(family, name)));
 }
 
-/// What the broker sent: `C1.1< queue.declare-ok queue=q ...`.
+/// Collects subjects from a received line, such as `C1.1< queue.declare-ok queue=q ...`.
 fn of_line(line: &str, found: &mut BTreeSet<Subject>) {
     let Some((_, event)) = line.split_once("< ") else { return };
     let name = event.split(' ').next().unwrap_or_default();

@@ -1,18 +1,18 @@
-//! How values are written in scenarios and transcripts: strings, tables, numbers. Reading and writing agree,
-//! so a line of a transcript can be copied into a scenario.
+//! Parses and formats the values in scenarios and transcripts: strings, tables and numbers. Both
+//! use one syntax, so a transcript line can be pasted into a scenario.
 
 use leveret_codec::{Table, Value};
 
-/// A string of one repeated octet is written shorter from this length on.
+/// The length from which a string of one repeated byte is abbreviated.
 const REPEATED_MIN: usize = 65;
 
-/// Reads a line from left to right.
+/// A cursor that parses a line from left to right.
 #[derive(Clone, Debug)]
 pub(super) struct Reader<'a> {
     rest: &'a str,
 }
 
-/// What is wrong with a line.
+/// A parse result with an error message.
 pub(super) type Result<T> = std::result::Result<T, String>;
 
 impl<'a> Reader<'a> {
@@ -20,7 +20,7 @@ impl<'a> Reader<'a> {
         Self { rest: text }
     }
 
-    /// What is left, without spaces around it.
+    /// Returns the remaining input, trimmed.
     pub(super) fn rest(&self) -> &'a str {
         self.rest.trim()
     }
@@ -33,7 +33,7 @@ impl<'a> Reader<'a> {
         self.rest = self.rest.trim_start();
     }
 
-    /// Takes a sign if it is next.
+    /// Consumes `sign` if it is the next character.
     pub(super) fn eat(&mut self, sign: char) -> bool {
         self.skip_spaces();
         match self.rest.strip_prefix(sign) {
@@ -53,7 +53,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The characters up to one of `ends` or a space.
+    /// Consumes characters up to a space or one of `ends`.
     pub(super) fn word(&mut self, ends: &str) -> &'a str {
         self.skip_spaces();
         let end = self.rest.find(|c: char| c.is_whitespace() || ends.contains(c));
@@ -62,24 +62,24 @@ impl<'a> Reader<'a> {
         word
     }
 
-    /// A number.
+    /// Parses a number.
     pub(super) fn number<N: std::str::FromStr>(&mut self) -> Result<N> {
         let word = self.word(",]}|");
-        word.parse().map_err(|_| format!("`{word}` is not such a number"))
+        word.parse().map_err(|_| format!("`{word}` is not a valid number"))
     }
 
-    /// A bare word up to a space, or a string in quotes.
+    /// Parses a bare word or a quoted string.
     pub(super) fn string(&mut self, ends: &str) -> Result<Vec<u8>> {
         if self.rest.starts_with('"') { self.quoted() } else { Ok(self.word(ends).into()) }
     }
 
-    /// `"text"` or `"text"*3`.
+    /// Parses `"text"` or `"text"*3`.
     pub(super) fn quoted(&mut self) -> Result<Vec<u8>> {
         self.expect('"')?;
         let mut out = Vec::new();
         let mut chars = self.rest.char_indices();
         loop {
-            let Some((at, c)) = chars.next() else { return Err("a string without an end".into()) };
+            let Some((at, c)) = chars.next() else { return Err("unterminated string".into()) };
             match c {
                 '"' => {
                     self.rest = self.rest.get(at + 1..).unwrap_or_default();
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
         Ok(out)
     }
 
-    /// `{key: value, ...}`.
+    /// Parses `{key: value, ...}`.
     pub(super) fn table(&mut self) -> Result<Table> {
         self.expect('{')?;
         let mut table = Table::new();
@@ -141,7 +141,7 @@ impl<'a> Reader<'a> {
         Ok(Value::Array(values))
     }
 
-    /// A value with its type; a bare number is an `int`, a bare word a string.
+    /// Parses a typed value. A bare number is an `int` and a bare word is a string.
     pub(super) fn value(&mut self) -> Result<Value> {
         self.skip_spaces();
         if self.rest.starts_with('{') {
@@ -189,7 +189,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Octets: `00 ff "text" short"text" long"text" u16:5 u32:5 u64:5`.
+    /// Parses raw bytes: `00 ff "text" short"text" long"text" u16:5 u32:5 u64:5`.
     pub(super) fn octets(&mut self) -> Result<Vec<u8>> {
         let mut out = Vec::new();
         while !self.is_done() {
@@ -222,10 +222,10 @@ impl<'a> Reader<'a> {
 }
 
 pub(super) fn parse<N: std::str::FromStr>(word: &str) -> Result<N> {
-    word.parse().map_err(|_| format!("`{word}` is not such a number"))
+    word.parse().map_err(|_| format!("`{word}` is not a valid number"))
 }
 
-/// Two hexadecimal digits.
+/// Parses two hexadecimal digits.
 pub(super) fn octet(digits: &str) -> Result<u8> {
     match (digits.len(), u8::from_str_radix(digits, 16)) {
         (2, Ok(octet)) => Ok(octet),
@@ -233,7 +233,7 @@ pub(super) fn octet(digits: &str) -> Result<u8> {
     }
 }
 
-/// A string in quotes.
+/// Formats a quoted string.
 pub(super) fn show_quoted(bytes: &[u8]) -> String {
     if let Some(first) = bytes.first()
         && is_repeated(bytes)
@@ -269,7 +269,7 @@ fn push_escaped(out: &mut String, c: char) {
     }
 }
 
-/// A string, bare where it reads the same.
+/// Formats a string, without quotes if that is unambiguous.
 pub(super) fn show_string(bytes: &[u8]) -> String {
     let plain = |octet: &u8| octet.is_ascii_alphanumeric() || b"_.:/<>#*@+=-".contains(octet);
     match str::from_utf8(bytes) {
@@ -280,11 +280,11 @@ pub(super) fn show_string(bytes: &[u8]) -> String {
     }
 }
 
-/// A table. The order of its fields is shown as it came, or by key.
+/// Formats a table, with its fields in received order or sorted by key.
 pub(super) fn show_table(table: &Table, order: Order) -> String {
     let mut fields: Vec<_> = table.iter().collect();
     if order == Order::ByKey {
-        // A stable sort: the same key twice stays in the order in which it came.
+        // The sort is stable, so duplicate keys keep their received order.
         fields.sort_by_key(|(key, _)| *key);
     }
     let fields: Vec<String> = fields
@@ -297,10 +297,10 @@ pub(super) fn show_table(table: &Table, order: Order) -> String {
 /// Whether the order of a table's fields matters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Order {
-    /// It does not: they are sorted.
+    /// Fields are sorted by key.
     #[default]
     ByKey,
-    /// It does.
+    /// Fields keep their received order.
     AsReceived,
 }
 
@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_written_as_it_was_read() {
+    fn table_round_trips() {
         let text =
             "{a: [int 1, \"x\", {}], b: decimal 314/2, c: void, d: time 5, e: LONG 3, f: true}";
         let table = Reader::new(text).table().unwrap();
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn long_strings_are_written_short() {
+    fn repeated_strings_are_abbreviated() {
         let bytes = Reader::new("\"ab\\x00\"").quoted().unwrap();
         assert_eq!(show_quoted(&bytes), "\"ab\\0\"");
         assert_eq!(Reader::new("\"x\"*300").quoted().unwrap().len(), 300);

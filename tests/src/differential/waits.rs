@@ -1,4 +1,4 @@
-//! The steps of a scenario that wait: for events, for confirms, for silence, for the end, for a queue.
+//! Scenario steps that wait: for events, confirms, silence, a closed socket or a queue state.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use super::step::{Place, QueueState};
 use super::wire::{self, Argument};
 use crate::clock::Stopwatch;
 
-/// The channel on which `until` asks; no scenario uses it.
+/// The channel that `until` polls on; no scenario uses it.
 const PROBE: u16 = 999;
 
-/// An end of the socket that takes this long was meant to take long.
+/// A socket close that takes this long counts as a deliberate delay.
 const LATER: Duration = Duration::from_millis(1500);
 
 impl Stage {
-    /// Shows so many events.
+    /// Waits for `count` events and logs them.
     pub(super) fn take(&mut self, place: &Place, count: usize, wanted: impl Fn(&Event) -> bool) {
         for done in 0..count {
             let deadline = self.patience();
@@ -31,7 +31,7 @@ impl Stage {
         }
     }
 
-    /// Shows confirms as sets: so many, or all that are outstanding.
+    /// Waits for `count` confirms, or all outstanding ones, and logs their tags as sets.
     pub(super) fn confirms(&mut self, place: &Place, count: Option<usize>) {
         let (mut acks, mut nacks) = (Vec::new(), Vec::new());
         let deadline = self.patience();
@@ -66,7 +66,7 @@ impl Stage {
         }
     }
 
-    /// Waits for the time and shows what came.
+    /// Waits for `time` and logs the events that arrive.
     pub(super) fn nothing(&mut self, place: &Place, time: Duration) {
         let deadline = self.deadline(time);
         while let Some((at, event)) = self.wait(place, deadline, |_| true) {
@@ -75,7 +75,7 @@ impl Stage {
         }
     }
 
-    /// Shows what comes until the broker ends the socket.
+    /// Logs events until the broker closes the socket.
     pub(super) fn end(&mut self, place: &Place, timed: bool) {
         let watch = Stopwatch::start();
         let deadline = self.patience();
@@ -95,7 +95,7 @@ impl Stage {
         self.log(&format!("{place}< the socket is still open"));
     }
 
-    /// Asks for the queue on a channel of its own until it is so.
+    /// Polls with passive declares on a separate channel until the queue is in `state`.
     pub(super) fn until(
         &mut self,
         place: &Place,
@@ -123,7 +123,7 @@ impl Stage {
         }
     }
 
-    /// What the answer to a passive declare says, and whether that was waited for.
+    /// Describes the response to a passive declare, and returns whether it matches `state`.
     fn judge(&self, event: &Event, state: QueueState) -> (String, bool) {
         let Event::Method { method, arguments } = event else {
             return (event.show(self.order), false);
@@ -142,7 +142,7 @@ impl Stage {
         }
     }
 
-    /// Shows what nobody waited for, once it has been quiet for a while.
+    /// Waits for a quiet period, then logs the events that no step consumed.
     pub(super) fn leftovers(&mut self, quiet: Duration) {
         for label in self.labels() {
             let deadline = self.patience();

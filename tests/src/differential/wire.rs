@@ -1,5 +1,5 @@
-//! Methods and properties into bytes and back, after the catalogue. Tables keep their order, which the typed
-//! methods of the codec would not.
+//! Encodes and decodes methods and properties using the catalogue. Unlike the codec's typed
+//! methods, it preserves the order of table fields.
 
 use leveret_codec::{FRAME_END, Table, TableView};
 
@@ -13,11 +13,11 @@ pub(super) enum Argument {
     Number(u64),
     String(Vec<u8>),
     Table(Table),
-    /// A table that is none.
-    Damaged(Vec<u8>),
+    /// A table that cannot be decoded.
+    Malformed(Vec<u8>),
 }
 
-/// Arguments by name, in the order of the wire.
+/// Named arguments in wire order.
 pub(super) type Arguments = Vec<(&'static str, Argument)>;
 
 impl Argument {
@@ -36,11 +36,11 @@ impl Argument {
             Self::Number(n) => *n == 0,
             Self::String(bytes) => bytes.is_empty(),
             Self::Table(table) => table.is_empty(),
-            Self::Damaged(_) => false,
+            Self::Malformed(_) => false,
         }
     }
 
-    /// Reads what stands behind `name=`.
+    /// Parses the value after `name=`.
     pub(super) fn read(kind: Kind, reader: &mut Reader<'_>) -> Result<Self> {
         Ok(match kind {
             Kind::Bit => match reader.word("|") {
@@ -67,12 +67,12 @@ impl Argument {
             Self::Number(n) => n.to_string(),
             Self::String(bytes) => show_string(bytes),
             Self::Table(table) => show_table(table, order),
-            Self::Damaged(bytes) => format!("(no table) {}", show_quoted(bytes)),
+            Self::Malformed(bytes) => format!("(no table) {}", show_quoted(bytes)),
         }
     }
 }
 
-/// Reads `name=value name`, names from `known`.
+/// Parses `name=value` pairs and bare bit names. `known` lists the valid names.
 pub(super) fn read_arguments(
     reader: &mut Reader<'_>,
     known: impl Iterator<Item = (&'static str, Kind)> + Clone,
@@ -81,7 +81,7 @@ pub(super) fn read_arguments(
     while !reader.is_done() && !reader.rest().starts_with('|') {
         let name = reader.word("=|");
         let Some((name, kind)) = known.clone().find(|(known, _)| *known == name) else {
-            return Err(format!("there is no argument `{name}`"));
+            return Err(format!("unknown argument `{name}`"));
         };
         let value = if reader.eat('=') {
             Argument::read(kind, reader)?
@@ -95,7 +95,7 @@ pub(super) fn read_arguments(
     Ok(found)
 }
 
-/// The payload of a method frame. Arguments that are not given are empty.
+/// Encodes a method frame's payload. Omitted arguments are empty.
 pub(super) fn encode_method(method: &Method, arguments: &[(&'static str, Argument)]) -> Vec<u8> {
     let mut out = Vec::new();
     out.extend_from_slice(&method.class.to_be_bytes());
@@ -116,7 +116,7 @@ pub(super) fn encode_method(method: &Method, arguments: &[(&'static str, Argumen
     out
 }
 
-/// Neighbouring bits share an octet.
+/// Packs adjacent bit arguments into one byte.
 #[derive(Default)]
 struct Bits {
     used: u32,
@@ -149,7 +149,7 @@ fn put(out: &mut Vec<u8>, kind: Kind, value: &Argument) {
             out.push(bytes.len() as u8);
             out.extend_from_slice(bytes);
         }
-        (_, Argument::String(bytes) | Argument::Damaged(bytes)) => put_long(out, bytes),
+        (_, Argument::String(bytes) | Argument::Malformed(bytes)) => put_long(out, bytes),
         (_, Argument::Table(table)) => put_long(out, &table.to_bytes()),
         (_, Argument::Bit(set)) => out.push(u8::from(*set)),
     }
@@ -160,7 +160,7 @@ fn put_long(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// The payload of a content header. Only the properties that are given are flagged.
+/// Encodes a content header's payload. Only the given properties are flagged.
 pub(super) fn encode_header(
     class: u16,
     weight: u16,
@@ -186,7 +186,7 @@ pub(super) fn encode_header(
     out
 }
 
-/// A frame; `size` and `end` may lie.
+/// Encodes a frame. `size` and `end` override the correct values.
 pub(super) fn encode_frame(
     kind: u8,
     channel: u16,
@@ -202,7 +202,7 @@ pub(super) fn encode_frame(
     out
 }
 
-/// A method out of a frame's payload; `None` where it is none.
+/// Decodes a method frame's payload. Returns `None` if it is malformed.
 pub(super) fn decode_method(payload: &[u8]) -> Option<(&'static Method, Arguments)> {
     let mut cursor = Cursor(payload);
     let method = catalogue::by_id(cursor.number(2)? as u16, cursor.number(2)? as u16)?;
@@ -224,7 +224,7 @@ pub(super) fn decode_method(payload: &[u8]) -> Option<(&'static Method, Argument
     cursor.0.is_empty().then_some((method, arguments))
 }
 
-/// The properties, from their flags on; `None` where they are damaged.
+/// Decodes property flags and values. Returns `None` if they are malformed.
 pub(super) fn decode_properties(bytes: &[u8]) -> Option<Arguments> {
     let mut cursor = Cursor(bytes);
     let flags = cursor.number(2)?;
@@ -270,14 +270,15 @@ impl<'a> Cursor<'a> {
                 let bytes = self.take(length as usize)?;
                 match Table::try_from(TableView::new(bytes)) {
                     Ok(table) => Argument::Table(table),
-                    Err(_) => Argument::Damaged(bytes.to_vec()),
+                    Err(_) => Argument::Malformed(bytes.to_vec()),
                 }
             }
         })
     }
 }
 
-/// Arguments as a line shows them: bits by name where they are set, what means nothing not at all.
+/// Formats arguments for a transcript. A set bit appears as its name; clear bits and empty reserved
+/// arguments are omitted.
 pub(super) fn show_arguments(arguments: &[(&'static str, Argument)], order: Order) -> String {
     let mut out = String::new();
     for (name, value) in arguments {
@@ -291,7 +292,7 @@ pub(super) fn show_arguments(arguments: &[(&'static str, Argument)], order: Orde
     out
 }
 
-/// An argument by name.
+/// Looks up an argument by name.
 pub(super) fn find<'a>(
     arguments: &'a [(&'static str, Argument)],
     name: &str,
@@ -299,7 +300,7 @@ pub(super) fn find<'a>(
     arguments.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
 }
 
-/// A number by name, 0 where there is none.
+/// Returns a numeric argument, or 0 if it is absent.
 pub(super) fn number(arguments: &[(&'static str, Argument)], name: &str) -> u64 {
     match find(arguments, name) {
         Some(Argument::Number(n)) => *n,
@@ -317,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_is_read_as_it_was_written() {
+    fn every_method_round_trips() {
         for method in &catalogue::METHODS {
             let arguments: Arguments = method
                 .arguments()
@@ -341,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn properties_are_read_as_they_were_written() {
+    fn properties_round_trip() {
         let given =
             vec![("priority", Argument::Number(3)), ("app-id", Argument::String("a".into()))];
         let header = encode_header(60, 0, 5, &given);

@@ -1,23 +1,23 @@
-//! What an answer lacks or says otherwise than the recorded one. What it says beyond that is no
-//! difference: tools pass over fields they do not know.
+//! Finds the fields that a response lacks or that differ from the recording. Extra fields are
+//! allowed, because tools ignore fields that they do not know.
 
 use serde_json::Value;
 
 use super::mask::type_of;
 use super::table::Answer;
 
-/// A place in an answer, and what is wrong there.
+/// A mismatch at one location in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Difference {
-    /// Such as `[0].message_stats.publish`; `status` for the status.
+    /// The JSON path, such as `[0].message_stats.publish`, or `status`.
     pub(super) place: String,
     pub(super) what: String,
 }
 
-/// All differences.
+/// Returns all differences.
 pub(super) fn compare(recorded: &Answer, answer: &Answer) -> Vec<Difference> {
     let mut found = Vec::new();
-    // Where RabbitMQ failed by itself, anything but a failure is better.
+    // If RabbitMQ returned an internal error, any status below 500 passes.
     if recorded.status == 500 && answer.status < 500 {
         return found;
     }
@@ -69,13 +69,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_missing_or_other_is_found_and_what_is_more_is_not() {
+    fn missing_and_changed_fields_differ_but_extra_fields_do_not() {
         let of = |body: Value| Answer { status: 200, body };
         let recorded = of(json!({"a": 1, "b": "<number>", "c": [{"d": 1}], "e": 0}));
-        let well = of(json!({"a": 1, "b": 7, "c": [{"d": 1, "x": 2}], "e": 0.0, "z": 1}));
-        assert_eq!(compare(&recorded, &well), []);
-        let ill = of(json!({"a": 2, "b": "7", "c": [{}]}));
-        let places: Vec<_> = compare(&recorded, &ill).into_iter().map(|one| one.place).collect();
+        let matching = of(json!({"a": 1, "b": 7, "c": [{"d": 1, "x": 2}], "e": 0.0, "z": 1}));
+        assert_eq!(compare(&recorded, &matching), []);
+        let differing = of(json!({"a": 2, "b": "7", "c": [{}]}));
+        let places: Vec<_> = compare(&recorded, &differing).into_iter().map(|one| one.place).collect();
         assert_eq!(places, ["a", "b", "c[0].d", "e"]);
         let other = Answer { status: 404, body: Value::Null };
         assert_eq!(compare(&recorded, &other).len(), 1);

@@ -1,15 +1,15 @@
-//! `differences.txt`: what leveret is meant to answer otherwise than RabbitMQ, and what it does not
-//! answer rightly yet. Each line has a reason; one that no longer applies is a problem.
+//! Parses `differences.txt`, which lists intended and not yet fixed differences from RabbitMQ. Each
+//! line needs a reason, and a line that matches nothing fails the test.
 
 use std::cell::Cell;
 use std::path::Path;
 
 use super::compare::Difference;
 
-/// Wanted differences, at most: whoever wants more has to make one go.
+/// The maximum number of intended differences.
 const WANTED_MAX: usize = 5;
 
-/// The lines of the file.
+/// The entries of `differences.txt`.
 pub(super) struct Known {
     entries: Vec<Entry>,
 }
@@ -17,18 +17,19 @@ pub(super) struct Known {
 struct Entry {
     line: String,
     wanted: bool,
-    /// Verb and path, or `*`.
+    /// The verb and path, or `*`.
     request: String,
-    /// A place, or its end behind `*`.
+    /// A JSON path, or `*` followed by a path suffix.
     place: String,
-    met: Cell<bool>,
+    matched: Cell<bool>,
 }
 
 impl Known {
     /// Reads the file.
     ///
     /// # Errors
-    /// When it cannot be read, a line makes no sense or has no reason, or more is wanted than may be.
+    /// If the file cannot be read, a line is malformed or has no reason, or there are too many
+    /// intended differences.
     pub(super) fn load(path: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(path)
             .map_err(|error| format!("{}: {error}", path.display()))?;
@@ -38,29 +39,29 @@ impl Known {
             .collect::<Result<_, _>>()?;
         let wanted = entries.iter().filter(|entry| entry.wanted).count();
         if wanted > WANTED_MAX {
-            return Err(format!("differences.txt: {wanted} differences are wanted"));
+            return Err(format!("differences.txt: too many intended differences ({wanted})"));
         }
         Ok(Self { entries })
     }
 
-    /// Whether a difference is in the file.
+    /// Returns whether a difference is listed, and marks its entries as matched.
     pub(super) fn has(&self, request: &str, difference: &Difference) -> bool {
         let mut known = false;
-        for entry in self.entries.iter().filter(|entry| entry.fits(request, difference)) {
-            entry.met.set(true);
+        for entry in self.entries.iter().filter(|entry| entry.matches(request, difference)) {
+            entry.matched.set(true);
             known = true;
         }
         known
     }
 
-    /// Lines that nothing fits any more.
+    /// Returns the lines that matched no difference.
     pub(super) fn unmet(&self) -> impl Iterator<Item = &str> {
-        self.entries.iter().filter(|entry| !entry.met.get()).map(|entry| entry.line.as_str())
+        self.entries.iter().filter(|entry| !entry.matched.get()).map(|entry| entry.line.as_str())
     }
 }
 
 impl Entry {
-    /// `wanted | GET /api/path | place | reason`
+    /// Parses `wanted | GET /api/path | location | reason`.
     fn parse(line: &str) -> Option<Self> {
         let mut parts = line.split(" | ").map(str::trim);
         let wanted = match parts.next()? {
@@ -75,11 +76,11 @@ impl Entry {
             wanted,
             request,
             place,
-            met: Cell::new(false),
+            matched: Cell::new(false),
         })
     }
 
-    fn fits(&self, request: &str, difference: &Difference) -> bool {
+    fn matches(&self, request: &str, difference: &Difference) -> bool {
         let place = match self.place.strip_prefix('*') {
             Some(end) => difference.place.ends_with(end),
             None => difference.place == self.place,

@@ -1,9 +1,9 @@
-//! What no recording can determine becomes its type, such as `<number>`: what depends on the machine,
-//! the moment or the version.
+//! Replaces values that depend on the machine, the time or the version with their type, such as
+//! `<number>`.
 
 use serde_json::{Map, Value};
 
-/// Keys whose values are masked, wherever they stand.
+/// The keys whose values are masked at any depth.
 const MASKED: [&str; 65] = [
     "age_max",
     "ack_timeout",
@@ -72,7 +72,7 @@ const MASKED: [&str; 65] = [
     "explanation",
 ];
 
-/// The answer with what is not determined masked, and lists in an order of their own.
+/// Masks nondeterministic values and sorts lists of named objects.
 pub(super) fn mask(value: &Value, only_types: bool) -> Value {
     match value {
         Value::Object(fields) => Value::Object(
@@ -104,7 +104,7 @@ pub(super) fn mask(value: &Value, only_types: bool) -> Value {
     }
 }
 
-/// A binding's key without the hash of its arguments, which only the broker that made it understands.
+/// Masks the argument hash in a binding's `properties_key`, which is specific to each broker.
 fn opaque_hash(text: &str) -> Value {
     match text.split_once('~') {
         Some((key, hash)) if !hash.is_empty() => Value::String(format!("{key}~<hash>")),
@@ -112,7 +112,7 @@ fn opaque_hash(text: &str) -> Value {
     }
 }
 
-/// The type of a value, as a mask.
+/// Returns the mask for a value's type.
 pub(super) fn type_of(value: &Value) -> Value {
     let name = match value {
         Value::Null => return Value::Null,
@@ -125,7 +125,7 @@ pub(super) fn type_of(value: &Value) -> Value {
     Value::String(name.to_owned())
 }
 
-/// What tells an object of a list from the others.
+/// The fields that identify an object in a list.
 const NAMES: [&str; 13] = [
     "vhost",
     "name",
@@ -160,7 +160,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_depends_on_the_moment_becomes_its_type() {
+    fn nondeterministic_values_are_replaced_by_their_type() {
         let answer = json!({"uptime": 5, "name": "q", "list": [{"name": "b"}, {"name": "a"}]});
         let expected =
             json!({"uptime": "<number>", "name": "q", "list": [{"name": "a"}, {"name": "b"}]});

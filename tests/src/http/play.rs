@@ -1,4 +1,4 @@
-//! Plays tables against a broker: asks in order, and compares, or writes the answers down.
+//! Sends the requests of each table in order, and compares or records the responses.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,64 +15,64 @@ use crate::clock::{Deadline, PATIENCE, pause};
 use crate::request::Request;
 use leveret_codec::amqp::{basic, queue};
 
-/// The user of the tables, an administrator.
+/// The default user, an administrator.
 const GUEST: &str = "guest:guest";
 
-/// The vhost of the tables.
+/// The vhost that the tables use.
 const VHOST: &str = "http";
 
-/// How long an answer may take to become right where statistics lag.
+/// The time allowed for lagging statistics to reach the recorded values.
 const EVENTUALLY: Duration = Duration::from_secs(8);
 
-/// How long RabbitMQ's statistics may lag when they are recorded.
+/// The time to wait for RabbitMQ's statistics before recording.
 const LAG: Duration = Duration::from_secs(4);
 
-/// Plays all tables of a folder, and answers with how many requests there were and what is wrong.
+/// Plays all tables in `folder`. Returns the request count and the problems found.
 ///
 /// # Errors
-/// When the folder cannot be read or the broker does not answer.
+/// If the directory cannot be read or the broker does not respond.
 pub fn play_all(folder: &Path, target: Target) -> Result<(usize, Vec<String>), String> {
     let known = Known::load(&folder.join("differences.txt"))?;
-    let (mut asked, mut problems) = (0, Vec::new());
+    let (mut n_requests, mut problems) = (0, Vec::new());
     for mut table in Table::load_all(folder)? {
         let name = table.name();
-        let mut check = |player: &Player, ask: &mut Ask| {
-            asked += 1;
-            let Some(recorded) = &ask.answer else {
-                problems.push(format!("{name}: {} has no recorded answer", ask.name()));
+        let mut check = |player: &Player, request: &mut Ask| {
+            n_requests += 1;
+            let Some(recorded) = &request.answer else {
+                problems.push(format!("{name}: {} has no recorded response", request.name()));
                 return Ok(());
             };
-            for difference in player.differences(ask, recorded, &known)? {
+            for difference in player.differences(request, recorded, &known)? {
                 let Difference { place, what } = difference;
-                problems.push(format!("{name} | {} | {place} | {what}", ask.name()));
+                problems.push(format!("{name} | {} | {place} | {what}", request.name()));
             }
             Ok(())
         };
         Player::new(target)?.play(&mut table, &mut check)?;
     }
-    problems.extend(known.unmet().map(|line| format!("no longer true: {line}")));
-    Ok((asked, problems))
+    problems.extend(known.unmet().map(|line| format!("stale entry in differences.txt: {line}")));
+    Ok((n_requests, problems))
 }
 
-/// Records all tables of a folder anew, and answers with how many requests there were.
+/// Records all tables in `folder` and returns the request count.
 ///
 /// # Errors
-/// When the folder cannot be read or written, or the broker does not answer.
+/// If the directory cannot be read or written, or the broker does not respond.
 pub fn record_all(folder: &Path, target: Target) -> Result<usize, String> {
-    let mut asked = 0;
+    let mut n_requests = 0;
     for mut table in Table::load_all(folder)? {
-        let mut record = |player: &Player, ask: &mut Ask| {
-            asked += 1;
-            if ask.eventually {
+        let mut record = |player: &Player, request: &mut Ask| {
+            n_requests += 1;
+            if request.eventually {
                 pause(LAG);
             }
-            ask.answer = Some(player.ask(ask)?);
+            request.answer = Some(player.execute(request)?);
             Ok(())
         };
         Player::new(target)?.play(&mut table, &mut record)?;
         table.save().map_err(|error| format!("{}: {error}", table.name()))?;
     }
-    Ok(asked)
+    Ok(n_requests)
 }
 
 struct Player {
@@ -80,12 +80,12 @@ struct Player {
     user: String,
     node: String,
     client: Option<Client>,
-    /// The client's connection, once it is there.
+    /// The name of the client's connection, once it is open.
     connection: String,
 }
 
 impl Player {
-    /// A player for one table, with an empty vhost.
+    /// Creates a player for one table, with an empty vhost.
     fn new(target: Target) -> Result<Self, String> {
         let mut player = Self {
             target,
@@ -103,7 +103,7 @@ impl Player {
         Ok(player)
     }
 
-    /// Deletes what tables leave behind.
+    /// Deletes the vhosts, users and global parameters that tables create.
     fn clean(&self) -> Result<(), String> {
         for what in ["vhosts", "users", "global-parameters"] {
             let all = self.send("GET", &format!("/api/{what}"), "")?;
@@ -128,7 +128,7 @@ impl Player {
                 Line::As(user) => user.clone_into(&mut self.user),
                 Line::ClientOpens => self.open_client()?,
                 Line::ClientLeaves => self.client = None,
-                Line::Ask(ask) => each(self, ask)?,
+                Line::Ask(request) => each(self, request)?,
             }
         }
         self.client = None;
@@ -136,7 +136,7 @@ impl Player {
         self.clean()
     }
 
-    /// A client with one channel, two messages published, one of them delivered and not acknowledged.
+    /// Opens a client that publishes two messages and holds one of them unacked.
     fn open_client(&mut self) -> Result<(), String> {
         let login = Login { vhost: VHOST, ..Login::default() };
         let mut client = Client::login(self.target.amqp, &login);
@@ -173,10 +173,11 @@ impl Player {
         Err("the client's connection is not in the list".to_owned())
     }
 
-    /// The answer, masked, with this broker's own names taken out.
-    fn ask(&self, ask: &Ask) -> Result<Answer, String> {
-        let answer = self.send(&ask.verb, &self.with_names(&ask.path), &ask.body)?;
-        let text = mask(&answer.body, ask.only_types).to_string();
+    /// Sends a request and returns the masked response, with placeholders for node and connection
+    /// names.
+    fn execute(&self, request: &Ask) -> Result<Answer, String> {
+        let answer = self.send(&request.verb, &self.with_names(&request.path), &request.body)?;
+        let text = mask(&answer.body, request.only_types).to_string();
         let mut text = text.replace(&self.node, "{node}");
         if !self.connection.is_empty() {
             text = text.replace(&self.connection, "{connection}");
@@ -196,19 +197,19 @@ impl Player {
         Ok(Answer { status, body })
     }
 
-    /// What is wrong with the answer to a request, and not known to be.
+    /// Returns the differences from the recording that `differences.txt` does not list.
     fn differences(
         &self,
-        ask: &Ask,
+        request: &Ask,
         recorded: &Answer,
         known: &Known,
     ) -> Result<Vec<Difference>, String> {
         let deadline = Deadline::after(EVENTUALLY);
-        let name = ask.name();
+        let name = request.name();
         loop {
-            let mut found = compare(recorded, &self.ask(ask)?);
+            let mut found = compare(recorded, &self.execute(request)?);
             found.retain(|difference| !known.has(&name, difference));
-            if found.is_empty() || !ask.eventually || deadline.is_over() {
+            if found.is_empty() || !request.eventually || deadline.is_over() {
                 return Ok(found);
             }
             pause(Duration::from_millis(100));

@@ -1,4 +1,4 @@
-//! The text form of a table: requests, and under each the answer that was recorded.
+//! Parses and writes table files: requests, each followed by its recorded response.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -11,25 +11,25 @@ pub(super) struct Table {
     pub(super) lines: Vec<Line>,
 }
 
-/// A line of it.
+/// A line of a table.
 pub(super) enum Line {
     /// A comment or an empty line.
     Text(String),
-    /// From here on as this user, `name:password`.
+    /// Sends later requests as this user, `name:password`.
     As(String),
-    /// The AMQP client comes, publishes and consumes.
+    /// Connects the AMQP client, which publishes and consumes.
     ClientOpens,
-    /// The AMQP client goes.
+    /// Disconnects the AMQP client.
     ClientLeaves,
     /// A request.
     Ask(Box<Ask>),
 }
 
-/// A request and its recorded answer.
+/// A request and its recorded response.
 pub(super) struct Ask {
-    /// Whether only keys and types matter, and of a list only its first element.
+    /// Whether only keys and types are compared, and only the first element of each list.
     pub(super) only_types: bool,
-    /// Whether the answer may take some seconds until it is right: statistics lag.
+    /// Whether the request is retried for a few seconds, because statistics lag.
     pub(super) eventually: bool,
     pub(super) verb: String,
     pub(super) path: String,
@@ -37,19 +37,19 @@ pub(super) struct Ask {
     pub(super) answer: Option<Answer>,
 }
 
-/// A status and what came with it.
+/// An HTTP status and body.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Answer {
     pub(super) status: u16,
-    /// `Null` where there is no body.
+    /// `Null` if there is no body.
     pub(super) body: Value,
 }
 
-/// How far answers are indented.
+/// The indentation of responses.
 const INDENT: &str = "    ";
 
 impl Table {
-    /// All tables of a folder, by name; `README.md` and `differences.txt` are none.
+    /// Loads all `.table` files in `folder`, sorted by name.
     pub(super) fn load_all(folder: &Path) -> Result<Vec<Self>, String> {
         let wrong = |error: std::io::Error| format!("{}: {error}", folder.display());
         let mut tables = Vec::new();
@@ -65,12 +65,12 @@ impl Table {
         Ok(tables)
     }
 
-    /// The name of the file without its folder.
+    /// Returns the file name.
     pub(super) fn name(&self) -> String {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// Writes the table with its answers as they are now.
+    /// Writes the table with its current responses.
     pub(super) fn save(&self) -> std::io::Result<()> {
         let mut text = String::new();
         for line in &self.lines {
@@ -79,7 +79,7 @@ impl Table {
                 Line::As(user) => writeln!(text, "as {user}"),
                 Line::ClientOpens => writeln!(text, "client opens"),
                 Line::ClientLeaves => writeln!(text, "client leaves"),
-                Line::Ask(ask) => writeln!(text, "{}", ask.show()),
+                Line::Ask(request) => writeln!(text, "{}", request.show()),
             };
         }
         std::fs::write(&self.path, text)
@@ -87,7 +87,7 @@ impl Table {
 }
 
 impl Ask {
-    /// Verb and path, as problems and `differences.txt` name the request.
+    /// Returns the verb and path, which identify the request in reports and `differences.txt`.
     pub(super) fn name(&self) -> String {
         format!("{} {}", self.verb, self.path)
     }
@@ -135,8 +135,8 @@ fn parse(text: &str) -> Result<Vec<Line>, String> {
     for (number, line) in text.lines().enumerate() {
         let wrong = || format!("line {}: {line}", number + 1);
         if let Some(answer) = line.strip_prefix(INDENT) {
-            let Some(Line::Ask(ask)) = lines.last_mut() else { return Err(wrong()) };
-            ask.answer = Some(parse_answer(answer).ok_or_else(wrong)?);
+            let Some(Line::Ask(request)) = lines.last_mut() else { return Err(wrong()) };
+            request.answer = Some(parse_answer(answer).ok_or_else(wrong)?);
             continue;
         }
         lines.push(match line {
@@ -162,15 +162,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_shown_as_it_was_read() {
+    fn lines_round_trip() {
         for text in [
             "GET /api/queues",
             "~@ GET /api/nodes\n    200 [{\"a\":\"<number>\"}]",
             "PUT /api/queues/%2F/q {\"a\": 1}\n    201",
         ] {
             let lines = parse(text).unwrap();
-            let [Line::Ask(ask)] = lines.as_slice() else { panic!("{text}") };
-            assert_eq!(ask.show(), text);
+            let [Line::Ask(request)] = lines.as_slice() else { panic!("{text}") };
+            assert_eq!(request.show(), text);
         }
         assert!(parse("    200").is_err());
         assert!(parse("FETCH /api").is_err());

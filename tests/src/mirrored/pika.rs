@@ -1,5 +1,5 @@
-//! A publisher and a consumer in another language: `interop-tests/failover/program.py`, which says what happens to it, a line
-//! each. That goes into the same ledger.
+//! Runs the pika publisher and consumer of `interop-tests/failover/program.py`. The program prints
+//! one line per event, which goes into the shared ledger.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -12,24 +12,25 @@ use super::{CLIENTS, QUEUE, Shared};
 use crate::node::Node;
 use crate::{PATIENCE, eventually};
 
-/// Its number in the ledger.
+/// pika's client index in the ledger.
 const ME: usize = CLIENTS - 1;
 
-/// From the folder of this crate, where tests run.
+/// The launcher, relative to this crate's directory, where tests run.
 const PROGRAM: &str = "../interop-tests/failover/pika";
 
 pub(super) struct Pika {
     process: Child,
     quiet: Receiver<()>,
-    /// Ends with the number of its confirms.
+    /// Returns the number of confirms that pika received.
     reader: JoinHandle<u64>,
 }
 
-/// Installs its packages, which cannot be done from a network of the test's own. One test at a time does.
+/// Installs the Python packages, which is impossible inside a test's network namespace. A file lock
+/// serialises concurrent tests.
 pub(crate) fn prepare() {
     let turn = File::open(PROGRAM).unwrap();
     turn.lock().unwrap();
-    assert!(Command::new(PROGRAM).arg("prepare").status().unwrap().success(), "pika is not there");
+    assert!(Command::new(PROGRAM).arg("prepare").status().unwrap().success(), "cannot install pika");
 }
 
 impl Pika {
@@ -38,32 +39,32 @@ impl Pika {
         command.arg(ME.to_string()).arg(QUEUE).stdin(Stdio::piped()).stdout(Stdio::piped());
         command.args(nodes.iter().map(|node| node.broker().amqp().to_string()));
         let mut process = command.spawn().unwrap();
-        let (said, shared) = (process.stdout.take().unwrap(), Arc::clone(shared));
+        let (output, shared) = (process.stdout.take().unwrap(), Arc::clone(shared));
         let (is_quiet, quiet) = sync_channel(1);
-        Self { process, quiet, reader: thread::spawn(move || read(said, &shared, &is_quiet)) }
+        Self { process, quiet, reader: thread::spawn(move || read(output, &shared, &is_quiet)) }
     }
 
     pub(super) fn publish_no_more(&mut self) {
-        self.tell("publish no more");
-        assert!(self.quiet.recv_timeout(PATIENCE * 2).is_ok(), "pika does not end publishing");
+        self.send_command("publish no more");
+        assert!(self.quiet.recv_timeout(PATIENCE * 2).is_ok(), "pika did not stop publishing");
     }
 
     pub(super) fn end(mut self) {
-        self.tell("end");
+        self.send_command("end");
         assert!(
             eventually("pika has ended", PATIENCE, || self.process.try_wait().unwrap()).success()
         );
-        assert!(self.reader.join().unwrap() > 0, "pika had nothing confirmed");
+        assert!(self.reader.join().unwrap() > 0, "pika received no confirms");
     }
 
-    fn tell(&mut self, line: &str) {
+    fn send_command(&mut self, line: &str) {
         writeln!(self.process.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 }
 
-fn read(said: ChildStdout, shared: &Shared, is_quiet: &SyncSender<()>) -> u64 {
+fn read(output: ChildStdout, shared: &Shared, is_quiet: &SyncSender<()>) -> u64 {
     let mut n_confirmed = 0;
-    for line in BufReader::new(said).lines().map(Result::unwrap) {
+    for line in BufReader::new(output).lines().map(Result::unwrap) {
         let mut ledger = shared.ledger.lock().unwrap();
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("confirmed", body) => {
@@ -76,7 +77,7 @@ fn read(said: ChildStdout, shared: &Shared, is_quiet: &SyncSender<()>) -> u64 {
             ("connected", "publisher") => ledger.connect(ME),
             ("connected", "consumer") => ledger.consume(ME),
             ("quiet", _) => is_quiet.send(()).unwrap(),
-            _ => panic!("pika says: {line}"),
+            _ => panic!("unexpected output from pika: {line}"),
         }
     }
     n_confirmed

@@ -1,4 +1,5 @@
-//! What the preloaded library wrote down, as `tests/power-loss/src/journal.rs` says, and what of it a cut can take.
+//! Parses the journal of the preloaded library and finds the changes that power loss can undo.
+//! `tests/power-loss/src/journal.rs` defines the format.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +8,12 @@ use std::collections::BTreeMap;
 pub(super) enum Entry<'a> {
     Written(u64, Write<'a>),
     Synced(u64),
-    /// A sync failed and dropped its writes: the file and its size.
+    /// A failed fsync dropped its writes. Holds the file's inode and size.
     Dropped(u64, u64),
     Changed(u64, Change),
 }
 
-/// What a write or a change of size replaced.
+/// The data that a write or resize replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Write<'a> {
     offset: u64,
@@ -20,7 +21,7 @@ pub(super) struct Write<'a> {
     old: &'a [u8],
 }
 
-/// A change of a folder, by numbers of files and folders.
+/// A directory change. Files and directories are identified by inode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Created {
@@ -43,10 +44,10 @@ pub(super) enum Change {
     },
 }
 
-/// By file, and folder by folder.
+/// Unsynced writes by inode, and unsynced changes per directory.
 pub(super) type Unsynced<'a> = (BTreeMap<u64, Vec<Write<'a>>>, Vec<Vec<Change>>);
 
-/// What no sync made durable.
+/// Returns the changes that no fsync made durable.
 pub(super) fn unsynced<'a>(entries: &[Entry<'a>]) -> Unsynced<'a> {
     let mut files: BTreeMap<u64, Vec<Write<'a>>> = BTreeMap::new();
     let mut folders: BTreeMap<u64, Vec<Change>> = BTreeMap::new();
@@ -55,7 +56,7 @@ pub(super) fn unsynced<'a>(entries: &[Entry<'a>]) -> Unsynced<'a> {
             Entry::Written(file, write) => files.entry(*file).or_default().push(write.clone()),
             Entry::Changed(folder, change) => {
                 if let Change::Created { file, .. } = change {
-                    // The number may have been that of a folder that is gone.
+                    // The inode may have belonged to a removed directory.
                     folders.remove(file);
                 }
                 folders.entry(*folder).or_default().push(change.clone());
@@ -64,7 +65,7 @@ pub(super) fn unsynced<'a>(entries: &[Entry<'a>]) -> Unsynced<'a> {
             Entry::Synced(number) => {
                 files.remove(number);
                 folders.remove(number);
-                // A file's name is made durable with it, and so is what was done in its folder before.
+                // An fsync of a file also persists its name and earlier changes in its directory.
                 for changes in folders.values_mut() {
                     let named = changes.iter().rposition(|change| change.names(*number));
                     changes.drain(..named.map_or(0, |at| at + 1));
@@ -75,7 +76,8 @@ pub(super) fn unsynced<'a>(entries: &[Entry<'a>]) -> Unsynced<'a> {
     (files, folders.into_values().collect())
 }
 
-/// By file and offset, the bytes that the disk has where a failed sync dropped a write that was not repeated and synced since.
+/// Returns the on-disk bytes, by inode and offset, where a failed fsync dropped a write that was
+/// not repeated and synced.
 pub(super) fn stale(entries: &[Entry<'_>]) -> BTreeMap<u64, BTreeMap<u64, u8>> {
     let mut pending: BTreeMap<u64, Vec<&Write<'_>>> = BTreeMap::new();
     let mut stale: BTreeMap<u64, BTreeMap<u64, u8>> = BTreeMap::new();
@@ -126,10 +128,10 @@ impl Write<'_> {
 }
 
 impl<'a> Entry<'a> {
-    /// All whole entries that one process wrote.
+    /// Parses all complete entries that one process wrote.
     ///
     /// # Panics
-    /// When one is not as the library writes it.
+    /// If an entry is malformed.
     pub(super) fn all(mut bytes: &'a [u8]) -> Vec<Self> {
         let mut entries = Vec::new();
         while let Some((length, rest)) = bytes.split_first_chunk::<4>() {
@@ -137,7 +139,7 @@ impl<'a> Entry<'a> {
             else {
                 break;
             };
-            let entry = Self::read(entry).unwrap_or_else(|| panic!("an odd entry: {entry:?}"));
+            let entry = Self::read(entry).unwrap_or_else(|| panic!("malformed entry: {entry:?}"));
             entries.push(entry);
             bytes = rest;
         }
@@ -195,12 +197,12 @@ mod tests {
     }
 
     #[test]
-    fn undone_writes_give_back_what_was_there() {
+    fn undoing_writes_restores_the_old_content() {
         let mut content = b"abXXXXgh-more".to_vec();
         write(8, 8, b"").undo(&mut content);
         write(2, 8, b"cdef").undo(&mut content);
         assert_eq!(content, b"abcdefgh");
-        // It was cut to four bytes.
+        // The file was truncated to four bytes.
         content.truncate(4);
         write(4, 8, b"efgh").undo(&mut content);
         assert_eq!(content, b"abcdefgh");
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_of_a_file_keeps_its_name_and_what_came_before_in_the_folder() {
+    fn file_sync_persists_its_name_and_earlier_directory_changes() {
         let created = |file| Change::Created { folder: 1, file, name: vec![b'f'] };
         let entries = [
             Entry::Changed(1, created(7)),

@@ -1,5 +1,5 @@
-//! What the clients did and what they were told, and what may and must be there after it. It knows no broker: what was
-//! found is given to it.
+//! Records client operations and confirms, and checks the queue contents after a restart against
+//! them. It does no IO. `docs/internals/testing.md` defines the invariants, such as D1.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -11,26 +11,26 @@ mod tests;
 /// The queues that are checked.
 pub const QUEUES: [&str; 5] = ["left", "right", "work", "dead", "deal"];
 
-/// Where rejected messages come from and go to, as places in [`QUEUES`].
+/// The indices in [`QUEUES`] of the dead-letter source and target.
 const WORK: usize = 2;
 const DEAD: usize = 3;
 
-/// What broke, so many at most of each check.
-const TOLD_MAX: usize = 20;
+/// The maximum number of violations reported per check.
+const REPORTED_MAX: usize = 20;
 
-/// What was found in each of [`QUEUES`], from its head on.
+/// The contents of each of [`QUEUES`], from head to tail.
 pub(super) type Found = [Vec<Id>; QUEUES.len()];
 
 /// The ledger of a series of rounds.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// What was there after the last round, in order.
+    /// The queue contents after the last round.
     holds: Found,
     sent: BTreeMap<Id, Sent>,
     settled: HashMap<(usize, Id), Settled>,
-    /// In the order in which the broker was told.
+    /// Rejected messages, in the order in which the rejects were sent.
     rejected: Vec<Id>,
-    /// What clients noticed themselves.
+    /// Violations that clients detected during the round.
     broken: Vec<String>,
 }
 
@@ -44,25 +44,25 @@ struct Sent {
 #[derive(Clone, Copy, Debug)]
 struct Settled {
     rejected: bool,
-    /// A later confirm says that it is on disk.
+    /// Whether a later confirm proves that the settlement is on disk.
     durable: bool,
 }
 
 impl Ledger {
-    /// A message is about to be published to `queues`.
+    /// Records a message that is about to be published to `queues`.
     pub fn send(&mut self, id: Id, queues: &[usize], persistent: bool) {
         let sent = Sent { queues: queues.to_vec(), persistent, confirmed: false };
         self.sent.insert(id, sent);
     }
 
-    /// The broker took responsibility for it.
+    /// Records a publisher confirm.
     pub fn confirm(&mut self, id: Id) {
         if let Some(sent) = self.sent.get_mut(&id) {
             sent.confirmed = true;
         }
     }
 
-    /// An ack or reject is about to be sent.
+    /// Records an ack or reject that is about to be sent.
     pub fn settle(&mut self, queue: usize, id: Id, rejected: bool) {
         self.settled.insert((queue, id), Settled { rejected, durable: false });
         if rejected {
@@ -70,7 +70,7 @@ impl Ledger {
         }
     }
 
-    /// What was settled is on disk.
+    /// Records that the settlement of `ids` is on disk.
     pub fn durable(&mut self, queue: usize, ids: &[Id]) {
         for id in ids {
             if let Some(settled) = self.settled.get_mut(&(queue, *id)) {
@@ -79,7 +79,7 @@ impl Ledger {
         }
     }
 
-    /// Whether it may be delivered from there.
+    /// Returns whether `queue` may deliver the message.
     #[must_use]
     pub fn knows(&self, queue: usize, id: Id) -> bool {
         self.holds[queue].contains(&id)
@@ -87,34 +87,34 @@ impl Ledger {
             || (queue == DEAD && self.settled.get(&(WORK, id)).is_some_and(|s| s.rejected))
     }
 
-    /// What is known to be in a queue since the last round.
+    /// Returns a queue's contents after the last round.
     #[must_use]
     pub fn holds(&self, queue: usize) -> &[Id] {
         &self.holds[queue]
     }
 
-    /// Messages published and confirmed since the last round.
+    /// Returns the numbers of messages published and confirmed since the last round.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
         (self.sent.len(), self.sent.values().filter(|sent| sent.confirmed).count())
     }
 
-    /// A client noticed what must not be.
+    /// Records a violation that a client detected.
     pub fn breaks(&mut self, what: String) {
         self.broken.push(what);
     }
 
-    /// What must not be in what was `found` after the restart; nothing when all is well. From then on it is what must be
-    /// there.
+    /// Checks the contents `found` after a restart and returns the violations. The contents become
+    /// the baseline for the next round.
     pub(super) fn close_round(&mut self, found: Found) -> Vec<String> {
         let mut broken = std::mem::take(&mut self.broken);
         for (queue, found) in found.iter().enumerate() {
-            for check in [Self::wrong, Self::missing, Self::disorder] {
+            for check in [Self::unexpected, Self::missing, Self::out_of_order] {
                 let name = QUEUES[queue];
                 let all = check(self, queue, found);
-                let more = all.len().saturating_sub(TOLD_MAX);
-                let told = all.into_iter().take(TOLD_MAX);
-                broken.extend(told.map(|what| format!("queue {name}: {what}")));
+                let more = all.len().saturating_sub(REPORTED_MAX);
+                let qualifying = all.into_iter().take(REPORTED_MAX);
+                broken.extend(qualifying.map(|what| format!("queue {name}: {what}")));
                 broken.extend((more > 0).then(|| format!("queue {name}: and {more} more")));
             }
         }
@@ -126,16 +126,17 @@ impl Ledger {
         broken
     }
 
-    /// Whether it was certainly in the queue, before anybody took it.
-    fn certain(&self, queue: usize, id: Id) -> bool {
-        let told = |sent: &Sent| sent.persistent && sent.confirmed && sent.queues.contains(&queue);
-        self.holds[queue].contains(&id) || self.sent.get(&id).is_some_and(told)
+    /// Returns whether the message was durably in the queue before any consumer settled it.
+    fn was_durably_enqueued(&self, queue: usize, id: Id) -> bool {
+        let qualifying = |sent: &Sent| sent.persistent && sent.confirmed && sent.queues.contains(&queue);
+        self.holds[queue].contains(&id) || self.sent.get(&id).is_some_and(qualifying)
     }
 
-    /// What is there and must not be.
-    fn wrong(&self, queue: usize, found: &[Id]) -> Vec<String> {
+    /// Finds messages that must not be present: duplicate or unknown (D2), durably settled (D3) or
+    /// transient (T2).
+    fn unexpected(&self, queue: usize, found: &[Id]) -> Vec<String> {
         let mut seen = HashSet::new();
-        let wrong = |id: &Id| {
+        let unexpected = |id: &Id| {
             if !seen.insert(*id) {
                 return Some(format!("D2: {id} is there twice"));
             }
@@ -148,30 +149,32 @@ impl Ledger {
             let settled = self.settled.get(&(queue, *id))?;
             settled.durable.then(|| format!("D3: {id} was settled durably and is back"))
         };
-        found.iter().filter_map(wrong).collect()
+        found.iter().filter_map(unexpected).collect()
     }
 
-    /// What is not there and must be.
+    /// Finds confirmed, unsettled messages that are missing (D1).
     fn missing(&self, queue: usize, found: &[Id]) -> Vec<String> {
         let found: HashSet<_> = found.iter().collect();
         let held = self.holds[queue].iter();
-        let sent = self.sent.keys().filter(|id| self.certain(queue, **id));
+        let sent = self.sent.keys().filter(|id| self.was_durably_enqueued(queue, **id));
         let must = held.chain(sent).filter(|id| !self.settled.contains_key(&(queue, **id)));
         let missing = must.filter(|id| !found.contains(id));
         missing.map(|id| format!("D1: {id} was confirmed, not acked, and is lost")).collect()
     }
 
-    /// The order of what is there: what was there before, then each publisher's in order and without a gap.
-    fn disorder(&self, queue: usize, found: &[Id]) -> Vec<String> {
-        let places: HashMap<_, _> =
+    /// Checks FIFO order (O1): older contents first, then each publisher's messages in order,
+    /// without gaps.
+    fn out_of_order(&self, queue: usize, found: &[Id]) -> Vec<String> {
+        let positions: HashMap<_, _> =
             self.holds[queue].iter().enumerate().map(|(at, id)| (*id, at)).collect();
         let rejected: HashMap<_, _> =
             self.rejected.iter().enumerate().map(|(at, id)| (*id, at)).collect();
         let mut last = HashMap::new();
         let mut broken = Vec::new();
         for id in found {
-            // Lists of their own: what was there, dead letters, each publisher. The first comes before the others.
-            let (list, at) = match places.get(id) {
+            // Order is checked separately for older contents, dead letters and each publisher.
+            // Older contents come first.
+            let (list, at) = match positions.get(id) {
                 Some(at) => (None, *at),
                 None if queue == DEAD => (Some(0), rejected.get(id).copied().unwrap_or_default()),
                 None => (Some(id.who()), id.0 as usize),
@@ -179,14 +182,15 @@ impl Ledger {
             let before = last.insert(list, at);
             let late = list.is_none() && last.len() > usize::from(last.contains_key(&None));
             if before.is_some_and(|before| before >= at) || late {
-                broken.push(format!("O1: {id} is behind what came after it"));
+                broken.push(format!("O1: {id} is out of order"));
             }
         }
         broken.extend(self.gaps(queue, found));
         broken
     }
 
-    /// Groups reach the disk in order, so what a publisher sent to a queue is there up to some point.
+    /// Finds gaps. Group commits reach the disk in order, so a prefix of each publisher's messages
+    /// survives.
     fn gaps(&self, queue: usize, found: &[Id]) -> Vec<String> {
         let found: HashSet<_> = found.iter().copied().collect();
         let mut newest: HashMap<u32, Id> = HashMap::new();
@@ -206,20 +210,20 @@ impl Ledger {
         self.sent.iter().filter_map(gap).collect()
     }
 
-    /// Dead letters that are not in exactly one place.
+    /// Finds dead letters that are not in exactly one queue (D8).
     fn misplaced(&self, found: &Found) -> Vec<String> {
         let [work, dead] = [WORK, DEAD].map(|queue| found[queue].iter().collect::<HashSet<_>>());
         let misplaced = |id: &Id| {
-            let places = usize::from(work.contains(id)) + usize::from(dead.contains(id));
+            let positions = usize::from(work.contains(id)) + usize::from(dead.contains(id));
             let durable = self.settled.get(&(WORK, *id)).is_some_and(|settled| settled.durable);
             let gone = self.settled.contains_key(&(DEAD, *id));
-            if places > 1 || (places == 0 && self.certain(WORK, *id) && !gone) {
-                return Some(format!("D8: {id} was rejected and is in {places} queues"));
+            if positions > 1 || (positions == 0 && self.was_durably_enqueued(WORK, *id) && !gone) {
+                return Some(format!("D8: {id} was rejected and is in {positions} queues"));
             }
             (durable && !gone && !dead.contains(id))
                 .then(|| format!("D8: {id} was rejected durably and is not in the other queue"))
         };
-        // One that came back and was acked the second time is no dead letter.
+        // A message that was redelivered and then acked is not a dead letter.
         let last_rejected = |id: &&Id| {
             self.settled.get(&(WORK, **id)).is_some_and(|settled| settled.rejected)
                 && self.sent.get(id).is_none_or(|sent| sent.persistent)

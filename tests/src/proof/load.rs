@@ -1,5 +1,6 @@
-//! The load: publishers with confirms and with transactions, consumers that ack, reject, hold and give back. They write
-//! into the ledger what they are about to do and what they were told, and end quietly when the broker does.
+//! The workload: publishers with confirms or transactions, and consumers that ack, reject, hold and
+//! requeue. Clients record each operation in the ledger before sending it, and each confirm after
+//! receiving it. They stop quietly when the broker exits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,22 +17,22 @@ use super::ledger::{Ledger, QUEUES};
 use super::messages::Id;
 use crate::{Client, Event, Outgoing, PATIENCE};
 
-/// The exchange that reaches the first two queues, and where consumers publish to learn what is on disk.
+/// The fanout exchange bound to the first two queues, and the queue for durability markers.
 pub(super) const BOTH: &str = "both";
 pub(super) const MARKS: &str = "marks";
 
-/// Messages published at once, and on their way to be confirmed.
+/// The maximum publishes per write, and the maximum unconfirmed publishes.
 const BATCH: usize = 12;
 const WINDOW: usize = 40;
 
-/// Unacked messages of a consumer, and what it settles before it makes sure.
+/// The consumer prefetch, and the number of settlements between durability barriers.
 pub(super) const PREFETCH: u16 = 24;
-const SURE_AFTER: usize = 16;
+const BARRIER_INTERVAL: usize = 16;
 
-/// How long a consumer waits for a message before it looks whether it is to end.
-const LOOK: Duration = Duration::from_millis(10);
+/// The interval at which an idle consumer checks the stop flag.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What all clients of a round share.
+/// The state shared by all clients of a round.
 pub(super) struct Shared {
     pub(super) seed: u64,
     pub(super) ledger: Mutex<Ledger>,
@@ -40,7 +41,7 @@ pub(super) struct Shared {
     pub(super) stop: AtomicBool,
 }
 
-/// The broker is gone.
+/// The broker has exited.
 pub(super) struct Gone;
 
 impl Shared {
@@ -56,7 +57,8 @@ impl Shared {
     }
 }
 
-/// Publishes `count` messages to the queue number `own`, or to the exchange if `fanout`, each confirmed.
+/// Publishes `count` messages with confirms to queue `own`. If `fanout` is set, some go to the
+/// fanout exchange.
 pub(super) fn publish(
     shared: &Shared,
     mut client: Client,
@@ -85,7 +87,7 @@ pub(super) fn publish(
     settle_confirms(shared, &mut client, &mut open, 0)
 }
 
-/// Reads confirms until no more than `left` are open.
+/// Reads confirms until at most `left` are outstanding.
 fn settle_confirms(
     shared: &Shared,
     client: &mut Client,
@@ -95,7 +97,7 @@ fn settle_confirms(
     while open.len() > left {
         let Event::Confirm { tag, multiple, ack, .. } = next(client)? else { continue };
         let Some(id) = open.remove(&tag) else {
-            shared.ledger().breaks(format!("O4: confirm {tag} is not open"));
+            shared.ledger().breaks(format!("O4: confirm {tag} is not outstanding"));
             continue;
         };
         let mut ids = vec![id];
@@ -103,7 +105,7 @@ fn settle_confirms(
             let later = open.split_off(&tag);
             ids.extend(std::mem::replace(open, later).into_values());
         }
-        // A broker that ends may refuse what it did not write.
+        // A broker that is stopping may nack messages that it did not write.
         if ack {
             shared.confirm(&ids);
         }
@@ -149,7 +151,8 @@ pub(super) fn transact(
     Ok(())
 }
 
-/// Consumes the queue number `own`: acks, rejects the share `rejects`, holds the rest for a while and gives it back.
+/// Consumes queue `own`. Rejects the fraction `rejects`, holds a quarter for later requeueing, and
+/// acks the rest.
 pub(super) fn consume(
     shared: &Shared,
     client: Client,
@@ -158,7 +161,7 @@ pub(super) fn consume(
 ) -> Result<(), Gone> {
     let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(who));
     let mut consumer =
-        Consumer { shared, client, own, waiting: VecDeque::new(), unsure: Vec::new(), marks: 0 };
+        Consumer { shared, client, own, waiting: VecDeque::new(), unsynced: Vec::new(), marks: 0 };
     let mut held = Vec::new();
     while !shared.stop.load(Ordering::Relaxed) {
         let Some((tag, id)) = consumer.delivery()? else { continue };
@@ -173,8 +176,8 @@ pub(super) fn consume(
                 consumer.send(|out| put_nack(out, 1, tag, false, true))?;
             }
         }
-        if consumer.unsure.len() >= SURE_AFTER {
-            consumer.make_sure()?;
+        if consumer.unsynced.len() >= BARRIER_INTERVAL {
+            consumer.durability_barrier()?;
         }
     }
     Ok(())
@@ -184,10 +187,10 @@ struct Consumer<'a> {
     shared: &'a Shared,
     client: Client,
     own: usize,
-    /// Deliveries that came while something else was waited for.
+    /// Deliveries received while waiting for another event.
     waiting: VecDeque<(u64, Id)>,
-    /// Settled and not known to be on disk.
-    unsure: Vec<Id>,
+    /// Settled messages that are not yet known to be on disk.
+    unsynced: Vec<Id>,
     marks: u64,
 }
 
@@ -196,22 +199,22 @@ impl Consumer<'_> {
         if let Some(delivery) = self.waiting.pop_front() {
             return Ok(Some(delivery));
         }
-        match self.client.next_event(LOOK) {
+        match self.client.next_event(POLL_INTERVAL) {
             Some(Event::End | Event::Closed(_)) => Err(Gone),
-            Some(event) => Ok(self.known(&event)),
+            Some(event) => Ok(self.check_delivery(&event)),
             None => Ok(None),
         }
     }
 
-    /// A delivery as what it must be.
-    fn known(&self, event: &Event) -> Option<(u64, Id)> {
+    /// Checks a delivery against the ledger and returns its tag and id.
+    fn check_delivery(&self, event: &Event) -> Option<(u64, Id)> {
         let Event::Message(message) = event else { return None };
         let mut ledger = self.shared.ledger();
         let name = QUEUES[self.own];
         match Id::of_body(&message.body, self.shared.seed) {
             Some(id) if ledger.knows(self.own, id) => return Some((message.delivery_tag, id)),
-            Some(id) => ledger.breaks(format!("D2: {id} is delivered from {name}, wherefrom?")),
-            None => ledger.breaks(format!("D2: {name} delivers what was never published")),
+            Some(id) => ledger.breaks(format!("D2: {id} is delivered from {name} but was not routed there")),
+            None => ledger.breaks(format!("D2: {name} delivers a body that was never published")),
         }
         None
     }
@@ -224,7 +227,7 @@ impl Consumer<'_> {
 
     fn settle(&mut self, tag: u64, id: Id, rejected: bool) -> Result<(), Gone> {
         self.shared.ledger().settle(self.own, id, rejected);
-        self.unsure.push(id);
+        self.unsynced.push(id);
         self.send(|out| {
             if rejected {
                 put_nack(out, 1, tag, false, false);
@@ -234,12 +237,12 @@ impl Consumer<'_> {
         })
     }
 
-    /// A call is answered after what came before it on the channel was done; what is published after that answer is
-    /// confirmed after what was done.
-    fn make_sure(&mut self) -> Result<(), Gone> {
-        let look = queue::Declare { queue: MARKS.into(), passive: true, ..Default::default() };
-        let look = AMQPClass::Queue(queue::AMQPMethod::Declare(look));
-        self.send(|out| put_method(out, 1, &look))?;
+    /// Waits until earlier settlements are on disk. The response to a call proves that they were
+    /// applied, and a later publish is confirmed only after they are durable.
+    fn durability_barrier(&mut self) -> Result<(), Gone> {
+        let probe = queue::Declare { queue: MARKS.into(), passive: true, ..Default::default() };
+        let probe = AMQPClass::Queue(queue::AMQPMethod::Declare(probe));
+        self.send(|out| put_method(out, 1, &probe))?;
         self.wait(|event| matches!(event, Event::Method { method: AMQPClass::Queue(_), .. }))?;
         let properties = PropertiesWriter { delivery_mode: Some(2), ..PropertiesWriter::default() };
         let mark = Outgoing::new("", MARKS, self.marks.to_be_bytes()).with(&properties);
@@ -250,8 +253,8 @@ impl Consumer<'_> {
         self.wait(
             |event| matches!(event, Event::Confirm { tag, ack: true, .. } if *tag == wanted),
         )?;
-        self.shared.ledger().durable(self.own, &self.unsure);
-        self.unsure.clear();
+        self.shared.ledger().durable(self.own, &self.unsynced);
+        self.unsynced.clear();
         Ok(())
     }
 
@@ -261,13 +264,13 @@ impl Consumer<'_> {
             if wanted(&event) {
                 return Ok(());
             }
-            let delivery = self.known(&event);
+            let delivery = self.check_delivery(&event);
             self.waiting.extend(delivery);
         }
     }
 }
 
-/// The next event; a broker that says nothing for long is stopped or stuck, and no better than one that is gone.
+/// Returns the next event. A broker that stays silent until the timeout counts as gone.
 fn next(client: &mut Client) -> Result<Event, Gone> {
     match client.next_event(PATIENCE) {
         None | Some(Event::End | Event::Closed(_)) => Err(Gone),
@@ -275,7 +278,7 @@ fn next(client: &mut Client) -> Result<Event, Gone> {
     }
 }
 
-/// basic.consume with a limit on what is unacked, and confirms.
+/// Enables confirms, sets the prefetch and starts consuming.
 pub(super) fn start_consumer(client: &mut Client, own: usize) {
     client.confirms(1);
     client.call(1, basic::Qos { prefetch_count: PREFETCH, global: false });

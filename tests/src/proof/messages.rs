@@ -1,30 +1,30 @@
-//! The messages of the proof: everything about one follows from its number and the seed.
+//! Test messages whose content is derived from their id and the seed.
 
 use leveret_codec::PropertiesWriter;
 
 use crate::Outgoing;
 
-/// Bytes at the head of a body that say which message it is.
+/// The length of the id at the start of a body.
 const HEAD: usize = 8;
 
-/// A message: who published it in the upper half, which one of his it is in the lower.
+/// A message id: the publisher in the upper 32 bits, and its sequence number in the lower.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Id(pub u64);
 
 impl Id {
-    /// The message `number` of the publisher `who`.
+    /// Creates the id of a publisher's message `number`.
     #[must_use]
     pub fn new(who: u32, number: u32) -> Self {
         Self(u64::from(who) << 32 | u64::from(number))
     }
 
-    /// Who published it.
+    /// Returns the publisher.
     #[must_use]
     pub fn who(self) -> u32 {
         (self.0 >> 32) as u32
     }
 
-    /// Its body, of all kinds of sizes: next to nothing, inline, by reference, in several frames.
+    /// Returns the body. Sizes cover tiny, inline, by-reference and multi-frame messages.
     #[must_use]
     pub fn body(self, seed: u64) -> Vec<u8> {
         let mut state = mix(self.0 ^ seed);
@@ -43,7 +43,7 @@ impl Id {
         body
     }
 
-    /// The message as it is published.
+    /// Returns the message to publish.
     #[must_use]
     pub fn outgoing(self, seed: u64, (exchange, key): (&str, &str), persistent: bool) -> Outgoing {
         let properties = PropertiesWriter {
@@ -53,7 +53,7 @@ impl Id {
         Outgoing::new(exchange, key, self.body(seed)).with(&properties)
     }
 
-    /// Which message a body belongs to; none when it is not byte for byte what was published.
+    /// Returns a body's id, or `None` unless the body is exactly the published one.
     #[must_use]
     pub fn of_body(body: &[u8], seed: u64) -> Option<Self> {
         let id = Self(u64::from_be_bytes(*body.first_chunk::<HEAD>()?));
@@ -67,7 +67,7 @@ impl std::fmt::Display for Id {
     }
 }
 
-/// Another number, as if at random (splitmix64).
+/// Returns a pseudo-random function of `number` (splitmix64).
 fn mix(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9E37_79B9_7F4A_7C15);
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

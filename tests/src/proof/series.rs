@@ -1,5 +1,5 @@
-//! A series: rounds on one data folder. Each starts a broker, loads it, waits until it ends or ends it, and lets a second
-//! broker say what is there.
+//! Runs rounds on one data directory. Each round starts a broker, loads it until it exits or is
+//! killed, and reads the queues back from a second broker.
 
 use std::ffi::OsString;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,37 +17,38 @@ use super::read_back::read_back;
 use crate::client::{arguments, text};
 use crate::{Broker, Client, Deadline, Ended, FieldTable, Options, exchange, pause, queue, tx};
 
-/// Messages of each publisher in a round; a queue with more than three rounds of them is purged.
+/// The messages per publisher and round. A queue with more than three rounds' worth is purged.
 const MESSAGES: u32 = 250;
 const PURGE_FROM: usize = 750;
 
-/// How long a round may take until its broker is ended.
+/// The maximum duration of a round before the broker is killed.
 const ROUND: Duration = Duration::from_secs(20);
 
-/// How a round goes.
+/// The plan for one round.
 #[derive(Clone, Debug, Default)]
 pub struct Round {
     /// The environment of the broker under load.
     pub environment: Vec<(&'static str, OsString)>,
-    /// The environment of the broker that says what is there.
+    /// The environment of the broker that is used for reading back.
     pub checking: Vec<(&'static str, OsString)>,
-    /// It is killed when so many messages are confirmed, unless it ends before. No more than it gets are waited for.
+    /// The number of confirms after which the broker is killed. It is also killed when the
+    /// publishers finish.
     pub kill_after: u64,
 }
 
-/// How many rounds: `LEVERET_ROUNDS`, or else `short`.
+/// Returns the number of rounds: `LEVERET_ROUNDS`, or `short` by default.
 ///
 /// # Panics
-/// When the variable is no number.
+/// If the variable is not a number.
 #[must_use]
 pub fn rounds(short: u32) -> u32 {
     variable("LEVERET_ROUNDS").map_or(short, |rounds| rounds as u32)
 }
 
-/// The seeds of so many series: from `LEVERET_SEED` on, or else from `first`.
+/// Returns `series` consecutive seeds, starting at `LEVERET_SEED`, or at `first` by default.
 ///
 /// # Panics
-/// When the variable is no number.
+/// If the variable is not a number.
 pub fn seeds(first: u64, series: u32) -> impl Iterator<Item = u64> {
     let first = variable("LEVERET_SEED").unwrap_or(first);
     first..first + u64::from(series)
@@ -58,7 +59,7 @@ fn variable(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|error| panic!("{name}: `{text}`: {error}")))
 }
 
-/// Rounds on one folder.
+/// A series of rounds on one data directory.
 pub struct Series {
     seed: u64,
     folder: PathBuf,
@@ -69,7 +70,7 @@ pub struct Series {
 }
 
 impl Series {
-    /// A series in an empty folder of its own.
+    /// Creates a series with an empty data directory.
     #[must_use]
     pub fn new(name: &str, seed: u64) -> Self {
         let name = format!("leveret-{name}-{}-{seed}", std::process::id());
@@ -78,20 +79,20 @@ impl Series {
         Self { seed, folder, ledger: Ledger::default(), round: 0, counts: (0, 0) }
     }
 
-    /// The data folder.
+    /// Returns the data directory.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// One round. `between` may do to the folder what it likes after each of its two brokers. Answers with how the first one
-    /// ended.
+    /// Runs one round and returns how the loaded broker exited. `between` may modify the data
+    /// directory after each of the two brokers.
     ///
     /// # Errors
-    /// What broke.
+    /// Returns the violated invariants.
     ///
     /// # Panics
-    /// When a client meets what it cannot understand.
+    /// If a client receives unexpected data.
     pub fn round(
         &mut self,
         plan: &Round,
@@ -107,17 +108,17 @@ impl Series {
             environment: plan.checking.clone(),
             ..Options::default()
         };
-        let refuses = |(status, log): Ended| {
+        let startup_failure = |(status, log): Ended| {
             vec![format!("L3: the broker does not start again ({status}):\n{log}")]
         };
-        let mut broker = Broker::try_launch(&options).map_err(refuses)?;
-        // A broker that ended at its first start had no queues yet. One that refuses what it finds may have accepted a
-        // client before.
+        let mut broker = Broker::try_launch(&options).map_err(startup_failure)?;
+        // A broker that crashed during its first start has no queues yet. A broker that rejects its
+        // data may accept a client before it exits.
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| set_up(&broker))) {
-            if !ends(&mut broker) {
+            if !exits_soon(&mut broker) {
                 std::panic::resume_unwind(panic);
             }
-            return Err(refuses(end(broker)));
+            return Err(startup_failure(end(broker)));
         }
         let mut broken = Vec::new();
         let found = read_back(&broker, self.seed, &mut broken);
@@ -137,7 +138,7 @@ impl Series {
             Ok(broker) => broker,
             Err(ended) => return ended,
         };
-        // It may end while everything is set up.
+        // The broker may exit during setup.
         let prepared = catch_unwind(AssertUnwindSafe(|| {
             set_up(&broker);
             purge_large(&broker, &mut self.ledger);
@@ -145,7 +146,7 @@ impl Series {
         }));
         match prepared {
             Ok(clients) => self.run(&mut broker, clients, plan.kill_after),
-            Err(panic) if broker.is_alive() && !ends(&mut broker) => {
+            Err(panic) if broker.is_alive() && !exits_soon(&mut broker) => {
                 std::panic::resume_unwind(panic)
             }
             Err(_) => {}
@@ -185,15 +186,16 @@ impl Series {
 
 impl Drop for Series {
     fn drop(&mut self) {
-        // What a failure left is worth a look.
+        // Keep the directory of a failed test for inspection.
         if !std::thread::panicking() {
             let _ = std::fs::remove_dir_all(&self.folder);
         }
     }
 }
 
-/// Whether it ends by itself in the next moment: a socket may close before its process is gone.
-fn ends(broker: &mut Broker) -> bool {
+/// Returns whether the broker exits within two seconds. Its sockets may close before the process is
+/// gone.
+fn exits_soon(broker: &mut Broker) -> bool {
     let limit = Deadline::after(Duration::from_secs(2));
     while broker.is_alive() && !limit.is_over() {
         pause(Duration::from_millis(5));
@@ -208,7 +210,7 @@ fn end(mut broker: Broker) -> Ended {
     broker.wait()
 }
 
-/// Exchange and queues, whether they are there or not.
+/// Declares the exchange and the queues. It is idempotent.
 fn set_up(broker: &Broker) {
     let mut client = Client::connect(broker);
     let kind = exchange::Declare {
@@ -235,7 +237,7 @@ fn set_up(broker: &Broker) {
     }
 }
 
-/// Keeps a series from growing, and purges on the way.
+/// Purges large queues, which bounds the series and also tests purging.
 fn purge_large(broker: &Broker, ledger: &mut Ledger) {
     let mut client = Client::connect(broker);
     for (queue, name) in QUEUES.iter().enumerate() {
@@ -251,7 +253,7 @@ fn purge_large(broker: &Broker, ledger: &mut Ledger) {
     }
 }
 
-/// The clients of a round, ready to begin.
+/// The connected clients of a round.
 struct Clients {
     publishers: Vec<Client>,
     transactions: Client,
@@ -287,7 +289,8 @@ impl Clients {
         for (n, client) in self.publishers.into_iter().enumerate() {
             let shared = Arc::clone(shared);
             let who = first + n as u32;
-            // Left and right with their exchange, work alone.
+            // The publishers of `left` and `right` also use the fanout exchange; that of `work`
+            // does not.
             publishers.push(std::thread::spawn(move || {
                 let _ended = load::publish(&shared, client, (who, n, n < 2), MESSAGES);
             }));

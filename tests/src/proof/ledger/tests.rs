@@ -1,4 +1,4 @@
-//! Each thing that can break is found and named, and nothing is said when all is well.
+//! Tests that the ledger reports each kind of violation, and nothing for a correct history.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn id(number: u32) -> Id {
     Id::new(1, number)
 }
 
-/// Messages 0 to 4 confirmed in `work`, 5 on its way.
+/// Returns a ledger with messages 0 to 4 confirmed in `work`, and message 5 unconfirmed.
 fn ledger() -> Ledger {
     let mut ledger = Ledger::default();
     for number in 0..6 {
@@ -24,40 +24,40 @@ fn found(work: &[u32], dead: &[u32]) -> Found {
 }
 
 #[track_caller]
-fn breaks(mut ledger: Ledger, found: Found, what: &str) {
+fn assert_violation(mut ledger: Ledger, found: Found, what: &str) {
     let broken = ledger.close_round(found);
     assert!(broken.iter().any(|line| line.contains(what)), "{what}: {broken:?}");
 }
 
 #[test]
-fn all_that_was_confirmed_is_well_with_or_without_what_was_on_its_way() {
+fn unconfirmed_message_may_be_present_or_absent() {
     assert_eq!(ledger().close_round(found(&[0, 1, 2, 3, 4], &[])), [""; 0]);
     let mut ledger = ledger();
     assert_eq!(ledger.close_round(found(&[0, 1, 2, 3, 4, 5], &[])), [""; 0]);
     assert_eq!(ledger.close_round(found(&[0, 1, 2, 3, 4, 5], &[])), [""; 0]);
-    breaks(ledger, found(&[0, 1, 2, 3, 4], &[]), "D1: 1/5");
+    assert_violation(ledger, found(&[0, 1, 2, 3, 4], &[]), "D1: 1/5");
 }
 
 #[test]
-fn what_is_lost_doubled_or_invented_is_named() {
-    breaks(ledger(), found(&[0, 1, 3, 4], &[]), "D1: 1/2");
-    breaks(ledger(), found(&[0, 1, 2, 3, 4, 4], &[]), "D2: 1/4 is there twice");
-    breaks(ledger(), found(&[0, 1, 2, 3, 4, 7], &[]), "D2: 1/7");
-    breaks(ledger(), found(&[0, 1, 2, 3, 4], &[5]), "D2: 1/5");
+fn lost_duplicate_and_unknown_messages_are_reported() {
+    assert_violation(ledger(), found(&[0, 1, 3, 4], &[]), "D1: 1/2");
+    assert_violation(ledger(), found(&[0, 1, 2, 3, 4, 4], &[]), "D2: 1/4 is there twice");
+    assert_violation(ledger(), found(&[0, 1, 2, 3, 4, 7], &[]), "D2: 1/7");
+    assert_violation(ledger(), found(&[0, 1, 2, 3, 4], &[5]), "D2: 1/5");
 }
 
 #[test]
-fn order_and_gaps_are_named() {
-    breaks(ledger(), found(&[0, 2, 1, 3, 4], &[]), "O1: 1/1");
+fn reordering_and_gaps_are_reported() {
+    assert_violation(ledger(), found(&[0, 2, 1, 3, 4], &[]), "O1: 1/1");
     let mut gap = ledger();
     gap.send(id(6), &[WORK], true);
-    breaks(gap, found(&[0, 1, 2, 3, 4, 6], &[]), "O1: 1/5 is lost and a later one");
+    assert_violation(gap, found(&[0, 1, 2, 3, 4, 6], &[]), "O1: 1/5 is lost and a later one");
     let mut later = ledger();
     later.close_round(found(&[0, 1, 2, 3, 4], &[]));
     later.send(Id::new(2, 0), &[WORK], true);
     let mut behind = found(&[0, 1, 2, 3, 4], &[]);
     behind[WORK].insert(4, Id::new(2, 0));
-    breaks(later, behind, "O1: 1/4");
+    assert_violation(later, behind, "O1: 1/4");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn an_ack_may_be_lost_until_it_is_durable() {
     assert_eq!(acked(false).close_round(found(&[0, 1, 2, 3, 4], &[])), [""; 0]);
     assert_eq!(acked(false).close_round(found(&[0, 1, 3, 4], &[])), [""; 0]);
     assert_eq!(acked(true).close_round(found(&[0, 1, 3, 4], &[])), [""; 0]);
-    breaks(acked(true), found(&[0, 1, 2, 3, 4], &[]), "D3: 1/2");
+    assert_violation(acked(true), found(&[0, 1, 2, 3, 4], &[]), "D3: 1/2");
 }
 
 #[test]
@@ -88,15 +88,15 @@ fn a_dead_letter_is_in_exactly_one_place() {
     };
     assert_eq!(rejected(false).close_round(found(&[0, 1, 2, 3, 4], &[])), [""; 0]);
     assert_eq!(rejected(true).close_round(found(&[0, 1, 3, 4], &[2])), [""; 0]);
-    breaks(rejected(false), found(&[0, 1, 3, 4], &[]), "D8: 1/2 was rejected and is in 0");
-    breaks(rejected(false), found(&[0, 1, 2, 3, 4], &[2]), "D8: 1/2 was rejected and is in 2");
-    breaks(rejected(true), found(&[0, 1, 2, 3, 4], &[]), "D8: 1/2 was rejected durably");
+    assert_violation(rejected(false), found(&[0, 1, 3, 4], &[]), "D8: 1/2 was rejected and is in 0");
+    assert_violation(rejected(false), found(&[0, 1, 2, 3, 4], &[2]), "D8: 1/2 was rejected and is in 2");
+    assert_violation(rejected(true), found(&[0, 1, 2, 3, 4], &[]), "D8: 1/2 was rejected durably");
 }
 
 #[test]
-fn a_transient_message_ends_with_the_broker() {
+fn surviving_transient_message_is_reported() {
     let mut ledger = ledger();
     ledger.send(id(8), &[WORK], false);
     ledger.confirm(id(8));
-    breaks(ledger, found(&[0, 1, 2, 3, 4, 8], &[]), "T2: 1/8");
+    assert_violation(ledger, found(&[0, 1, 2, 3, 4, 8], &[]), "T2: 1/8");
 }
