@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
-use crate::clock::{Deadline, PATIENCE, eventually, pause};
+use crate::clock::{Deadline, TIMEOUT, eventually, pause};
 use crate::memory::Memory;
 use crate::network::{INSIDE, Machine};
 use crate::ports::free_address;
 
 /// The timeout for startup (until a connection is accepted) and for exit.
-const LIMIT: Duration = PATIENCE;
+const LIMIT: Duration = TIMEOUT;
 
 /// The number of start attempts when another program takes one of the ports.
 const ATTEMPTS: u32 = 5;

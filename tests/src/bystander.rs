@@ -39,9 +39,9 @@ impl Bystander {
     #[must_use]
     pub fn start(broker: &Broker) -> Self {
         let mut client = Client::connect(broker);
-        client.set_patience(ROUND_LIMIT);
+        client.set_timeout(ROUND_LIMIT);
         client.confirms(1);
-        let queue = client.declare_own(1);
+        let queue = client.declare_exclusive(1);
         client.consume(1, &queue, "bystander", false);
         let (stop, stopped) = sync_channel(1);
         let thread = std::thread::spawn(move || {

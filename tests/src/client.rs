@@ -17,7 +17,7 @@ use leveret_codec::{Splitter, put_method};
 
 use crate::broker::Broker;
 use crate::call::Call;
-use crate::clock::{Deadline, PATIENCE};
+use crate::clock::{Deadline, TIMEOUT};
 use crate::stream::Stream;
 
 pub use content::Outgoing;
@@ -39,7 +39,7 @@ pub struct Client {
     /// Incomplete messages, by channel.
     partial: BTreeMap<u16, Partial>,
     frame_max: u32,
-    patience: Duration,
+    timeout: Duration,
     heartbeats: u64,
     server_properties: FieldTable,
 }
@@ -90,7 +90,7 @@ impl Client {
     /// If the connection fails.
     #[track_caller]
     #[must_use]
-    pub fn mute(address: SocketAddr) -> Self {
+    pub fn raw(address: SocketAddr) -> Self {
         match Stream::plain(address) {
             Ok(stream) => Self::over(stream),
             Err(error) => panic!("cannot connect to {address}: {error}"),
@@ -108,7 +108,7 @@ impl Client {
             inbox: VecDeque::new(),
             partial: BTreeMap::new(),
             frame_max: 0,
-            patience: PATIENCE,
+            timeout: TIMEOUT,
             heartbeats: 0,
             server_properties: FieldTable::default(),
         }
@@ -118,10 +118,10 @@ impl Client {
     ///
     /// # Panics
     /// If the timeout is zero.
-    pub fn set_patience(&mut self, patience: Duration) {
-        self.patience = patience;
-        if let Err(error) = self.stream.socket().set_write_timeout(Some(patience)) {
-            panic!("cannot set timeout {patience:?}: {error}");
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+        if let Err(error) = self.stream.socket().set_write_timeout(Some(timeout)) {
+            panic!("cannot set timeout {timeout:?}: {error}");
         }
     }
 
@@ -241,7 +241,7 @@ impl Client {
     /// events are buffered.
     #[track_caller]
     fn next_method(&mut self, channel: u16) -> Result<AMQPClass, Closed> {
-        let deadline = Deadline::after(self.patience);
+        let deadline = Deadline::after(self.timeout);
         let mut others = VecDeque::new();
         let result = loop {
             match self.next_event_by(deadline) {
@@ -251,7 +251,7 @@ impl Client {
                 }
                 Some(Event::End) => panic!("the broker closed the socket instead of responding"),
                 Some(other) => others.push_back(other),
-                None => panic!("no response on channel {channel} within {:?}", self.patience),
+                None => panic!("no response on channel {channel} within {:?}", self.timeout),
             }
         };
         self.inbox.append(&mut others);
@@ -276,13 +276,13 @@ impl Client {
     /// If no close arrives.
     #[track_caller]
     pub fn closed(&mut self) -> Closed {
-        let deadline = Deadline::after(self.patience);
+        let deadline = Deadline::after(self.timeout);
         loop {
             match self.next_event_by(deadline) {
                 Some(Event::Closed(closed)) => return closed,
                 Some(Event::End) => panic!("the broker closed the socket without a close method"),
                 Some(_) => {}
-                None => panic!("the broker closed nothing within {:?}", self.patience),
+                None => panic!("the broker closed nothing within {:?}", self.timeout),
             }
         }
     }
@@ -306,12 +306,12 @@ impl Client {
     /// On timeout.
     #[track_caller]
     pub fn expect_end(&mut self) {
-        let deadline = Deadline::after(self.patience);
+        let deadline = Deadline::after(self.timeout);
         loop {
             match self.next_event_by(deadline) {
                 Some(Event::End) => return,
                 Some(_) => {}
-                None => panic!("the broker did not close the socket within {:?}", self.patience),
+                None => panic!("the broker did not close the socket within {:?}", self.timeout),
             }
         }
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// The timeout for operations that should complete immediately. It is generous because test
 /// machines are busy; a test about timing sets its own limit.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause between two attempts of [`eventually`].
 const PAUSE: Duration = Duration::from_millis(10);
@@ -77,7 +77,11 @@ pub fn eventually<T>(what: &str, limit: Duration, mut attempt: impl FnMut() -> O
         if let Some(value) = attempt() {
             return value;
         }
-        assert!(!deadline.is_over(), "timed out after {} s waiting for: {what}", limit.as_secs_f32());
+        assert!(
+            !deadline.is_over(),
+            "timed out after {} s waiting for: {what}",
+            limit.as_secs_f32()
+        );
         pause(PAUSE);
     }
 }

@@ -2,15 +2,15 @@
 //! with RabbitMQ's. Scenarios and recordings are text files under `tests/differential`. This module
 //! knows no broker rules; the recordings define correct behaviour.
 
-mod answers;
+mod actions;
 mod catalogue;
 mod conformance;
 mod connection;
-mod deeds;
 mod event;
 mod login;
 mod mask;
 mod play;
+mod recordings;
 mod runner;
 mod scenario;
 mod stage;
@@ -20,7 +20,7 @@ mod text;
 mod waits;
 mod wire;
 
-pub use answers::Version;
 pub use conformance::{conformance, uncovered};
+pub use recordings::Version;
 pub use runner::{Outcome, play_all, record_all, record_own};
 pub use scenario::{Library, LoadError, Scenario};

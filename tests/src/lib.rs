@@ -32,7 +32,7 @@ pub mod network;
 pub mod node;
 mod ports;
 pub mod power;
-pub mod proof;
+pub mod recovery;
 mod request;
 pub mod series;
 mod stream;
@@ -44,14 +44,14 @@ pub use broker::{Broker, Ended, Options, allow_descriptors, leveret};
 pub use bystander::Bystander;
 pub use call::Call;
 pub use client::{Client, Closed, Event, Login, Message, Outgoing, arguments, text};
-pub use clock::{Deadline, PATIENCE, Stopwatch, eventually, pause};
+pub use clock::{Deadline, Stopwatch, TIMEOUT, eventually, pause};
 pub use folder::Folder;
 pub use management::Management;
 pub use memory::Memory;
 pub use ports::free_address;
 pub use target::Target;
 pub use victim::Victim;
-pub use web_server::{Asked, web_server};
+pub use web_server::{ReceivedRequest, web_server};
 
 pub use leveret_codec as codec;
 pub use leveret_codec::amqp::{

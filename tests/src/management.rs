@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::clock::PATIENCE;
+use crate::clock::TIMEOUT;
 use crate::request::Request;
 
 /// A broker's management API. Requests are sent as guest by default.
@@ -20,7 +20,7 @@ impl Management {
     #[must_use]
     #[track_caller]
     pub fn request(&self, verb: &str, path: &str, body: &str) -> (u16, Value) {
-        let answered = self.exchange(verb, path, body, PATIENCE);
+        let answered = self.exchange(verb, path, body, TIMEOUT);
         answered.unwrap_or_else(|error| panic!("{error}, on {}", self.0))
     }
 
@@ -31,7 +31,7 @@ impl Management {
     #[must_use]
     #[track_caller]
     pub fn request_as(&self, user: &str, verb: &str, path: &str) -> (u16, Value) {
-        let request = Request { to: self.0, user, verb, path, body: "", limit: PATIENCE };
+        let request = Request { to: self.0, user, verb, path, body: "", limit: TIMEOUT };
         request.send().unwrap_or_else(|error| panic!("{error}, on {}", self.0))
     }
 

@@ -34,7 +34,7 @@ impl Memory {
     /// # Panics
     /// If the broker has exited.
     #[must_use]
-    pub fn own_kib(&self) -> u64 {
+    pub fn anonymous_kib(&self) -> u64 {
         field(self.pid, "RssAnon:")
     }
 

@@ -1,11 +1,7 @@
 //! Load for a mirrored queue: a publisher with confirms and a consumer with acks on each of three
 //! nodes. They reconnect to any available node, and a ledger checks the results. Each test injects
 //! its own faults.
-#![allow(
-    clippy::unwrap_used,
-    clippy::missing_panics_doc,
-    reason = "a test that cannot go on fails"
-)]
+#![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a panic fails the test")]
 
 pub(crate) mod pika;
 
@@ -27,7 +23,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use crate::node::Node;
-use crate::{PATIENCE, eventually};
+use crate::{TIMEOUT, eventually};
 use pika::Pika;
 
 /// The queue name.
@@ -95,14 +91,17 @@ impl Ledger {
         *times += 1;
         *firsts += u32::from(!redelivered);
         if *firsts > 1 {
-            self.violations.push(format!("{text} was delivered {times} times, {firsts} without `redelivered`"));
+            self.violations.push(format!(
+                "{text} was delivered {times} times, {firsts} without `redelivered`"
+            ));
         }
         if redelivered {
             return;
         }
         let last = self.last.insert((to, from), number).unwrap_or(0);
         if last > number && self.connections[from].range(number + 1..=last).next().is_none() {
-            self.violations.push(format!("{text} reached consumer {to} out of order, after {last}"));
+            self.violations
+                .push(format!("{text} reached consumer {to} out of order, after {last}"));
         }
     }
 
@@ -111,7 +110,8 @@ impl Ledger {
         let mut violations = std::mem::take(&mut self.violations);
         // Checked last, because pika may report a publish after the message was delivered.
         let unknown = self.delivered.keys().filter(|(from, n)| *n >= self.published[*from]);
-        violations.extend(unknown.map(|(from, number)| format!("{from}-{number} was never published")));
+        violations
+            .extend(unknown.map(|(from, number)| format!("{from}-{number} was never published")));
         let lost = self.confirmed.iter().filter(|id| !self.delivered.contains_key(id));
         violations.extend(
             lost.map(|(from, number)| format!("{from}-{number} was confirmed and is lost")),
@@ -146,7 +146,7 @@ struct Shared {
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> Result<T> {
-    tokio::time::timeout(PATIENCE, future).await.context("timed out")
+    tokio::time::timeout(TIMEOUT, future).await.context("timed out")
 }
 
 impl Load {
@@ -174,7 +174,7 @@ impl Load {
     /// Starts the lapin clients and pika. The nodes must run in their own network namespaces, so
     /// that their addresses are stable.
     #[must_use]
-    pub fn in_two_languages(nodes: &[Node]) -> Self {
+    pub fn start_with_pika(nodes: &[Node]) -> Self {
         let load = Self::start(nodes);
         Self { pika: Some(Pika::start(&load.shared, nodes)), ..load }
     }
@@ -195,9 +195,9 @@ impl Load {
 
     /// Waits for more than 100 further confirms.
     #[track_caller]
-    pub fn goes_on(&self) {
+    pub fn wait_for_progress(&self) {
         let before = self.n_confirmed();
-        eventually("more publishes are confirmed", PATIENCE, || {
+        eventually("more publishes are confirmed", TIMEOUT, || {
             (self.n_confirmed() > before + 100).then_some(())
         });
     }
@@ -208,15 +208,15 @@ impl Load {
     pub fn end(mut self, nodes: &[Node]) {
         self.pika.iter_mut().for_each(Pika::publish_no_more);
         self.shared.publishing.store(false, Ordering::Relaxed);
-        eventually("publishers have ended", PATIENCE * 2, || {
+        eventually("publishers have ended", TIMEOUT * 2, || {
             self.publishers.iter().all(JoinHandle::is_finished).then_some(())
         });
-        eventually("the queue is empty", PATIENCE, || {
+        eventually("the queue is empty", TIMEOUT, || {
             let queue = nodes[0].http().get(&format!("/api/queues/%2f/{QUEUE}"));
             (queue["messages"] == 0).then_some(())
         });
         self.shared.consuming.store(false, Ordering::Relaxed);
-        eventually("consumers have ended", PATIENCE * 2, || {
+        eventually("consumers have ended", TIMEOUT * 2, || {
             self.consumers.iter().all(JoinHandle::is_finished).then_some(())
         });
         if let Some(pika) = self.pika {
@@ -332,12 +332,12 @@ pub fn declare(nodes: &[Node]) {
     let (status, answer) = nodes[0].http().request("PUT", "/api/policies/%2f/ha", POLICY);
     assert_eq!(status, 201, "{answer}");
     nodes[0].declare(QUEUE);
-    in_sync(nodes);
+    wait_in_sync(nodes);
 }
 
 /// Returns the queue leader and the number of in-sync mirrors, as reported by node `by`.
 #[must_use]
-pub fn seen(nodes: &[Node], by: usize) -> (Option<usize>, usize) {
+pub fn replica_status(nodes: &[Node], by: usize) -> (Option<usize>, usize) {
     let (status, queue) = nodes[by].http().request("GET", &format!("/api/queues/%2f/{QUEUE}"), "");
     if status != 200 {
         return (None, 0);
@@ -348,18 +348,18 @@ pub fn seen(nodes: &[Node], by: usize) -> (Option<usize>, usize) {
 
 /// Waits until every node reports both mirrors in sync, and returns the leader.
 #[track_caller]
-pub fn in_sync(nodes: &[Node]) -> usize {
-    eventually("both mirrors are in sync", PATIENCE, || {
-        let (leader, n) = seen(nodes, 0);
-        let known = |by| seen(nodes, by) == (leader, n);
+pub fn wait_in_sync(nodes: &[Node]) -> usize {
+    eventually("both mirrors are in sync", TIMEOUT, || {
+        let (leader, n) = replica_status(nodes, 0);
+        let known = |by| replica_status(nodes, by) == (leader, n);
         leader.filter(|_| n == 2 && (1..nodes.len()).all(known))
     })
 }
 
 /// Waits until a node other than `old_leader` leads the queue.
 #[track_caller]
-pub fn led_by_another(nodes: &[Node], old_leader: usize) {
-    eventually("another node leads", PATIENCE, || {
-        seen(nodes, (old_leader + 1) % 3).0.filter(|leader| *leader != old_leader)
+pub fn wait_for_failover(nodes: &[Node], old_leader: usize) {
+    eventually("another node leads", TIMEOUT, || {
+        replica_status(nodes, (old_leader + 1) % 3).0.filter(|leader| *leader != old_leader)
     });
 }

@@ -10,7 +10,7 @@ use std::process::{Command, Output, Stdio};
 
 use rustix::fs::statvfs;
 
-use crate::{Broker, Folder, PATIENCE, eventually};
+use crate::{Broker, Folder, TIMEOUT, eventually};
 
 /// The environment variable that is set in the namespaced process.
 pub(crate) const INSIDE: &str = "LEVERET_TEST_NETWORK";
@@ -152,7 +152,7 @@ impl Disk {
 
     /// Shrinks the disk until it has no free space.
     pub fn fill(&self) {
-        eventually("the disk is full", PATIENCE, || {
+        eventually("the disk is full", TIMEOUT, || {
             let disk = statvfs(&self.0).unwrap_or_else(|error| panic!("{:?}: {error}", self.0));
             // A concurrent write makes this size too small; the resize then fails and is retried.
             self.resize((disk.f_blocks - disk.f_bfree) * disk.f_bsize / 1024)
@@ -173,7 +173,8 @@ impl Disk {
 
 /// Checks that this system supports namespaces and nftables.
 fn check_support() -> Result<(), String> {
-    let tried = Command::new("unshare").args(UNSHARE_FLAGS).args(["nft", "list", "ruleset"]).output();
+    let tried =
+        Command::new("unshare").args(UNSHARE_FLAGS).args(["nft", "list", "ruleset"]).output();
     match tried {
         Ok(output) if output.status.success() && has("ip") => Ok(()),
         Ok(output) if output.status.success() => Err("`ip` is not installed".into()),

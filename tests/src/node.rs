@@ -1,9 +1,5 @@
 //! Helpers for running brokers as cluster nodes.
-#![allow(
-    clippy::unwrap_used,
-    clippy::missing_panics_doc,
-    reason = "a test that cannot go on fails"
-)]
+#![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a panic fails the test")]
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,7 +8,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use crate::network::{Disk, Machine, Network};
-use crate::{Broker, Folder, Management, Options, PATIENCE, eventually, free_address, leveret};
+use crate::{Broker, Folder, Management, Options, TIMEOUT, eventually, free_address, leveret};
 
 /// The default cluster secret.
 pub const SECRET: &str = "what all nodes know";
@@ -85,11 +81,11 @@ impl Node {
 
     /// Starts a broker that cannot finish starting, and waits until its log contains `because`.
     #[track_caller]
-    pub fn starts_in_vain(&mut self, because: &str) {
+    pub fn start_expecting_failure(&mut self, because: &str) {
         let data_dir = Some(self.folder.data());
         let broker = Broker::begin(&Options { data_dir, ..self.options() });
         let broker = self.broker.insert(broker);
-        eventually(because, PATIENCE, || broker.log().contains(because).then_some(()));
+        eventually(because, TIMEOUT, || broker.log().contains(because).then_some(()));
     }
 
     fn options(&self) -> Options {
@@ -116,7 +112,7 @@ impl Node {
 
     /// Waits until the broker exits with `code`, and returns its log.
     #[track_caller]
-    pub fn ends(&mut self, code: i32) -> String {
+    pub fn wait_for_exit(&mut self, code: i32) -> String {
         let (status, log) = self.broker.take().unwrap().wait();
         assert_eq!(status.code(), Some(code), "{log}");
         log
@@ -150,7 +146,7 @@ impl Node {
 
     /// Runs `leveret cluster`, asserts success and returns stdout.
     #[track_caller]
-    pub fn does(&self, arguments: &[&str]) -> String {
+    pub fn cluster_ok(&self, arguments: &[&str]) -> String {
         let done = self.cluster(arguments);
         let text = String::from_utf8_lossy(&done.stdout).into_owned();
         let error = String::from_utf8_lossy(&done.stderr);
@@ -161,7 +157,7 @@ impl Node {
     /// Runs `leveret cluster`, asserts failure and returns stderr.
     #[must_use]
     #[track_caller]
-    pub fn refuses(&self, arguments: &[&str]) -> String {
+    pub fn cluster_err(&self, arguments: &[&str]) -> String {
         let done = self.cluster(arguments);
         assert!(!done.status.success(), "{arguments:?} unexpectedly succeeded");
         String::from_utf8_lossy(&done.stderr).into_owned()
@@ -170,7 +166,7 @@ impl Node {
     /// Returns the cluster status as this node reports it.
     #[must_use]
     pub fn status(&self) -> Value {
-        serde_json::from_str(&self.does(&["status", "--json"])).unwrap()
+        serde_json::from_str(&self.cluster_ok(&["status", "--json"])).unwrap()
     }
 
     /// Returns the node's management API.
@@ -202,16 +198,16 @@ impl Node {
     }
 
     /// Waits until this node has the queue.
-    pub fn sees(&self, queue: &str) {
+    pub fn wait_for_queue(&self, queue: &str) {
         let path = format!("/api/queues/%2f/{queue}");
-        eventually("the node has the queue", PATIENCE, || {
+        eventually("the node has the queue", TIMEOUT, || {
             (self.http().request("GET", &path, "").0 == 200).then_some(())
         });
     }
 
     /// Waits until there are `voters` voters and a Raft leader, and returns the leader's id.
     pub fn leader(&self, voters: usize) -> u32 {
-        eventually("a Raft leader and the expected voters", PATIENCE, || {
+        eventually("a Raft leader and the expected voters", TIMEOUT, || {
             let status = self.status();
             let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
             let voting = nodes.iter().filter(|node| node["votes"] == true).count();
@@ -245,10 +241,10 @@ pub fn cluster_on(network: &Network) -> Vec<Node> {
 /// Initialises a cluster on the first node and joins the others.
 fn form_cluster(nodes: Vec<Node>) -> Vec<Node> {
     nodes[0].declare("before");
-    nodes[0].does(&["init"]);
+    nodes[0].cluster_ok(&["init"]);
     let seed = nodes[0].address.to_string();
     for node in &nodes[1..] {
-        node.does(&["join", &seed]);
+        node.cluster_ok(&["join", &seed]);
     }
     nodes[2].leader(3);
     nodes

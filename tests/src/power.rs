@@ -37,7 +37,7 @@ pub struct Power {
 
 /// The unsynced changes that a power cut found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct CutStats {
     /// The number of unsynced writes.
     pub writes: usize,
     /// The number of directory changes undone.
@@ -87,17 +87,17 @@ impl Power {
     ///
     /// # Panics
     /// If the directory cannot be read or written.
-    pub fn cut(&self, rng: &mut impl Rng) -> Taken {
+    pub fn cut(&self, rng: &mut impl Rng) -> CutStats {
         self.try_cut(rng).unwrap_or_else(|error| panic!("cutting the power: {error}"))
     }
 
-    fn try_cut(&self, rng: &mut impl Rng) -> io::Result<Taken> {
+    fn try_cut(&self, rng: &mut impl Rng) -> io::Result<CutStats> {
         let paths = (0..).map(|n| self.journal.join(format!("journal-{n}")));
         let parts: Vec<_> =
             paths.take_while(|path| path.exists()).map(fs::read).collect::<io::Result<_>>()?;
         let entries: Vec<_> = parts.iter().flat_map(|bytes| Entry::all(bytes)).collect();
         let (files, folders) = journal::unsynced(&entries);
-        let mut taken = Taken::default();
+        let mut taken = CutStats::default();
         let paths_by_inode = self.paths_by_inode()?;
         for (file, writes) in &files {
             taken.writes += writes.len();
@@ -106,7 +106,9 @@ impl Power {
             }
         }
         for (file, bytes) in journal::stale(&entries) {
-            let Some(path) = paths_by_inode.get(&file).filter(|path| path.is_file()) else { continue };
+            let Some(path) = paths_by_inode.get(&file).filter(|path| path.is_file()) else {
+                continue;
+            };
             let mut content = fs::read(path)?;
             for (at, byte) in bytes.range(..content.len() as u64) {
                 content[*at as usize] = *byte;

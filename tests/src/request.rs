@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use crate::clock::PATIENCE;
+use crate::clock::TIMEOUT;
 
 /// An HTTP request.
 pub(crate) struct Request<'a> {
@@ -36,7 +36,7 @@ impl Request<'_> {
     }
 
     fn raw(&self) -> std::io::Result<Vec<u8>> {
-        let mut socket = TcpStream::connect_timeout(&self.to, PATIENCE)?;
+        let mut socket = TcpStream::connect_timeout(&self.to, TIMEOUT)?;
         socket.set_read_timeout(Some(self.limit))?;
         let login = match self.user {
             "" => String::new(),

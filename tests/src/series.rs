@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde_json::Value;
 
-use crate::clock::PATIENCE;
+use crate::clock::TIMEOUT;
 use crate::request::Request;
 use crate::{Broker, Management};
 
@@ -22,7 +22,7 @@ pub fn metrics(broker: &Broker, path: &str) -> String {
         .and_then(|listener| listener["port"].as_u64())
         .unwrap_or_else(|| panic!("no Prometheus endpoint in {overview}"));
     let to = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port as u16);
-    let request = Request { to, user: "", verb: "GET", path, body: "", limit: PATIENCE };
+    let request = Request { to, user: "", verb: "GET", path, body: "", limit: TIMEOUT };
     match request.send() {
         Ok((200, Value::String(text))) => text,
         other => panic!("{path} answered {other:?}"),

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// A request received by the mock server.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct ReceivedRequest {
     /// The request line and headers, in lower case.
     pub head: String,
     /// The JSON body, or `Null` if there is none.
@@ -19,7 +19,9 @@ pub struct Asked {
 ///
 /// # Panics
 /// If no port can be bound.
-pub fn web_server(respond: impl FnMut(&Asked) -> (u16, String) + Send + 'static) -> SocketAddr {
+pub fn web_server(
+    respond: impl FnMut(&ReceivedRequest) -> (u16, String) + Send + 'static,
+) -> SocketAddr {
     let socket = TcpListener::bind("127.0.0.1:0").unwrap_or_else(|error| panic!("{error}"));
     let address = socket.local_addr().unwrap_or_else(|error| panic!("{error}"));
     let mut respond = respond;
@@ -34,7 +36,7 @@ pub fn web_server(respond: impl FnMut(&Asked) -> (u16, String) + Send + 'static)
 
 fn serve(
     mut stream: TcpStream,
-    respond: &mut impl FnMut(&Asked) -> (u16, String),
+    respond: &mut impl FnMut(&ReceivedRequest) -> (u16, String),
 ) -> std::io::Result<()> {
     let asked = read(&mut stream)?;
     let (status, body) = respond(&asked);
@@ -45,7 +47,7 @@ fn serve(
     )
 }
 
-fn read(stream: &mut impl Read) -> std::io::Result<Asked> {
+fn read(stream: &mut impl Read) -> std::io::Result<ReceivedRequest> {
     let mut bytes = Vec::new();
     let mut byte = [0];
     while !bytes.ends_with(b"\r\n\r\n") {
@@ -56,5 +58,5 @@ fn read(stream: &mut impl Read) -> std::io::Result<Asked> {
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.and_then(|length| length.parse().ok()).unwrap_or(0)];
     stream.read_exact(&mut body)?;
-    Ok(Asked { body: serde_json::from_slice(&body).unwrap_or(Value::Null), head })
+    Ok(ReceivedRequest { body: serde_json::from_slice(&body).unwrap_or(Value::Null), head })
 }

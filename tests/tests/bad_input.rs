@@ -1,7 +1,7 @@
 //! Tests that malformed or abusive client input does not affect other clients. During each test a
 //! bystander publishes and consumes, and the broker's peak memory is checked.
 //! `docs/internals/testing.md` lists the inputs.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -12,7 +12,7 @@ use leveret_tests::codec::{
     put_publish,
 };
 use leveret_tests::{
-    AMQPClass, Broker, Bystander, Call as _, Client, Login, Options, Outgoing, PATIENCE, Stopwatch,
+    AMQPClass, Broker, Bystander, Call as _, Client, Login, Options, Outgoing, Stopwatch, TIMEOUT,
     allow_descriptors, arguments, basic, channel, connection, eventually, queue, text,
 };
 use rand::rngs::SmallRng;
@@ -73,9 +73,9 @@ fn nested_table(depth: usize) -> Vec<u8> {
 }
 
 fn socket(address: SocketAddr) -> TcpStream {
-    let socket = TcpStream::connect_timeout(&address, PATIENCE).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket.set_write_timeout(Some(PATIENCE)).unwrap();
+    let socket = TcpStream::connect_timeout(&address, TIMEOUT).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_write_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
 
@@ -86,7 +86,9 @@ fn read_to_end(socket: &mut TcpStream) -> Vec<u8> {
         Ok(_) => received,
         // The broker closed the socket with unread input.
         Err(error) if error.kind() == ErrorKind::ConnectionReset => received,
-        Err(error) => panic!("the broker does not close the socket: {error}; received {received:?}"),
+        Err(error) => {
+            panic!("the broker does not close the socket: {error}; received {received:?}")
+        }
     }
 }
 
@@ -132,24 +134,30 @@ fn noise_instead_of_a_header_is_refused_on_1000_connections() {
 fn noise_after_the_header_ends_the_connection() {
     allow_descriptors();
     let broker = Broker::start();
-    assert_contained(&broker, "a header and 1 MB of noise on each of 500 connections", 16, |broker| {
-        let noise = megabyte_of_noise(2);
-        let mut sockets: Vec<_> = (0..500)
-            .map(|_| {
-                let mut socket = socket(broker.amqp());
-                socket.write_all(&REFUSAL).unwrap();
-                write_what_fits(&mut socket, &noise);
-                socket
-            })
-            .collect();
-        for socket in &mut sockets {
-            let received = read_to_end(socket);
-            // Only `connection.start` may arrive before the reset.
-            assert!(
-                received.is_empty() || received.ends_with(&[FRAME_END]) && received[7..11] == [0, 10, 0, 10]
-            );
-        }
-    });
+    assert_contained(
+        &broker,
+        "a header and 1 MB of noise on each of 500 connections",
+        16,
+        |broker| {
+            let noise = megabyte_of_noise(2);
+            let mut sockets: Vec<_> = (0..500)
+                .map(|_| {
+                    let mut socket = socket(broker.amqp());
+                    socket.write_all(&REFUSAL).unwrap();
+                    write_what_fits(&mut socket, &noise);
+                    socket
+                })
+                .collect();
+            for socket in &mut sockets {
+                let received = read_to_end(socket);
+                // Only `connection.start` may arrive before the reset.
+                assert!(
+                    received.is_empty()
+                        || received.ends_with(&[FRAME_END]) && received[7..11] == [0, 10, 0, 10]
+                );
+            }
+        },
+    );
 }
 
 #[test]
@@ -160,7 +168,7 @@ fn silence_in_the_handshake_is_closed_at_its_deadline() {
     assert_contained(&broker, "silence at each step of the handshake", 8, |broker| {
         let login = Login::default();
         let step = |n: usize| {
-            let mut client = Client::mute(broker.amqp());
+            let mut client = Client::raw(broker.amqp());
             match n {
                 0 => {}
                 1 => client.send_bytes(b"AMQ"),
@@ -203,7 +211,7 @@ fn frame_of_4_gb_is_refused_at_its_head() {
     let broker = Broker::start();
     assert_contained(&broker, "a frame head that announces 4 GB", 8, |broker| {
         let head = frame_head(FrameKind::METHOD, 0, u32::MAX);
-        let mut unauthenticated = Client::mute(broker.amqp());
+        let mut unauthenticated = Client::raw(broker.amqp());
         unauthenticated.greet();
         unauthenticated.send_bytes(&head);
         unauthenticated.expect_silent_end(Duration::from_secs(8));
@@ -220,7 +228,7 @@ fn deeply_nested_tables_are_refused() {
     assert_contained(&broker, "tables nested 10,000 deep", 8, |broker| {
         // Before login, a client may send only small frames.
         for depth in [1_300, 10_000] {
-            let mut unauthenticated = Client::mute(broker.amqp());
+            let mut unauthenticated = Client::raw(broker.amqp());
             unauthenticated.greet();
             let table = nested_table(depth);
             let mut payload = vec![0, 10, 0, 11];
@@ -242,7 +250,7 @@ fn deeply_nested_tables_are_refused() {
 fn nested_tables_of_a_client(broker: &Broker) {
     let table = nested_table(10_000);
     let mut client = Client::connect(broker);
-    let queue = client.declare_own(1);
+    let queue = client.declare_exclusive(1);
     let properties = PropertiesWriter { headers: Some(&table), ..PropertiesWriter::default() };
     client.publish(1, &Outgoing::new("", &queue, "deep").with(&properties));
     let closed = client.closed();
@@ -274,7 +282,7 @@ fn stalled_consumer_does_not_block_other_consumers() {
         listener.consume(1, "half-deaf", "listener", true);
         let reader = std::thread::spawn(move || {
             let (mut last, mut count) = (0, 0);
-            while let Some(message) = listener.message_within(1, PATIENCE) {
+            while let Some(message) = listener.message_within(1, TIMEOUT) {
                 let number = message.number();
                 assert!(number > last, "{number} after {last}");
                 (last, count) = (number, count + 1);
@@ -309,26 +317,31 @@ fn stalled_consumer_does_not_block_other_consumers() {
 #[test]
 fn queue_of_a_consumer_that_never_reads_keeps_its_length_limit() {
     let broker = Broker::start();
-    assert_contained(&broker, "100 MB to a limited queue whose consumer never reads", 32, |broker| {
-        let mut client = Client::connect(broker);
-        client.confirms(1);
-        let limit = arguments([("x-max-length", 1_000.into())]);
-        client.declare_with(1, "limited-deaf", limit);
-        let mut stalled = Client::connect(broker);
-        stalled.consume(1, "limited-deaf", "deaf", true);
-        let message = Outgoing::new("", "limited-deaf", vec![7; 1_000]);
-        for batch in 0..100 {
-            for _ in 0..1_000 {
-                client.publish_later(1, &message);
+    assert_contained(
+        &broker,
+        "100 MB to a limited queue whose consumer never reads",
+        32,
+        |broker| {
+            let mut client = Client::connect(broker);
+            client.confirms(1);
+            let limit = arguments([("x-max-length", 1_000.into())]);
+            client.declare_with(1, "limited-deaf", limit);
+            let mut stalled = Client::connect(broker);
+            stalled.consume(1, "limited-deaf", "deaf", true);
+            let message = Outgoing::new("", "limited-deaf", vec![7; 1_000]);
+            for batch in 0..100 {
+                for _ in 0..1_000 {
+                    client.publish_later(1, &message);
+                }
+                client.flush_publishes();
+                client.all_confirmed(1, batch * 1_000 + 1, 1_000);
             }
-            client.flush_publishes();
-            client.all_confirmed(1, batch * 1_000 + 1, 1_000);
-        }
-        assert!(client.counts(1, "limited-deaf").0 <= 1_000);
-        drop(stalled);
-        let gone = queue::Delete { queue: "limited-deaf".into(), ..queue::Delete::default() };
-        client.call(1, gone);
-    });
+            assert!(client.counts(1, "limited-deaf").0 <= 1_000);
+            drop(stalled);
+            let gone = queue::Delete { queue: "limited-deaf".into(), ..queue::Delete::default() };
+            client.call(1, gone);
+        },
+    );
 }
 
 #[test]
@@ -336,7 +349,7 @@ fn caller_that_reads_no_replies_loses_its_connection() {
     let broker = Broker::start();
     assert_contained(&broker, "200 MB of replies to a caller that reads none", 160, |broker| {
         let mut server = Client::connect(broker);
-        let calls = server.declare_own(1);
+        let calls = server.declare_exclusive(1);
         server.consume(1, &calls, "calls", true);
         let mut caller = Client::connect(broker);
         caller.consume(1, "amq.rabbitmq.reply-to", "replies", true);
@@ -418,7 +431,7 @@ fn clients_that_die_within_a_publish_leave_nothing() {
         assert_eq!(watcher.counts(1, "cut-off").0, 0);
         let mut client = Client::connect(broker);
         client.send_bytes(&whole);
-        eventually("the one whole message is there", PATIENCE, || {
+        eventually("the one whole message is there", TIMEOUT, || {
             (watcher.counts(1, "cut-off").0 == 1).then_some(())
         });
     });
@@ -466,7 +479,7 @@ fn announced_body_is_not_preallocated() {
                 client.send_bytes(&frame(FrameKind::BODY, number, &[1; 100]));
             }
             // The response shows that the broker has read all earlier frames.
-            client.declare_own(1);
+            client.declare_exclusive(1);
         }
     });
 }
@@ -477,7 +490,7 @@ fn empty_values_are_accepted_or_refused_with_a_reason() {
     assert_contained(&broker, "everything of length zero", 8, |broker| {
         let mut client = Client::connect(broker);
         client.confirms(1);
-        let queue = client.declare_own(1);
+        let queue = client.declare_exclusive(1);
         client.publish_confirmed(1, &Outgoing::new("", &queue, ""));
         // An empty body frame precedes the real one.
         client.send_bytes(&publish_head(1, &queue, 2));
@@ -515,20 +528,25 @@ fn empty_values_are_accepted_or_refused_with_a_reason() {
 fn publishes_to_no_exchange_close_the_channel_once() {
     const MESSAGES: u64 = 200_000;
     let broker = Broker::start();
-    assert_contained(&broker, "200,000 publishes to an exchange that does not exist", 8, |broker| {
-        let mut client = Client::connect(broker);
-        client.open(2);
-        let message = Outgoing::new("no-such-exchange", "key", vec![0; 100]);
-        for _ in 0..MESSAGES {
-            client.publish_later(1, &message);
-        }
-        client.flush_publishes();
-        client.expect_close(1, 404, "NOT_FOUND - no exchange 'no-such-exchange' in vhost '/'");
-        // The later publishes were discarded, and the channel number can be reused.
-        client.open(1);
-        client.declare_own(1);
-        client.declare_own(2);
-    });
+    assert_contained(
+        &broker,
+        "200,000 publishes to an exchange that does not exist",
+        8,
+        |broker| {
+            let mut client = Client::connect(broker);
+            client.open(2);
+            let message = Outgoing::new("no-such-exchange", "key", vec![0; 100]);
+            for _ in 0..MESSAGES {
+                client.publish_later(1, &message);
+            }
+            client.flush_publishes();
+            client.expect_close(1, 404, "NOT_FOUND - no exchange 'no-such-exchange' in vhost '/'");
+            // The later publishes were discarded, and the channel number can be reused.
+            client.open(1);
+            client.declare_exclusive(1);
+            client.declare_exclusive(2);
+        },
+    );
 }
 
 #[test]
@@ -537,7 +555,7 @@ fn flood_of_exclusive_queues_is_deleted_with_its_connection() {
     let broker = Broker::start();
     assert_contained(&broker, "10,000 exclusive queues declared without waiting", 32, |broker| {
         let mut client = Client::connect(broker);
-        client.set_patience(Duration::from_secs(60));
+        client.set_timeout(Duration::from_secs(60));
         for number in 0..QUEUES {
             let declare = queue::Declare {
                 queue: format!("flood-{number}").into(),
@@ -575,7 +593,7 @@ fn flood_of_heartbeats_uses_no_memory() {
         for _ in 0..1_000 {
             client.send_bytes(&thousand);
         }
-        client.declare_own(1);
+        client.declare_exclusive(1);
     });
 }
 
@@ -815,21 +833,26 @@ fn violations_of_methods() -> Vec<Violation> {
 #[test]
 fn malformed_headers_close_the_connection() {
     let broker = Broker::start();
-    assert_contained(&broker, "headers with an unknown type and with a wrong length", 8, |broker| {
-        let mut fine = Vec::new();
-        TableWriter::new(&mut fine).string("k", "v");
-        let unknown_type = [&b"\x01kZ"[..], &fine].concat();
-        let too_long = [&fine[..2], &[0, 0, 0, 200, b'v']].concat();
-        for table in [unknown_type, too_long] {
-            let mut client = Client::connect(broker);
-            let queue = client.declare_own(1);
-            let properties =
-                PropertiesWriter { headers: Some(&table), ..PropertiesWriter::default() };
-            client.publish(1, &Outgoing::new("", &queue, "damaged").with(&properties));
-            let closed = client.closed();
-            assert_eq!(closed.channel, 0, "{closed:?}");
-        }
-    });
+    assert_contained(
+        &broker,
+        "headers with an unknown type and with a wrong length",
+        8,
+        |broker| {
+            let mut fine = Vec::new();
+            TableWriter::new(&mut fine).string("k", "v");
+            let unknown_type = [&b"\x01kZ"[..], &fine].concat();
+            let too_long = [&fine[..2], &[0, 0, 0, 200, b'v']].concat();
+            for table in [unknown_type, too_long] {
+                let mut client = Client::connect(broker);
+                let queue = client.declare_exclusive(1);
+                let properties =
+                    PropertiesWriter { headers: Some(&table), ..PropertiesWriter::default() };
+                client.publish(1, &Outgoing::new("", &queue, "damaged").with(&properties));
+                let closed = client.closed();
+                assert_eq!(closed.channel, 0, "{closed:?}");
+            }
+        },
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Tests cluster membership and Raft metadata replication, including node failures.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::path::Path;
 use std::process::Command;
@@ -7,36 +7,36 @@ use std::process::Command;
 use leveret_codec::PropertiesWriter;
 use leveret_codec::amqp::queue;
 use leveret_tests::node::{Node, SECRET, cluster};
-use leveret_tests::{Client, Outgoing, PATIENCE, Stopwatch, eventually, mirrored};
+use leveret_tests::{Client, Outgoing, Stopwatch, TIMEOUT, eventually, mirrored};
 use rustix::process::Signal;
 
 #[test]
 fn declarations_reach_all_nodes_across_a_raft_leader_failure() {
     let Some(mut nodes) = cluster() else { return };
-    nodes.iter().for_each(|node| node.sees("before"));
+    nodes.iter().for_each(|node| node.wait_for_queue("before"));
     for (n, node) in nodes.iter().enumerate() {
         let name = format!("of-{n}");
         node.declare(&name);
-        nodes.iter().for_each(|node| node.sees(&name));
+        nodes.iter().for_each(|node| node.wait_for_queue(&name));
     }
     let leads = nodes[0].leader(3);
     let killed = nodes.iter().position(|node| node.number == leads).unwrap();
     nodes[killed].kill();
     let others: Vec<_> = nodes.iter().filter(|node| node.number != leads).collect();
     others[0].declare("after");
-    others[1].sees("after");
+    others[1].wait_for_queue("after");
     // The killed node is reported as down, and a running node cannot be forgotten by mistake.
-    eventually("the dead node is noticed", PATIENCE, || {
+    eventually("the dead node is noticed", TIMEOUT, || {
         let status = others[0].status();
         let nodes = status["nodes"].as_array().unwrap();
         nodes.iter().any(|node| node["state"] == "down").then_some(())
     });
-    let refused = others[0].refuses(&["forget", &others[1].name()]);
+    let refused = others[0].cluster_err(&["forget", &others[1].name()]);
     assert!(refused.contains("' is up; stop it"), "{refused}");
     nodes[killed].start().unwrap();
-    nodes[killed].sees("after");
+    nodes[killed].wait_for_queue("after");
     nodes[killed].declare("back");
-    nodes.iter().for_each(|node| node.sees("back"));
+    nodes.iter().for_each(|node| node.wait_for_queue("back"));
 }
 
 #[test]
@@ -77,61 +77,61 @@ fn node_without_a_majority_disconnects_its_clients() {
 fn invalid_joins_are_refused_with_a_reason() {
     let (Some(first), Some(second)) = (Node::new(1, SECRET), Node::new(2, SECRET)) else { return };
     let seed = first.address.to_string();
-    let refused = second.refuses(&["join", &seed]);
+    let refused = second.cluster_err(&["join", &seed]);
     assert!(refused.contains("belongs to no cluster"), "{refused}");
-    first.does(&["init"]);
-    let refused = first.refuses(&["init"]);
+    first.cluster_ok(&["init"]);
+    let refused = first.cluster_err(&["init"]);
     assert!(refused.contains("already"), "{refused}");
     second.declare("mine");
-    let refused = second.refuses(&["join", &seed]);
+    let refused = second.cluster_err(&["join", &seed]);
     assert!(refused.contains("1 durable queues"), "{refused}");
     let outsider = Node::new(3, "what nobody else knows").unwrap();
-    let refused = outsider.refuses(&["join", &seed]);
+    let refused = outsider.cluster_err(&["join", &seed]);
     assert!(refused.contains("cluster.secret"), "{refused}");
     // A second node with the same name.
     let twin = Node::new(1, SECRET).unwrap();
-    let refused = twin.refuses(&["join", &seed]);
+    let refused = twin.cluster_err(&["join", &seed]);
     assert!(refused.contains("is in the cluster already"), "{refused}");
 }
 
 #[test]
 fn node_that_leaves_becomes_standalone_and_empty() {
     let Some(nodes) = cluster() else { return };
-    nodes[2].does(&["leave"]);
+    nodes[2].cluster_ok(&["leave"]);
     let status = nodes[0].status();
     assert_eq!(status["nodes"].as_array().unwrap().len(), 2, "{status}");
     assert!(nodes[2].status()["cluster"].is_null());
     let there = nodes[2].http().request("GET", "/api/queues/%2f/before", "").0;
     assert_eq!(there, 404);
     nodes[1].declare("without");
-    nodes[0].sees("without");
+    nodes[0].wait_for_queue("without");
 }
 
 #[test]
 fn broker_with_existing_data_does_not_join_its_seeds() {
     let Some(first) = Node::new(1, SECRET) else { return };
-    first.does(&["init"]);
+    first.cluster_ok(&["init"]);
     let seeds = [("LEVERET_CLUSTER_SEEDS", first.address.to_string())];
     let mut second = Node::with(2, SECRET, &seeds).unwrap();
     second.leader(1);
-    second.does(&["leave"]);
+    second.cluster_ok(&["leave"]);
     second.declare("mine");
     second.kill();
     second.start().unwrap();
     assert!(second.status()["cluster"].is_null());
-    second.sees("mine");
+    second.wait_for_queue("mine");
 }
 
 #[test]
 fn only_voter_cannot_leave_while_other_nodes_remain() {
     let (Some(first), Some(second)) = (Node::new(1, SECRET), Node::new(2, SECRET)) else { return };
-    first.does(&["init"]);
-    second.does(&["join", &first.address.to_string()]);
+    first.cluster_ok(&["init"]);
+    second.cluster_ok(&["join", &first.address.to_string()]);
     second.leader(1);
-    let refused = first.refuses(&["leave"]);
+    let refused = first.cluster_err(&["leave"]);
     assert!(refused.contains("let a third node join"), "{refused}");
     first.declare("still");
-    second.does(&["leave"]);
+    second.cluster_ok(&["leave"]);
     first.declare("alone");
 }
 
@@ -141,7 +141,7 @@ fn raft_leader_transfers_leadership_on_sigterm() {
     let leads = nodes[0].leader(3);
     let leader = nodes.iter().position(|node| node.number == leads).unwrap();
     nodes[leader].broker().signal(Signal::TERM);
-    nodes[leader].ends(0);
+    nodes[leader].wait_for_exit(0);
     let next = nodes[(leader + 1) % 3].status()["leader"].as_u64();
     assert!(next.is_some_and(|next| next != u64::from(leads)), "{next:?} leads after {leads}");
 }
@@ -161,30 +161,32 @@ fn node_with_a_rolled_back_data_directory_is_refused_under_any_leader() {
     nodes[other].declare("since");
     // The Raft leader records each node's log position every ten seconds.
     let noted = Stopwatch::start();
-    eventually("the log position is recorded", PATIENCE, || (noted.elapsed().as_secs() > 12).then_some(()));
+    eventually("the log position is recorded", TIMEOUT, || {
+        (noted.elapsed().as_secs() > 12).then_some(())
+    });
     nodes[old].kill();
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(&copy, &data).unwrap();
     // The leader that knew the node's position is down. The rolled-back node must not form a
     // majority with the third.
     nodes[leader].kill();
-    nodes[old].starts_in_vain("its data directory is an older copy");
+    nodes[old].start_expecting_failure("its data directory is an older copy");
     let (status, answer) =
         nodes[other].http().request("PUT", "/api/queues/%2f/alone", r#"{"durable":true}"#);
     assert!(status >= 500, "{status} {answer}");
     nodes[leader].start().unwrap();
     nodes[other].declare("after");
-    nodes[leader].sees("since");
+    nodes[leader].wait_for_queue("since");
     // Follow the recovery steps from the error message.
     nodes[old].kill();
     let name = nodes[old].name();
-    eventually("the node is marked down", PATIENCE, || {
+    eventually("the node is marked down", TIMEOUT, || {
         nodes[other].cluster(&["forget", &name]).status.success().then_some(())
     });
     std::fs::remove_dir_all(&data).unwrap();
     nodes[old].start().unwrap();
-    nodes[old].does(&["join", &nodes[other].address.to_string()]);
-    nodes[old].sees("after");
+    nodes[old].cluster_ok(&["join", &nodes[other].address.to_string()]);
+    nodes[old].wait_for_queue("after");
 }
 
 fn copy_folder(from: &Path, to: &Path) {
@@ -212,7 +214,7 @@ fn last_surviving_node_runs_standalone_and_initialises_a_new_cluster() {
         assert_eq!(client.counts(1, mirrored::QUEUE).0, 10);
         drop(client);
         if left.status()["cluster"].is_null() {
-            left.does(&["init"]);
+            left.cluster_ok(&["init"]);
         }
     }
     left.declare("again");

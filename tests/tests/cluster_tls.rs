@@ -1,6 +1,6 @@
 //! Tests TLS between nodes. A node without a certificate from the cluster's CA is refused with a
 //! reason.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
 
@@ -36,21 +36,21 @@ fn only_nodes_with_certificates_from_the_same_ca_can_join() {
     let ours = files(&folder, "ours", "127.0.0.1");
     let Some(first) = Node::with(1, SECRET, &ours) else { return };
     let second = Node::with(2, SECRET, &ours).unwrap();
-    first.does(&["init"]);
+    first.cluster_ok(&["init"]);
     let seed = first.address.to_string();
     let third = Node::with(3, SECRET, &ours).unwrap();
-    second.does(&["join", &seed]);
-    third.does(&["join", &seed]);
+    second.cluster_ok(&["join", &seed]);
+    third.cluster_ok(&["join", &seed]);
     first.leader(3);
     first.declare("of-1");
-    second.sees("of-1");
+    second.wait_for_queue("of-1");
     // Management requests between nodes also work over TLS.
     assert_eq!(second.http().get("/api/queues/%2f/of-1")["node"], "rabbit@n1");
     let plain = Node::with(4, SECRET, &[]).unwrap();
-    let refused = plain.refuses(&["join", &seed]);
+    let refused = plain.cluster_err(&["join", &seed]);
     assert!(refused.contains("no node answers at"), "{refused}");
     let theirs = Node::with(5, SECRET, &files(&folder, "theirs", "127.0.0.1")).unwrap();
-    let refused = theirs.refuses(&["join", &seed]);
+    let refused = theirs.cluster_err(&["join", &seed]);
     assert!(refused.contains("see cluster.tls on both"), "{refused}");
 }
 

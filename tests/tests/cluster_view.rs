@@ -1,11 +1,13 @@
 //! Tests that every node's management API covers the whole cluster, including remote queues and
 //! connections.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::sync::{Arc, Mutex};
 
 use leveret_tests::node::{Node, cluster, cluster_with};
-use leveret_tests::{Asked, Client, FieldTable, Outgoing, PATIENCE, eventually, queue, web_server};
+use leveret_tests::{
+    Client, FieldTable, Outgoing, ReceivedRequest, TIMEOUT, eventually, queue, web_server,
+};
 use serde_json::Value;
 
 const ALL: &str = r#"{"pattern":"^ha","definition":{"ha-mode":"all","ha-sync-mode":"automatic"}}"#;
@@ -17,9 +19,14 @@ fn put(node: &Node, path: &str, body: &str) {
 
 /// Polls `path` on `node` until the response satisfies `predicate`, and returns it.
 #[track_caller]
-fn wait_for_response(what: &str, node: &Node, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_response(
+    what: &str,
+    node: &Node,
+    path: &str,
+    predicate: impl Fn(&Value) -> bool,
+) -> Value {
     let mut last = Value::Null;
-    eventually(what, PATIENCE, || {
+    eventually(what, TIMEOUT, || {
         last = node.http().request("GET", path, "").1;
         predicate(&last).then_some(())
     });
@@ -36,7 +43,7 @@ fn every_node_reports_cluster_wide_queues_connections_and_totals() {
     for (n, node) in nodes.iter().enumerate() {
         node.declare(&format!("of-{n}"));
     }
-    nodes.iter().for_each(|node| node.sees("of-2"));
+    nodes.iter().for_each(|node| node.wait_for_queue("of-2"));
     let mut client = Client::connect(nodes[1].broker());
     client.confirms(1);
     for n in 0..3_u64 {
@@ -45,7 +52,12 @@ fn every_node_reports_cluster_wide_queues_connections_and_totals() {
     client.consume(1, "of-2", "far", false);
     for node in &nodes {
         let counted = |one: &Value| one["messages"] == 3 && one["node"] == "rabbit@n1";
-        wait_for_response("a queue led elsewhere has its messages", node, "/api/queues/%2f/of-0", counted);
+        wait_for_response(
+            "a queue led elsewhere has its messages",
+            node,
+            "/api/queues/%2f/of-0",
+            counted,
+        );
         let list = wait_for_response("all queues are listed once", node, "/api/queues", |list| {
             list.as_array().is_some_and(|all| all.len() == 4)
         });
@@ -90,7 +102,9 @@ fn every_node_reports_cluster_wide_queues_connections_and_totals() {
     assert_eq!((status, got.as_array().unwrap().len()), (200, 1), "{got}");
     let (status, _) = nodes[2].http().request("DELETE", "/api/queues/%2f/of-0/contents", "");
     assert_eq!(status, 204);
-    wait_for_response("the queue is empty", &nodes[1], "/api/queues/%2f/of-0", |one| one["messages"] == 0);
+    wait_for_response("the queue is empty", &nodes[1], "/api/queues/%2f/of-0", |one| {
+        one["messages"] == 0
+    });
     let (status, refused) =
         nodes[0].http().request("DELETE", "/api/queues/%2f/of-2?if-unused=true", "");
     assert_eq!(status, 400, "{refused}");
@@ -109,14 +123,16 @@ fn every_node_reports_cluster_wide_queues_connections_and_totals() {
 #[test]
 fn a_queue_is_declared_on_the_node_that_the_request_names() {
     let Some(nodes) = cluster() else { return };
-    eventually("the node is in service", PATIENCE, || {
+    eventually("the node is in service", TIMEOUT, || {
         (nodes[0].http().request("GET", "/api/health/checks/is-in-service", "").0 == 200)
             .then_some(())
     });
     for durable in [true, false] {
         let path = format!("/api/queues/%2f/{durable}");
         put(&nodes[0], &path, &format!(r#"{{"durable":{durable},"node":"rabbit@n2"}}"#));
-        wait_for_response("the queue is on the requested node", &nodes[2], &path, |queue| queue["node"] == "rabbit@n2");
+        wait_for_response("the queue is on the requested node", &nodes[2], &path, |queue| {
+            queue["node"] == "rabbit@n2"
+        });
     }
 }
 
@@ -156,7 +172,7 @@ fn listener() -> (String, Arc<Mutex<Vec<Value>>>) {
     let received: Arc<Mutex<Vec<Value>>> = Arc::default();
     let posted = Arc::clone(&received);
     let mut refused = false;
-    let address = web_server(move |Asked { head, body }| {
+    let address = web_server(move |ReceivedRequest { head, body }| {
         assert!(head.starts_with("post /told http/1.1"), "{head}");
         assert!(head.contains("authorization: bearer known"), "{head}");
         if !std::mem::replace(&mut refused, true) {
@@ -182,7 +198,7 @@ fn node_failure_and_promotion_emit_events() {
         one["synchronised_slave_nodes"].as_array().is_some_and(|all| all.len() == 2)
     });
     let mut client = Client::connect(nodes[0].broker());
-    let events = client.declare_own(1);
+    let events = client.declare_exclusive(1);
     let bind = queue::Bind {
         queue: events.as_str().into(),
         exchange: "amq.rabbitmq.event".into(),
@@ -193,7 +209,7 @@ fn node_failure_and_promotion_emit_events() {
     client.call(1, bind);
     nodes[2].kill();
     let has = |event: &str, queue: Option<&str>| {
-        eventually(event, PATIENCE, || {
+        eventually(event, TIMEOUT, || {
             let received = received.lock().unwrap();
             let its = |one: &&Value| one["event"] == event && one["queue"].as_str() == queue;
             received.iter().find(its).cloned()
@@ -210,7 +226,7 @@ fn node_failure_and_promotion_emit_events() {
     let n = received.lock().unwrap().iter().filter(|one| one["event"] == "node.down").count();
     assert_eq!(n, 1);
     let mut keys = Vec::new();
-    eventually("a promotion is an event", PATIENCE, || {
+    eventually("a promotion is an event", TIMEOUT, || {
         while let Some(event) = client.get(1, &events, true) {
             keys.push(event.routing_key.clone());
         }
@@ -226,7 +242,7 @@ fn node_failure_and_promotion_emit_events() {
     assert_eq!(check(&nodes[0], "is-in-service"), 200);
     assert_eq!(check(&nodes[0], "node-is-quorum-critical"), 503);
     nodes[1].kill();
-    eventually("a node without a majority is not in service", PATIENCE, || {
+    eventually("a node without a majority is not in service", TIMEOUT, || {
         (check(&nodes[0], "is-in-service") == 503).then_some(())
     });
     assert_eq!(check(&nodes[0], "ready-to-serve-clients"), 503);

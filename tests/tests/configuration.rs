@@ -1,13 +1,13 @@
 //! Tests RabbitMQ-style configuration: `rabbitmq.conf`, the Docker image's variables, and
 //! definitions loaded at startup.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::{Command, Output};
 
-use leveret_tests::{Broker, Folder, Management, Options, PATIENCE, eventually, leveret};
+use leveret_tests::{Broker, Folder, Management, Options, TIMEOUT, eventually, leveret};
 
 /// Returns the path of a RabbitMQ definitions export. Its users, one per hash algorithm, have the
 /// password `secret`.
@@ -236,7 +236,10 @@ fn config_check_validates_without_starting_a_broker() {
         (output.status.success(), text(&output.stdout) + &text(&output.stderr))
     };
     let (good, output_text) = run("[amqp]\nlisten = '127.0.0.1:5'\n", "check");
-    assert!(good && output_text.contains("can start") && output_text.contains("127.0.0.1:5"), "{output_text}");
+    assert!(
+        good && output_text.contains("can start") && output_text.contains("127.0.0.1:5"),
+        "{output_text}"
+    );
     for (wrong, wanted) in [
         ("[amqp]\nlisen = '127.0.0.1:5'\n", "did you mean `amqp.listen`"),
         ("[amqp]\nheartbeat = 'often'\n", "heartbeat"),
@@ -268,7 +271,10 @@ fn config_check_validates_without_starting_a_broker() {
     let (good, output_text) = run(&load, "check");
     assert!(good, "existing data may contain the vhost: {output_text}");
     let (good, output_text) = run("[auth]\ndefault_pass = 'hush'\n", "show");
-    assert!(good && output_text.contains("heartbeat = 60") && !output_text.contains("hush"), "{output_text}");
+    assert!(
+        good && output_text.contains("heartbeat = 60") && !output_text.contains("hush"),
+        "{output_text}"
+    );
 }
 
 #[test]
@@ -303,7 +309,7 @@ fn request_is_applied_and_audited_after_the_client_disconnects() {
     )
     .unwrap();
     drop(socket);
-    eventually("the change is in the log", PATIENCE, || {
+    eventually("the change is in the log", TIMEOUT, || {
         let log = broker.log();
         let mut lines = log.lines().filter(|line| line.contains("/api/users/anna"));
         lines.any(|line| line.contains("user=\"guest\"") && line.contains("201")).then_some(())

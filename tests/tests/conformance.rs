@@ -22,7 +22,8 @@ fn library() -> Library {
 
 #[test]
 fn conformance_page_is_current() {
-    let page = std::fs::read_to_string(root().join("docs/reference/conformance.md")).unwrap_or_default();
+    let page =
+        std::fs::read_to_string(root().join("docs/reference/conformance.md")).unwrap_or_default();
     let current = conformance(&library());
     let line = page.lines().zip(current.lines()).position(|(old, new)| old != new);
     assert!(
@@ -45,7 +46,11 @@ fn intended_differences_are_few_and_outside_the_core_sections() {
     let wanted: Vec<_> = wanted.collect();
     assert!(wanted.len() <= DIFFERENCES_MAX, "{} differences", wanted.len());
     for scenario in wanted {
-        assert!(scenario.section().0 > 3, "{} is in a section that allows no differences", scenario.name);
+        assert!(
+            scenario.section().0 > 3,
+            "{} is in a section that allows no differences",
+            scenario.name
+        );
     }
 }
 

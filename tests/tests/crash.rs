@@ -3,7 +3,7 @@
 //! rounds and `LEVERET_SEED` the first seed. A failure names the seed that reproduces its plan.
 
 use leveret_tests::Broker;
-use leveret_tests::proof::{Round, Series, rounds, seeds};
+use leveret_tests::recovery::{Round, Series, rounds, seeds};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -70,7 +70,9 @@ fn confirmed_messages_survive_a_crash_at_any_point() {
         sent += series.counts.0;
         confirmed += series.counts.1;
     }
-    eprintln!("measured: {aborted} brokers aborted at a failpoint; {confirmed} of {sent} confirmed");
+    eprintln!(
+        "measured: {aborted} brokers aborted at a failpoint; {confirmed} of {sent} confirmed"
+    );
     assert!(aborted * 10 > all, "the failpoints are not compiled in, or are never reached");
 }
 

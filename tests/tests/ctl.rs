@@ -1,12 +1,12 @@
 //! Tests `leveret ctl` over the control socket and over HTTP, and online backups.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::path::Path;
 use std::process::{Command, Output};
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
 use leveret_tests::{
-    Broker, Client, Folder, Options, Outgoing, PATIENCE, arguments, eventually, exchange, leveret,
+    Broker, Client, Folder, Options, Outgoing, TIMEOUT, arguments, eventually, exchange, leveret,
     queue,
 };
 use serde_json::Value;
@@ -228,7 +228,11 @@ fn peek_does_not_change_messages() {
         assert_eq!(seen.len(), 2);
         assert!(seen.iter().all(|message| message["redelivered"] == false), "{seen:?}");
     }
-    assert_eq!(json(&["get", "jobs"])[0]["redelivered"], false, "peeking must not mark the message");
+    assert_eq!(
+        json(&["get", "jobs"])[0]["redelivered"],
+        false,
+        "peeking must not mark the message"
+    );
     assert_eq!(json(&["peek", "jobs"])[0]["redelivered"], true, "RabbitMQ's get marks it");
     assert_eq!(ctl(&data, &["list_queues", "-s"]), "jobs\t3\n");
 }
@@ -247,7 +251,7 @@ fn runtime_settings_can_be_shown_and_changed() {
     assert!(wrong.contains("user 'guest' - invalid credentials"), "{wrong}");
     ctl(&data, &["check_alarms"]);
     ctl(&data, &["set_vm_memory_high_watermark", "0"]);
-    eventually("the memory alarm is on", PATIENCE, || {
+    eventually("the memory alarm is on", TIMEOUT, || {
         ctl(&data, &["alarms"]).contains("memory alarm on").then_some(())
     });
     ctl(&data, &["set_vm_memory_high_watermark", "absolute", "1TB"]);

@@ -1,9 +1,9 @@
 //! Tests that every series queried by RabbitMQ's dashboards is exported from startup, along with
 //! most of RabbitMQ's other series.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use leveret_tests::series::{exported, metrics};
-use leveret_tests::{Broker, Client, Management, Outgoing, PATIENCE, eventually};
+use leveret_tests::{Broker, Client, Management, Outgoing, TIMEOUT, eventually};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -154,7 +154,7 @@ fn detailed_metrics_cover_channels_and_exchange_queue_pairs() {
                     family=channel_queue_exchange_metrics&family=queue_exchange_metrics";
     let scrape = || metrics(&broker, &format!("/metrics/detailed?{families}&vhost=/&queue=%5Eq"));
     let expect = |lines: &[&str]| {
-        eventually("all series are exported", PATIENCE, || {
+        eventually("all series are exported", TIMEOUT, || {
             let page = scrape();
             lines.iter().all(|line| page.lines().any(|shown| shown.ends_with(line))).then_some(())
         });
@@ -177,5 +177,5 @@ fn detailed_metrics_cover_channels_and_exchange_queue_pairs() {
     client.close();
     // Channel counters disappear with the channel; queue counters remain.
     expect(&["published_total{vhost=\"/\",exchange=\"\",queue=\"q\"} 3"]);
-    eventually("the channel is gone", PATIENCE, || (!scrape().contains("channel=")).then_some(()));
+    eventually("the channel is gone", TIMEOUT, || (!scrape().contains("channel=")).then_some(()));
 }

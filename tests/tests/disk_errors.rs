@@ -6,7 +6,7 @@
 use std::os::unix::process::ExitStatusExt as _;
 
 use leveret_tests::power::Power;
-use leveret_tests::proof::{Round, Series, rounds, seeds};
+use leveret_tests::recovery::{Round, Series, rounds, seeds};
 use leveret_tests::{Broker, Ended};
 use rand::SeedableRng;
 use rand::rngs::StdRng;

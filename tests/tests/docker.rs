@@ -1,7 +1,7 @@
 //! Checks that the files in `docker` parse and are consistent, and runs the image's scripts without
 //! a container. `cargo xtask installed` builds and runs the image itself, which needs a Docker
 //! daemon.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use leveret_tests::series::{exported, metrics, queried};
-use leveret_tests::{Broker, Folder, Options, PATIENCE, eventually, leveret};
+use leveret_tests::{Broker, Folder, Options, TIMEOUT, eventually, leveret};
 use serde_json::Value;
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -58,7 +58,10 @@ fn compose_prometheus_and_grafana_files_are_consistent() {
     for port in ports.as_vec().unwrap() {
         let inside = port.as_str().unwrap().rsplit(':').next().unwrap();
         assert!(exposed.contains(&inside.to_owned()), "{inside}");
-        assert!(port.as_str().unwrap().starts_with("127.0.0.1:"), "ports must be published on loopback only");
+        assert!(
+            port.as_str().unwrap().starts_with("127.0.0.1:"),
+            "ports must be published on loopback only"
+        );
     }
     let target =
         yaml("prometheus.yaml")["scrape_configs"][0]["static_configs"][0]["targets"][0].clone();
@@ -181,7 +184,7 @@ fn image_configuration_allows_remote_guest_and_passes_the_health_check() {
         .set("RABBITMQ_CONFIG_FILES", docker().join("conf.d"));
     let Some(broker) = folder.broker(options) else { return };
     // The banner is printed once all listeners are open.
-    eventually("the banner", PATIENCE, || {
+    eventually("the banner", TIMEOUT, || {
         broker.log().contains("may log in from everywhere").then_some(())
     });
     assert!(!broker.log().contains("mean nothing"), "{}", broker.log());

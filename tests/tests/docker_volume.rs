@@ -1,6 +1,6 @@
 //! Runs the broker and its commands with the Docker image's environment, using a temporary
 //! directory as the volume.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -1,10 +1,10 @@
 //! Tests that confirmed messages and durable acks survive `kill -9`.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{
-    Broker, Client, FieldTable, Folder, Message, Options, Outgoing, PATIENCE, arguments,
-    eventually, text, tx,
+    Broker, Client, FieldTable, Folder, Message, Options, Outgoing, TIMEOUT, arguments, eventually,
+    text, tx,
 };
 use rustix::process::Signal;
 
@@ -189,7 +189,7 @@ fn ttl_and_dead_lettering_continue_after_a_restart() {
     broker.kill();
     let broker = folder.open().unwrap();
     let mut client = Client::connect(&broker);
-    eventually("all have expired into the other queue", PATIENCE, || {
+    eventually("all have expired into the other queue", TIMEOUT, || {
         (client.counts(1, "dead").0 == 20 && client.counts(1, "mortal").0 == 0).then_some(())
     });
     let message = client.get(1, "dead", true).unwrap();
@@ -214,7 +214,7 @@ fn graceful_shutdown_persists_unconfirmed_messages() {
         client.publish_later(1, &persistent("unasked", number, 8));
     }
     client.flush_publishes();
-    eventually("all messages are enqueued", PATIENCE, || {
+    eventually("all messages are enqueued", TIMEOUT, || {
         (client.counts(1, "unasked").0 == 5_000).then_some(())
     });
     client.close();

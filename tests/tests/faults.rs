@@ -4,15 +4,17 @@
 //! replicas are in sync.
 //!
 //! `LEVERET_ROUNDS` sets how often each test runs its faults, and `LEVERET_SEED` their order.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
-use leveret_tests::mirrored::{Load, POLICY, declare, in_sync, led_by_another, seen};
+use leveret_tests::mirrored::{
+    Load, POLICY, declare, replica_status, wait_for_failover, wait_in_sync,
+};
 use leveret_tests::network::{MACHINES, Network};
 use leveret_tests::node::{Node, cluster_on};
-use leveret_tests::proof::{rounds, seeds};
-use leveret_tests::{PATIENCE, Stopwatch, eventually};
+use leveret_tests::recovery::{rounds, seeds};
+use leveret_tests::{Stopwatch, TIMEOUT, eventually};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -79,20 +81,20 @@ fn run_faults<T: Fn()>(test: T, faults: &[Fault]) {
     // A node with the only replica of a queue cannot be forgotten, even if its disk is lost.
     assert_eq!(nodes[0].http().request("DELETE", "/api/queues/%2f/before", "").0, 204);
     declare(&nodes);
-    let load = Load::in_two_languages(&nodes);
+    let load = Load::start_with_pika(&nodes);
     let mut fixture = Fixture { network, nodes, load };
     for seed in seeds(1, rounds(1)) {
         let mut faults = faults.to_vec();
         faults.shuffle(&mut StdRng::seed_from_u64(seed));
         for (what, inject) in faults {
-            fixture.load.goes_on();
-            in_sync(&fixture.nodes);
+            fixture.load.wait_for_progress();
+            wait_in_sync(&fixture.nodes);
             let watch = Stopwatch::start();
             inject(&mut fixture);
             eprintln!("{what}: recovered after {:.1} s", watch.elapsed().as_secs_f32());
         }
     }
-    in_sync(&fixture.nodes);
+    wait_in_sync(&fixture.nodes);
     fixture.load.end(&fixture.nodes);
 }
 
@@ -104,7 +106,7 @@ impl Fixture {
     /// Drops the leader's inbound traffic, outbound traffic or both. The queue must fail over,
     /// clients must continue, and the isolated node must fail its health check.
     fn isolate(&mut self, inbound: bool, outbound: bool) {
-        let leader = in_sync(&self.nodes);
+        let leader = wait_in_sync(&self.nodes);
         let before = self.times_marked_down(leader);
         let machines = self.network.machines;
         for other in Self::others(leader) {
@@ -115,10 +117,10 @@ impl Fixture {
                 self.network.cut(machines[leader], machines[other]);
             }
         }
-        led_by_another(&self.nodes, leader);
-        self.load.goes_on();
+        wait_for_failover(&self.nodes, leader);
+        self.load.wait_for_progress();
         let check = "/api/health/checks/is-in-service";
-        eventually("the isolated node fails its health check", PATIENCE, || {
+        eventually("the isolated node fails its health check", TIMEOUT, || {
             (self.nodes[leader].http().request("GET", check, "").0 == 503).then_some(())
         });
         self.heal();
@@ -137,26 +139,26 @@ impl Fixture {
     /// Partitions the leader from one mirror while both reach the third node. One of the two must
     /// leave the in-sync set.
     fn bridge(&mut self) {
-        let leader = in_sync(&self.nodes);
+        let leader = wait_in_sync(&self.nodes);
         let (between, partitioned) = ((leader + 1) % MACHINES, (leader + 2) % MACHINES);
         let machines = self.network.machines;
         self.network.partition(machines[leader], machines[partitioned]);
-        eventually("one replica is out of sync", PATIENCE, || {
-            let (leader, n) = seen(&self.nodes, between);
+        eventually("one replica is out of sync", TIMEOUT, || {
+            let (leader, n) = replica_status(&self.nodes, between);
             leader.filter(|_| n == 1)
         });
-        self.load.goes_on();
+        self.load.wait_for_progress();
         self.heal();
     }
 
     fn heal(&self) {
         let lost = self.network.heal();
         assert!(lost > 0, "the partition dropped no packets");
-        in_sync(&self.nodes);
+        wait_in_sync(&self.nodes);
     }
 
     fn kill(&mut self) {
-        let leader = in_sync(&self.nodes);
+        let leader = wait_in_sync(&self.nodes);
         self.load.down(leader);
         self.nodes[leader].kill();
         self.wait_for_recovery(leader);
@@ -164,17 +166,17 @@ impl Fixture {
     }
 
     fn hang(&mut self) {
-        let leader = in_sync(&self.nodes);
+        let leader = wait_in_sync(&self.nodes);
         self.nodes[leader].broker().signal(Signal::STOP);
         self.wait_for_recovery(leader);
         self.nodes[leader].broker().signal(Signal::CONT);
-        in_sync(&self.nodes);
+        wait_in_sync(&self.nodes);
     }
 
     /// Fills the leader's disk. The node exits on its first failed write, and restarts once there
     /// is space.
     fn fill_disk(&mut self) {
-        let leader = in_sync(&self.nodes);
+        let leader = wait_in_sync(&self.nodes);
         // Disable the disk alarm, which would block publishers before a write could fail.
         assert!(self.nodes[leader].ctl(&["set_disk_free_limit", "0"]).status.success());
         let disk = self.nodes[leader].disk();
@@ -187,12 +189,12 @@ impl Fixture {
             "properties": {"delivery_mode": 2}, "routing_key": LARGE, "payload": "x".repeat(8 << 20), "payload_encoding": "string",
         });
         let message = message.to_string();
-        eventually("the node exits on a failed write", PATIENCE, || {
+        eventually("the node exits on a failed write", TIMEOUT, || {
             let path = "/api/exchanges/%2f/amq.default/publish";
             let _ = self.nodes[other].http().request("POST", path, &message);
             (!self.nodes[leader].is_alive()).then_some(())
         });
-        let log = self.nodes[leader].ends(74);
+        let log = self.nodes[leader].wait_for_exit(74);
         assert!(log.contains("is full"), "{log}");
         self.wait_for_recovery(leader);
         disk.make_room();
@@ -205,7 +207,7 @@ impl Fixture {
     /// Restarts a node with an empty data directory. It is refused until it is forgotten, then gets
     /// new replicas.
     fn lose_disk(&mut self) {
-        let leader = in_sync(&self.nodes);
+        let leader = wait_in_sync(&self.nodes);
         self.load.down(leader);
         self.nodes[leader].kill();
         std::fs::remove_dir_all(self.nodes[leader].data()).unwrap();
@@ -213,29 +215,29 @@ impl Fixture {
         self.nodes[leader].start().unwrap();
         let other = &self.nodes[(leader + 1) % MACHINES];
         let seed = other.address.to_string();
-        let refused = self.nodes[leader].refuses(&["join", &seed]);
+        let refused = self.nodes[leader].cluster_err(&["join", &seed]);
         assert!(refused.contains("leave or forget it first"), "{refused}");
-        other.does(&["forget", &self.nodes[leader].name()]);
-        self.nodes[leader].does(&["join", &seed]);
+        other.cluster_ok(&["forget", &self.nodes[leader].name()]);
+        self.nodes[leader].cluster_ok(&["join", &seed]);
         self.load.up(leader, &self.nodes[leader]);
-        in_sync(&self.nodes);
+        wait_in_sync(&self.nodes);
         other.leader(MACHINES);
     }
 
     /// Performs a rolling restart. Each node transfers leadership before it exits.
     fn restart_all(&mut self) {
         for at in 0..MACHINES {
-            let leader = in_sync(&self.nodes);
+            let leader = wait_in_sync(&self.nodes);
             self.load.down(at);
             let watch = Stopwatch::start();
             self.nodes[at].broker().signal(Signal::TERM);
-            let log = self.nodes[at].ends(0);
+            let log = self.nodes[at].wait_for_exit(0);
             if at == leader {
-                led_by_another(&self.nodes, leader);
+                wait_for_failover(&self.nodes, leader);
                 // A graceful stop does not wait for failure detection.
                 assert!(watch.elapsed() < Duration::from_secs(20), "{log}");
             }
-            self.load.goes_on();
+            self.load.wait_for_progress();
             self.start(at);
         }
     }
@@ -244,7 +246,7 @@ impl Fixture {
     fn change_policies(&mut self) {
         (0..CHANGES).for_each(|_| self.change_policy());
         self.set_policy(POLICY);
-        in_sync(&self.nodes);
+        wait_in_sync(&self.nodes);
     }
 
     fn change_policy(&self) {
@@ -254,12 +256,12 @@ impl Fixture {
         for (definition, mirrors) in [(two, 1), (manual, 2), (one, 0)] {
             let policy = json!({"pattern": "^mirrored", "definition": definition}).to_string();
             self.set_policy(&policy);
-            eventually("the replica count matches the policy", PATIENCE, || {
+            eventually("the replica count matches the policy", TIMEOUT, || {
                 let queue = self.nodes[0].http().get("/api/queues/%2f/mirrored");
                 let there = queue["slave_nodes"].as_array().map_or(0, Vec::len);
                 (there == mirrors).then_some(())
             });
-            self.load.goes_on();
+            self.load.wait_for_progress();
         }
     }
 
@@ -270,13 +272,13 @@ impl Fixture {
 
     /// Waits for a failover and for further confirms.
     fn wait_for_recovery(&self, gone: usize) {
-        led_by_another(&self.nodes, gone);
-        self.load.goes_on();
+        wait_for_failover(&self.nodes, gone);
+        self.load.wait_for_progress();
     }
 
     fn start(&mut self, at: usize) {
         self.nodes[at].start().unwrap();
         self.load.up(at, &self.nodes[at]);
-        in_sync(&self.nodes);
+        wait_in_sync(&self.nodes);
     }
 }

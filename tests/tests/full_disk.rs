@@ -2,7 +2,7 @@
 
 use leveret_tests::network::Network;
 use leveret_tests::node::Node;
-use leveret_tests::{PATIENCE, eventually};
+use leveret_tests::{TIMEOUT, eventually};
 use serde_json::json;
 
 const MESSAGES: usize = 20;
@@ -33,7 +33,7 @@ fn a_broker_starts_on_a_full_disk_and_consumers_make_room() {
     let (status, got) = node.http().request("POST", "/api/queues/%2f/full/get", &get.to_string());
     assert_eq!((status, got.as_array().map(Vec::len)), (200, Some(MESSAGES)));
     disk.make_room();
-    eventually("the disk alarm clears", PATIENCE, || {
+    eventually("the disk alarm clears", TIMEOUT, || {
         (node.http().request("GET", alarms, "").0 == 200).then_some(())
     });
 }

@@ -1,10 +1,10 @@
 //! Tests killed and suspended clients: unacked messages are requeued, exclusive queues are deleted,
 //! and other clients are unaffected.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
-use leveret_tests::{Broker, Bystander, Client, Outgoing, PATIENCE, Victim, eventually, queue};
+use leveret_tests::{Broker, Bystander, Client, Outgoing, TIMEOUT, Victim, eventually, queue};
 use rustix::process::Signal;
 
 const VICTIM: &str = env!("CARGO_BIN_EXE_leveret-tests-victim");
@@ -31,7 +31,7 @@ fn unacked_messages_of_a_killed_client_are_redelivered_in_order() {
     assert_eq!(client.counts(1, "killed-holding"), (0, 1));
     client.publish_confirmed(1, &Outgoing::number("killed-holding", 101));
     victim.kill();
-    eventually("all are ready again", PATIENCE, || {
+    eventually("all are ready again", TIMEOUT, || {
         (client.counts(1, "killed-holding") == (101, 0)).then_some(())
     });
     client.consume(1, "killed-holding", "heir", false);
@@ -81,7 +81,7 @@ fn exclusive_queue_of_a_killed_client_is_deleted() {
             .starts_with("RESOURCE_LOCKED - cannot obtain exclusive access to locked queue")
     );
     victim.kill();
-    eventually("the name is free", PATIENCE, || {
+    eventually("the name is free", TIMEOUT, || {
         client.open(1);
         let passive = queue::Declare { passive: true, ..declare.clone() };
         (client.refused(1, passive).code == 404).then_some(())

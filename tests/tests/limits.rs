@@ -1,12 +1,12 @@
 //! Tests configured limits: queue length, frame size, memory and prefetch, and many idle
 //! connections.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
 use leveret_tests::{
     AMQPClass, AMQPValue, Broker, Bystander, Client, Deadline, FieldTable, Login, Options,
-    Outgoing, PATIENCE, allow_descriptors, arguments, connection, eventually, pause, queue, text,
+    Outgoing, TIMEOUT, allow_descriptors, arguments, connection, eventually, pause, queue, text,
 };
 
 /// Declares a queue with arguments and returns a client in confirm mode.
@@ -81,7 +81,7 @@ fn reject_publish_dlx_dead_letters_rejected_messages() {
     client.declare_with(1, "limit-reject-dlx", arguments(limit));
     assert_eq!(publish_each(&mut client, "limit-reject-dlx", 1..=3), [true, false, false]);
     assert_eq!(contents(&mut client, "limit-reject-dlx"), [1]);
-    eventually("both are dead-lettered", PATIENCE, || {
+    eventually("both are dead-lettered", TIMEOUT, || {
         (client.counts(1, "limit-dead").0 == 2).then_some(())
     });
     let dead = client.get(1, "limit-dead", true).unwrap();
@@ -102,7 +102,7 @@ fn unacked_messages_do_not_count_for_the_length() {
     // Both are requeued at the head, where the length limit drops them.
     client.nack(2, held[1].delivery_tag, true, true);
     client.close_channel(2);
-    eventually("two are left", PATIENCE, || {
+    eventually("two are left", TIMEOUT, || {
         (client.counts(1, "limit-unacked").0 == 2).then_some(())
     });
     assert_eq!(contents(&mut client, "limit-unacked"), [3, 4]);
@@ -129,7 +129,7 @@ fn large_bodies_pass_through_small_frames_both_ways() {
     let mut narrow = Client::login(broker.amqp(), &login);
     narrow.open(1);
     narrow.confirms(1);
-    let queue = narrow.declare_own(1);
+    let queue = narrow.declare_exclusive(1);
     let payload = small as usize - 8;
     for size in [0, 1, payload - 1, payload, payload + 1, 2 * payload, 1_000_000, 5_000_001] {
         let body: Vec<u8> = (0..size).map(|i| (i % 251) as u8).collect();
@@ -161,10 +161,10 @@ fn memory_alarm_blocks_only_publishers() {
         .set("LEVERET_RESOURCES_MONITOR_INTERVAL", "100");
     let Some(broker) = Broker::own(&options) else { return };
     let mut publisher = Client::connect(&broker);
-    let queue = publisher.declare_own(1);
+    let queue = publisher.declare_exclusive(1);
     // A client that does not publish stays unblocked.
     let mut other = Client::connect(&broker);
-    eventually("the alarm is on", PATIENCE, || {
+    eventually("the alarm is on", TIMEOUT, || {
         publisher.publish(1, &Outgoing::number(&queue, 1));
         let blocked = publisher.next_event(Duration::from_millis(300))?;
         let leveret_tests::Event::Method { channel: 0, method } = blocked else { return None };
@@ -173,9 +173,9 @@ fn memory_alarm_blocks_only_publishers() {
         assert_eq!(method, AMQPClass::Connection(expected));
         Some(())
     });
-    other.declare_own(1);
+    other.declare_exclusive(1);
     // The broker stops reading from the publisher.
-    publisher.set_patience(Duration::from_millis(500));
+    publisher.set_timeout(Duration::from_millis(500));
     let call = queue::Declare { exclusive: true, ..queue::Declare::default() };
     publisher.send(1, call);
     assert_eq!(publisher.next_event(Duration::from_millis(500)), None);
@@ -209,7 +209,7 @@ fn publishers_resume_when_the_memory_alarm_clears() {
                 let mut client = Client::login(broker.amqp(), &login);
                 client.open(1);
                 client.confirms(1);
-                client.set_patience(Duration::from_secs(40));
+                client.set_timeout(Duration::from_secs(40));
                 let message = &message;
                 scope.spawn(move || {
                     for _ in 0..MESSAGES / 2 {
@@ -247,7 +247,7 @@ fn two_thousand_idle_connections_work_when_they_are_used() {
     let queues: Vec<_> = clients
         .iter_mut()
         .map(|client| {
-            let queue = client.declare_own(1);
+            let queue = client.declare_exclusive(1);
             client.consume(1, &queue, "", true);
             queue
         })

@@ -1,11 +1,11 @@
 //! Tests memory use: idle connections are cheap, and memory is released after messages are
 //! consumed.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
 use leveret_tests::{
-    Broker, Client, Deadline, Login, Options, Outgoing, PATIENCE, allow_descriptors, eventually,
+    Broker, Client, Deadline, Login, Options, Outgoing, TIMEOUT, allow_descriptors, eventually,
     pause, queue,
 };
 
@@ -33,11 +33,11 @@ fn a_thousand_idle_connections_fit_into_40_mib_with_the_program() {
         memory.base_kib() as f64 / 1024.0,
         kib.saturating_sub(memory.base_kib()) as f64 / 1000.0
     );
-    let own = memory.own_kib();
+    let own = memory.anonymous_kib();
     assert!(own <= IDLE_LIMIT_MIB * 1024, "{own} KiB");
     // The connections still work.
     for client in &mut clients {
-        client.declare_own(1);
+        client.declare_exclusive(1);
     }
 }
 
@@ -58,7 +58,7 @@ fn memory_returns_after_a_million_messages() {
         publisher.flush_publishes();
     };
     publish(&mut publisher, MESSAGES / 2);
-    eventually("half of the messages are enqueued", PATIENCE * 3, || {
+    eventually("half of the messages are enqueued", TIMEOUT * 3, || {
         (u64::from(consumer.counts(1, "million").0) == MESSAGES / 2).then_some(())
     });
     let full = memory.now_kib();
@@ -97,7 +97,7 @@ fn memory_returns_after_connections_channels_and_queues_are_gone() {
         for client in &mut clients {
             for channel in 2..=20 {
                 client.open(channel);
-                let queue = client.declare_own(channel);
+                let queue = client.declare_exclusive(channel);
                 client.publish(channel, &Outgoing::new("", &queue, vec![3; 1_000]));
                 client.consume(channel, &queue, "", false);
                 let _ = client.next_message(channel);

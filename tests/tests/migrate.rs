@@ -1,6 +1,6 @@
 //! Tests `leveret migrate` between two brokers: definitions, and messages with their routing,
 //! properties and order.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::process::{Command, Output};
 
@@ -81,5 +81,8 @@ fn unreachable_source_is_named_in_the_error() {
     let output = command.arg(folder.data()).output().unwrap();
     assert!(!output.status.success());
     let output_text = String::from_utf8_lossy(&output.stderr);
-    assert!(output_text.contains("the old broker (--from)") && output_text.contains("127.0.0.1:1"), "{output_text}");
+    assert!(
+        output_text.contains("the old broker (--from)") && output_text.contains("127.0.0.1:1"),
+        "{output_text}"
+    );
 }

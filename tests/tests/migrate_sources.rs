@@ -1,5 +1,6 @@
-//! `leveret migrate` with large messages, queues that restrict their consumers, targets that refuse, and signals.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Tests `leveret migrate` with large messages, queues that restrict their consumers, targets that
+//! refuse messages, and signals.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -7,7 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{
-    Broker, Client, FieldTable, Folder, Management, Options, Outgoing, PATIENCE, arguments, basic,
+    Broker, Client, FieldTable, Folder, Management, Options, Outgoing, TIMEOUT, arguments, basic,
     leveret, queue, text, web_server,
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -29,7 +30,7 @@ impl Brokers {
         Some(Self { old, new, client, folder: Folder::new("migrate") })
     }
 
-    /// A target that takes messages of up to 100 kB.
+    /// Starts brokers whose target accepts messages of up to 100 kB.
     fn with_small_target() -> Option<Self> {
         let options = Options::default().set("LEVERET_AMQP_MAX_MESSAGE_SIZE", "100000");
         Self::start(&options.set("LEVERET_MANAGEMENT_MAX_BODY_SIZE", "100000"))
@@ -46,7 +47,7 @@ impl Brokers {
         }
     }
 
-    /// The command without a target.
+    /// Returns the migrate command without a target.
     fn command(&self) -> Command {
         let mut command = Command::new(leveret());
         command.args(["migrate", "--amqp", &self.old.uri(), "--from"]);
@@ -55,7 +56,7 @@ impl Brokers {
         command
     }
 
-    /// Whether the command succeeded, and its output.
+    /// Runs the migration and returns whether it succeeded, and its output.
     fn migrate(&self) -> (bool, String) {
         let output = self.command().arg("--data-dir").arg(self.new.data_dir()).output().unwrap();
         let output_text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -68,7 +69,7 @@ impl Brokers {
         assert!(!succeeded && output_text.contains(reason), "{output_text}");
     }
 
-    /// Ready messages at the old and at the new broker.
+    /// Returns the ready message counts on the old and the new broker.
     fn counts(&self, queue: &str) -> [u32; 2] {
         [&self.old, &self.new].map(|broker| Client::connect(broker).counts(1, queue).0)
     }
@@ -214,13 +215,14 @@ fn a_connected_consumer_causes_a_warning() {
     assert!(succeeded && output_text.contains("used in / has 1 consumers"), "{output_text}");
 }
 
-/// A migration that has received a signal while a mock target withholds its answer to the first batch.
+/// A migration that has received a signal while a mock target withholds its response to the first
+/// batch.
 struct Interrupted {
     child: Child,
     /// The sizes of the batches after the first.
     batches: Receiver<usize>,
     first_batch: usize,
-    /// The target answers once this is dropped.
+    /// The target responds once this is dropped.
     stall: Option<SyncSender<()>>,
 }
 
@@ -244,7 +246,7 @@ impl Interrupted {
         let mut command = brokers.command();
         command.args(["--url", &format!("http://{target}")]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let first_batch = batches.recv_timeout(PATIENCE).unwrap();
+        let first_batch = batches.recv_timeout(TIMEOUT).unwrap();
         kill_process(Pid::from_child(&child), signal).unwrap();
         let mut notice = String::new();
         BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut notice).unwrap();
@@ -252,12 +254,16 @@ impl Interrupted {
         Self { child, batches, first_batch, stall: Some(stall) }
     }
 
-    /// The exit code, the output, and the number of messages that the target received.
+    /// Returns the exit code, the output, and the number of messages that the target received.
     fn wait(self) -> (Option<i32>, String, usize) {
         let output = self.child.wait_with_output().unwrap();
         drop(self.stall);
         let output_text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        (output.status.code(), output_text, self.first_batch + self.batches.try_iter().sum::<usize>())
+        (
+            output.status.code(),
+            output_text,
+            self.first_batch + self.batches.try_iter().sum::<usize>(),
+        )
     }
 }
 
@@ -303,5 +309,8 @@ fn a_login_page_in_place_of_the_old_broker_is_an_error() {
     ]);
     let output = command.output().unwrap();
     let output_text = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(1) && output_text.contains("management API"), "{output_text}");
+    assert!(
+        output.status.code() == Some(1) && output_text.contains("management API"),
+        "{output_text}"
+    );
 }

@@ -3,12 +3,14 @@
 //! `redelivered`.
 //!
 //! `LEVERET_ROUNDS` sets the number of kills.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use leveret_tests::mirrored::{Load, POLICY, QUEUE, declare, in_sync, led_by_another, seen};
+use leveret_tests::mirrored::{
+    Load, POLICY, QUEUE, declare, replica_status, wait_for_failover, wait_in_sync,
+};
 use leveret_tests::node::{Node, cluster};
-use leveret_tests::proof::rounds;
-use leveret_tests::{PATIENCE, Stopwatch, eventually};
+use leveret_tests::recovery::rounds;
+use leveret_tests::{Stopwatch, TIMEOUT, eventually};
 use rustix::process::Signal;
 
 #[test]
@@ -17,26 +19,26 @@ fn leader_kills_cause_no_loss_and_no_unmarked_duplicates() {
     declare(&nodes);
     let load = Load::start(&nodes);
     for _ in 0..rounds(3) {
-        load.goes_on();
-        let leader = in_sync(&nodes);
+        load.wait_for_progress();
+        let leader = wait_in_sync(&nodes);
         load.down(leader);
         nodes[leader].kill();
         let watch = Stopwatch::start();
-        led_by_another(&nodes, leader);
-        load.goes_on();
+        wait_for_failover(&nodes, leader);
+        load.wait_for_progress();
         eprintln!("node {leader} was killed; 100 more were confirmed after {:?}", watch.elapsed());
         nodes[leader].start().unwrap();
         load.up(leader, &nodes[leader]);
     }
     // Suspend the leader.
-    let leader = in_sync(&nodes);
+    let leader = wait_in_sync(&nodes);
     nodes[leader].broker().signal(Signal::STOP);
     let watch = Stopwatch::start();
-    led_by_another(&nodes, leader);
-    load.goes_on();
+    wait_for_failover(&nodes, leader);
+    load.wait_for_progress();
     eprintln!("node {leader} hangs; 100 more were confirmed after {:?}", watch.elapsed());
     nodes[leader].broker().signal(Signal::CONT);
-    in_sync(&nodes);
+    wait_in_sync(&nodes);
     // Kill all nodes at once.
     for (at, node) in nodes.iter_mut().enumerate() {
         load.down(at);
@@ -49,8 +51,8 @@ fn leader_kills_cause_no_loss_and_no_unmarked_duplicates() {
         }
     });
     (0..3).for_each(|at| load.up(at, &nodes[at]));
-    load.goes_on();
-    in_sync(&nodes);
+    load.wait_for_progress();
+    wait_in_sync(&nodes);
     load.end(&nodes);
 }
 
@@ -62,10 +64,10 @@ fn operator_can_promote_an_unsynchronised_mirror() {
     let policy = POLICY.replace("automatic", "manual").replace("true", "\"when-synced\"");
     let (status, answer) = nodes[0].http().request("PUT", "/api/policies/%2f/ha", &policy);
     assert_eq!(status, 201, "{answer}");
-    let leader = eventually("two mirrors lack a message", PATIENCE, || {
+    let leader = eventually("two mirrors lack a message", TIMEOUT, || {
         let queue = nodes[0].http().get(&format!("/api/queues/%2f/{QUEUE}"));
         let mirrors = queue["slave_nodes"].as_array().map_or(0, Vec::len);
-        seen(&nodes, 0).0.filter(|_| mirrors == 2)
+        replica_status(&nodes, 0).0.filter(|_| mirrors == 2)
     });
     let other = (leader + 1) % 3;
     let name = nodes[other].name();
@@ -73,13 +75,15 @@ fn operator_can_promote_an_unsynchronised_mirror() {
     let refused = String::from_utf8_lossy(&promote(&nodes).stderr).into_owned();
     assert!(refused.contains("has a copy in sync that leads"), "{refused}");
     nodes[leader].kill();
-    eventually("the mirror is promoted", PATIENCE, || promote(&nodes).status.success().then_some(()));
-    led_by_another(&nodes, leader);
+    eventually("the mirror is promoted", TIMEOUT, || {
+        promote(&nodes).status.success().then_some(())
+    });
+    wait_for_failover(&nodes, leader);
     publish_one(&nodes[other], "new");
     let get = r#"{"count":5,"ackmode":"ack_requeue_false","encoding":"auto"}"#;
     let path = format!("/api/queues/%2f/{QUEUE}/get");
     // The new leader does not deliver until the old leader's lease has expired.
-    let got = eventually("the new leader delivers", PATIENCE, || {
+    let got = eventually("the new leader delivers", TIMEOUT, || {
         let (_, got) = nodes[other].http().request("POST", &path, get);
         got.as_array().filter(|messages| !messages.is_empty()).cloned()
     });
@@ -93,7 +97,7 @@ fn publish_one(node: &Node, body: &str) {
     let message = serde_json::json!({
         "properties": {"delivery_mode": 2}, "routing_key": QUEUE, "payload": body, "payload_encoding": "string",
     });
-    eventually("the message is routed", PATIENCE, || {
+    eventually("the message is routed", TIMEOUT, || {
         let path = "/api/exchanges/%2f/amq.default/publish";
         let (status, answer) = node.http().request("POST", path, &message.to_string());
         (status == 200 && answer["routed"] == true).then_some(())

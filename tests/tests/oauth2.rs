@@ -1,6 +1,6 @@
 //! Tests OAuth 2 token logins over AMQP and HTTP. The test generates the signing key, and the
 //! expected responses are RabbitMQ 4.3's.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_tests::node::cluster_with;
 use leveret_tests::{
-    Broker, Client, Closed, Folder, Login, Management, Options, Outgoing, PATIENCE, connection,
+    Broker, Client, Closed, Folder, Login, Management, Options, Outgoing, TIMEOUT, connection,
     eventually, queue, web_server,
 };
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData as _, SigningKey as _};
@@ -134,7 +134,7 @@ fn invalid_and_expired_tokens_are_refused() {
     let broker = issuer.broker(&folder);
     let old = issuer.token("anna", -5);
     for token in [&old, &Issuer::new().token("anna", 3600)] {
-        let mut client = Client::mute(broker.amqp());
+        let mut client = Client::raw(broker.amqp());
         let text = "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. For \
                     details see the broker logfile.";
         assert_eq!(client.try_log_in(&login(token)), Err(closed(0, 403, text)));
@@ -148,7 +148,7 @@ fn invalid_and_expired_tokens_are_refused() {
     assert!(refused.text.starts_with(expected), "{refused:?}");
 
     let mut client = Client::login(broker.amqp(), &login(&issuer.token("anna", 3)));
-    client.set_patience(PATIENCE + Duration::from_secs(3));
+    client.set_timeout(TIMEOUT + Duration::from_secs(3));
     client.expect_close(0, 320, "CONNECTION_FORCED - credential expired");
 }
 
@@ -163,7 +163,7 @@ fn key_removed_from_the_jwks_file_is_untrusted_after_sighup() {
     assert!(is_accepted(&old) && !is_accepted(&new));
     std::fs::write(folder.path().join("keys.json"), new.keys()).unwrap();
     broker.signal(Signal::HUP);
-    eventually("the file is read", PATIENCE, || is_accepted(&new).then_some(()));
+    eventually("the file is read", TIMEOUT, || is_accepted(&new).then_some(()));
     assert!(!is_accepted(&old));
 }
 
@@ -188,13 +188,17 @@ fn keys_are_discovered_from_the_issuer_and_refetched_on_rotation() {
         let claims = json!({"iss": format!("http://{server}/realm")});
         let token = issuer.lock().unwrap().token_with("anna", 3600, &claims);
         // The broker refetches keys at most every ten seconds.
-        eventually(what, PATIENCE + Duration::from_secs(10), || {
+        eventually(what, TIMEOUT + Duration::from_secs(10), || {
             (api.request_as(&token, "GET", "/api/whoami").0 == 200).then_some(())
         });
     };
     is_accepted("the key is known");
     let without_issuer = issuer.lock().unwrap().token("anna", 3600);
-    assert_eq!(api.request_as(&without_issuer, "GET", "/api/whoami").0, 401, "the token has no issuer claim");
+    assert_eq!(
+        api.request_as(&without_issuer, "GET", "/api/whoami").0,
+        401,
+        "the token has no issuer claim"
+    );
     *issuer.lock().unwrap() = Issuer { id: 2, ..Issuer::new() };
     is_accepted("the new key is known");
 }
@@ -214,7 +218,7 @@ fn token_permissions_apply_to_queues_on_other_nodes() {
     assert_eq!(nodes[0].http().request("PUT", "/api/users/anna", body).0, 201);
     for queue in ["abc", "bcd"] {
         nodes[2].declare(queue);
-        nodes.iter().for_each(|node| node.sees(queue));
+        nodes.iter().for_each(|node| node.wait_for_queue(queue));
     }
     let _other = Client::connect(nodes[2].broker());
 

@@ -1,10 +1,10 @@
 //! Tests ordering: FIFO per channel and queue, requeueing to the original position, and round-robin
 //! delivery.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeSet;
 
-use leveret_tests::{Broker, Client, Outgoing, PATIENCE, arguments, basic, exchange, queue};
+use leveret_tests::{Broker, Client, Outgoing, TIMEOUT, arguments, basic, exchange, queue};
 
 fn publish_numbers(client: &mut Client, queue: &str, numbers: std::ops::RangeInclusive<u64>) {
     for number in numbers {
@@ -70,7 +70,7 @@ fn each_publisher_is_in_order_for_each_consumer_under_load() {
             });
         }
     });
-    leveret_tests::eventually("the queue is empty", PATIENCE * 3, || {
+    leveret_tests::eventually("the queue is empty", TIMEOUT * 3, || {
         (control.counts(1, "order-load").0 == 0).then_some(())
     });
     // One end marker per consumer. If one consumer gets both, the second is requeued for the other.
@@ -223,7 +223,7 @@ fn one_publish_reaches_each_queue_once_and_in_order() {
         ..exchange::Declare::default()
     };
     client.call(1, fanout);
-    let queues: Vec<_> = (0..5).map(|_| client.declare_own(1)).collect();
+    let queues: Vec<_> = (0..5).map(|_| client.declare_exclusive(1)).collect();
     for name in &queues {
         for key in ["", "again"] {
             let bind = queue::Bind {

@@ -1,6 +1,6 @@
 //! Tests common application patterns with lapin, the most widely used Rust client. Cases that lapin
 //! cannot express use the raw client.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use lapin::{
     BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer,
     ExchangeKind,
 };
-use leveret_tests::{Broker, Client, Login, Outgoing, PATIENCE, Stopwatch, tx};
+use leveret_tests::{Broker, Client, Login, Outgoing, Stopwatch, TIMEOUT, tx};
 
 /// A connection with one channel in confirm mode.
 struct Session {
@@ -74,7 +74,10 @@ impl Session {
 
     async fn send(&self, exchange: &str, key: &str, body: &str) -> Result<()> {
         let confirm = self.publish(exchange, key, body, BasicProperties::default()).await?;
-        anyhow::ensure!(confirm.is_ack() && confirm.take_message().is_none(), "{body} was not routed");
+        anyhow::ensure!(
+            confirm.is_ack() && confirm.take_message().is_none(),
+            "{body} was not routed"
+        );
         Ok(())
     }
 
@@ -94,8 +97,8 @@ impl Session {
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> Result<T> {
-    let limit = tokio::time::timeout(PATIENCE, future).await;
-    limit.with_context(|| format!("timed out after {PATIENCE:?}"))
+    let limit = tokio::time::timeout(TIMEOUT, future).await;
+    limit.with_context(|| format!("timed out after {TIMEOUT:?}"))
 }
 
 async fn next(consumer: &mut Consumer) -> Result<Delivery> {
@@ -562,7 +565,7 @@ fn consumer_without_cancel_notify_gets_no_basic_cancel() {
     };
     client.call(1, delete);
     assert_eq!(old.next_event(Duration::from_millis(300)), None);
-    let _ = old.declare_own(1);
+    let _ = old.declare_exclusive(1);
 }
 
 #[test]
@@ -571,7 +574,7 @@ fn mandatory_message_without_a_queue_is_returned_before_its_confirm() {
     let mut client = Client::connect(&broker);
     client.confirms(1);
     client.publish(1, &Outgoing::new("amq.direct", "nobody", "back").mandatory());
-    let first = client.next_event(PATIENCE);
+    let first = client.next_event(TIMEOUT);
     let Some(leveret_tests::Event::Returned(message, text)) = first else {
         panic!("{first:?} came first")
     };

@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use leveret_tests::power::{Power, Taken};
-use leveret_tests::proof::{Round, Series, rounds, seeds};
+use leveret_tests::power::{CutStats, Power};
+use leveret_tests::recovery::{Round, Series, rounds, seeds};
 use leveret_tests::{Broker, Folder};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -20,11 +20,11 @@ const SERIES: u32 = 5;
 const BUFFERS: &str = "window:262144,buffers:131072";
 
 /// Runs a series with power cuts. Returns the first violation and the totals of unsynced changes.
-fn series(name: &str, seed: u64, failpoints: &str) -> (Result<(), String>, Taken) {
+fn series(name: &str, seed: u64, failpoints: &str) -> (Result<(), String>, CutStats) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut series = Series::new(name, seed);
     let power = Power::of(series.folder());
-    let mut taken = Taken::default();
+    let mut taken = CutStats::default();
     for round in 1..=SERIES {
         let mut environment = power.environment();
         environment.push(("LEVERET_FAILPOINT", failpoints.into()));
@@ -64,7 +64,7 @@ fn confirmed_messages_survive_power_loss() {
     if !Broker::may_start() {
         return;
     }
-    let mut taken = Taken::default();
+    let mut taken = CutStats::default();
     for seed in seeds(1, rounds(10).div_ceil(SERIES)) {
         let (result, now) = series("power", seed, BUFFERS);
         taken.writes += now.writes;
@@ -74,7 +74,10 @@ fn confirmed_messages_survive_power_loss() {
         }
     }
     eprintln!("measured: {taken:?}");
-    assert!(taken.writes > 0 && taken.names > 0, "the power cuts found no unsynced changes: {taken:?}");
+    assert!(
+        taken.writes > 0 && taken.names > 0,
+        "the power cuts found no unsynced changes: {taken:?}"
+    );
 }
 
 /// A kill can tear a journal write at a page boundary.

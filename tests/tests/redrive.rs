@@ -1,11 +1,11 @@
 //! Tests redriving dead letters to their source queues and moving whole queues: no loss, no
 //! duplicates, and failures are reported.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::path::Path;
 use std::process::{Command, Output};
 
-use leveret_tests::{Broker, Folder, Management, PATIENCE, eventually, leveret};
+use leveret_tests::{Broker, Folder, Management, TIMEOUT, eventually, leveret};
 use serde_json::{Value, json};
 
 fn run(data: &Path, arguments: &[&str]) -> Output {
@@ -151,7 +151,7 @@ fn a_whole_queue_moves_elsewhere_and_a_move_can_be_cancelled() {
     let id = ctl(&data, &["redrive", "jobs", "--to", "other", "--rate", "5", "--detach"]);
     let id: u64 = id.trim().parse().unwrap();
     ctl(&data, &["cancel_redrive", &id.to_string()]);
-    let done = eventually("the redrive ends", PATIENCE, || {
+    let done = eventually("the redrive ends", TIMEOUT, || {
         let list = ctl(&data, &["list_redrives", "-s", "--formatter", "json"]);
         let list: Value = serde_json::from_str(&list).unwrap();
         let all = list.as_array().unwrap();

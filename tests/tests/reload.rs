@@ -1,11 +1,11 @@
 //! Tests SIGHUP: which settings apply at once, which need a restart, and that an invalid file
 //! changes nothing.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
 use std::path::PathBuf;
 
-use leveret_tests::{Broker, Client, Folder, Login, Options, Outgoing, PATIENCE, eventually};
+use leveret_tests::{Broker, Client, Folder, Login, Options, Outgoing, TIMEOUT, eventually};
 use rustix::process::Signal;
 
 /// A broker and its configuration file.
@@ -27,14 +27,14 @@ impl Configured {
         fs::write(&self.file, text).unwrap();
         let before = self.broker.log().len();
         self.broker.signal(Signal::HUP);
-        eventually(expected, PATIENCE, || {
+        eventually(expected, TIMEOUT, || {
             let log = self.broker.log();
             log.get(before..).unwrap_or_default().contains(expected).then_some(())
         });
     }
 
     fn heartbeat(&self) -> u16 {
-        let mut client = Client::mute(self.broker.amqp());
+        let mut client = Client::raw(self.broker.amqp());
         client.greet();
         let login = Login::default();
         client.start_ok(&login, login.client_properties());
@@ -54,11 +54,11 @@ fn connections_and_alarms_follow_the_configuration_without_a_restart() {
     );
     assert_eq!(configured.heartbeat(), 7);
     let alarm_on = || configured.broker.log().contains("memory alarm on");
-    eventually("the alarm is on", PATIENCE, || alarm_on().then_some(()));
+    eventually("the alarm is on", TIMEOUT, || alarm_on().then_some(()));
     configured.reload("amqp.heartbeat = 7", "memory alarm off");
     // Existing connections still work.
     old.confirms(1);
-    let queue = old.declare_own(1);
+    let queue = old.declare_exclusive(1);
     old.publish_confirmed(1, &Outgoing::new("", &queue, "x"));
     // One invalid key rejects the whole reload.
     configured.reload("amqp.heartbeat = 9\namqp.hartbeat = 9", "nothing has been changed");
@@ -75,6 +75,6 @@ fn log_level_reloads_and_restart_only_keys_are_reported() {
     };
     assert!(!connected());
     configured.reload("log.level = 'info'\namqp.backlog = 5", "next start keys=\"amqp.backlog\"");
-    eventually("a connection is logged", PATIENCE, || connected().then_some(()));
+    eventually("a connection is logged", TIMEOUT, || connected().then_some(()));
     configured.reload("log.level = 'loud'\namqp.backlog = 5", "`loud` is not a level");
 }

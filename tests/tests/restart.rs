@@ -1,5 +1,5 @@
 //! Tests that durable metadata survives `kill -9` and transient metadata does not.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use leveret_tests::codec::amqp::{basic, exchange, queue};
 use leveret_tests::{
@@ -171,7 +171,7 @@ fn auto_deleted_queue_stays_deleted() {
     declare(&mut client, "q", "durable auto-delete", Default::default());
     client.consume(1, "q", "tag", true);
     client.call(1, basic::Cancel { consumer_tag: "tag".into(), ..Default::default() });
-    eventually("the queue is deleted", leveret_tests::PATIENCE, || {
+    eventually("the queue is deleted", leveret_tests::TIMEOUT, || {
         (status(http, "/api/queues/%2f/q") == 404).then_some(())
     });
     broker.kill();

@@ -1,6 +1,6 @@
 //! Tests shutdown and startup failures: signals, a locked data directory, a port in use and an
 //! invalid configuration.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::net::TcpListener;
 use std::process::{Command, Output};
@@ -20,7 +20,7 @@ fn serve_expecting_failure(arguments: &[&str]) -> (Output, String) {
         .spawn()
         .unwrap();
     let mut child = Some(child);
-    let output = leveret_tests::eventually("leveret exits", leveret_tests::PATIENCE, || {
+    let output = leveret_tests::eventually("leveret exits", leveret_tests::TIMEOUT, || {
         let ended = child.as_mut()?.try_wait().unwrap();
         ended.and_then(|_| child.take()).map(|child| child.wait_with_output().unwrap())
     });
@@ -38,12 +38,12 @@ fn sigterm_closes_every_connection_and_exits_successfully() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let mut busy = Client::connect(&broker);
     busy.confirms(1);
-    let queue = busy.declare_own(1);
+    let queue = busy.declare_exclusive(1);
     busy.consume(1, &queue, "", false);
     busy.publish_confirmed(1, &Outgoing::number(&queue, 1));
     let _ = busy.next_message(1);
     let mut idle = Client::login(broker.amqp(), &Login::default());
-    let mut unauthenticated = Client::mute(broker.amqp());
+    let mut unauthenticated = Client::raw(broker.amqp());
     unauthenticated.greet();
     broker.signal(Signal::TERM);
     let text = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'";
@@ -90,7 +90,7 @@ fn broker_restarts_on_its_data_directory() {
     for _ in 0..3 {
         let Some(broker) = Broker::own(&options) else { return };
         let mut client = Client::connect(&broker);
-        client.declare_own(1);
+        client.declare_exclusive(1);
         client.close();
         broker.signal(Signal::TERM);
         let (status, log) = broker.wait();

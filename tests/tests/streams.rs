@@ -1,6 +1,6 @@
 //! Tests streams: non-destructive reads, concurrent readers, stable offsets across a kill, and
 //! reading from disk.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use leveret_tests::codec::PropertiesWriter;
 use leveret_tests::{

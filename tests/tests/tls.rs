@@ -1,6 +1,6 @@
 //! Tests TLS: the handshake, mutual TLS and certificate login (EXTERNAL). The tests generate all
 //! certificates.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use leveret_tests::codec::REFUSAL;
 use leveret_tests::{
-    Broker, Client, Closed, Login, Management, Options, Outgoing, PATIENCE, eventually, leveret,
+    Broker, Client, Closed, Login, Management, Options, Outgoing, TIMEOUT, eventually, leveret,
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustix::process::Signal;
@@ -110,7 +110,7 @@ impl Drop for Certificates {
 
 /// Connects over TLS and logs in.
 fn log_in(broker: &Broker, config: Arc<ClientConfig>, login: &Login) -> Client {
-    let mut client = Client::mute_tls(broker.amqp_tls(), config).unwrap();
+    let mut client = Client::raw_tls(broker.amqp_tls(), config).unwrap();
     client.try_log_in(login).unwrap();
     client
 }
@@ -119,10 +119,10 @@ fn log_in(broker: &Broker, config: Arc<ClientConfig>, login: &Login) -> Client {
 fn expect_refusal(broker: &Broker, config: Arc<ClientConfig>) {
     // In TLS 1.3, the client can finish its handshake before the broker has checked its
     // certificate.
-    if let Ok(mut client) = Client::mute_tls(broker.amqp_tls(), config) {
+    if let Ok(mut client) = Client::raw_tls(broker.amqp_tls(), config) {
         // The socket may be closed already.
         let _ = client.try_send_bytes(&REFUSAL);
-        client.expect_silent_end(PATIENCE);
+        client.expect_silent_end(TIMEOUT);
     }
 }
 
@@ -130,7 +130,7 @@ fn expect_refusal(broker: &Broker, config: Arc<ClientConfig>) {
 fn exchange(mut client: Client) {
     client.open(1);
     client.confirms(1);
-    let queue = client.declare_own(1);
+    let queue = client.declare_exclusive(1);
     client.consume(1, &queue, "", true);
     for size in [0, 1, 16_384, 16_385, 1_000_000] {
         let body: Vec<u8> = (0..size).map(|i: u32| (i % 251) as u8).collect();
@@ -155,9 +155,9 @@ fn messages_pass_over_tls() {
 fn plaintext_client_on_the_tls_port_does_not_affect_others() {
     let certificates = Certificates::new("confused");
     let Some(broker) = Broker::own(&certificates.options()) else { return };
-    let mut confused = Client::mute(broker.amqp_tls());
+    let mut confused = Client::raw(broker.amqp_tls());
     confused.send_bytes(&REFUSAL);
-    let mut unfinished = Client::mute(broker.amqp_tls());
+    let mut unfinished = Client::raw(broker.amqp_tls());
     unfinished.send_bytes(&[0x16, 3, 1, 0, 200, 1]);
     exchange(log_in(&broker, certificates.client(None), &Login::default()));
 }
@@ -208,7 +208,7 @@ fn certificate_is_the_login_with_external() {
 
     // A valid certificate for an unknown user.
     let config = certificates.client(Some("nobody"));
-    let mut client = Client::mute_tls(broker.amqp_tls(), config).unwrap();
+    let mut client = Client::raw_tls(broker.amqp_tls(), config).unwrap();
     let refused = client.try_log_in(&external).unwrap_err();
     let text = "ACCESS_REFUSED - Login was refused using authentication mechanism EXTERNAL. For \
                 details see the broker logfile.";
@@ -225,15 +225,15 @@ fn renewed_certificate_is_served_after_sighup() {
     fs::write(certificates.dir.join("server.key"), "no key").unwrap();
     broker.signal(Signal::HUP);
     let logged = |text: &str| broker.log().contains(text).then_some(());
-    eventually("the reload is rejected", PATIENCE, || logged("nothing has been changed"));
+    eventually("the reload is rejected", TIMEOUT, || logged("nothing has been changed"));
     exchange(log_in(&broker, Arc::clone(&old), &Login::default()));
 
     certificates.change_authority();
     certificates.renew();
     broker.signal(Signal::HUP);
-    eventually("the files are read", PATIENCE, || logged("certificates were read again"));
+    eventually("the files are read", TIMEOUT, || logged("certificates were read again"));
     exchange(log_in(&broker, certificates.client(None), &Login::default()));
-    let stale = Client::mute_tls(broker.amqp_tls(), old);
+    let stale = Client::raw_tls(broker.amqp_tls(), old);
     assert!(stale.is_err(), "a client that trusts only the old CA must fail");
 }
 
@@ -262,7 +262,7 @@ fn ctl_over_https_needs_the_ca_or_insecure() {
 fn external_is_not_offered_without_tls() {
     let certificates = Certificates::new("offer");
     let Some(broker) = Broker::own(&certificates.mutual()) else { return };
-    let start = Client::mute(broker.amqp()).greet();
+    let start = Client::raw(broker.amqp()).greet();
     let mechanisms = start.mechanisms.to_string();
     let offered: Vec<_> = mechanisms.split(' ').collect();
     assert!(offered.contains(&"PLAIN") && !offered.contains(&"EXTERNAL"), "{offered:?}");

@@ -1,11 +1,11 @@
 //! Tests distributed tracing: the trace context reaches the consumer unchanged, and the broker
 //! exports its spans over OTLP.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::sync::{Arc, Mutex};
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
-use leveret_tests::{Broker, Client, Options, Outgoing, PATIENCE, eventually, web_server};
+use leveret_tests::{Broker, Client, Options, Outgoing, TIMEOUT, eventually, web_server};
 use serde_json::{Value, json};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -55,7 +55,7 @@ fn broker_exports_spans_for_sampled_traces() {
     for flags in ["00", "01", "01"] {
         pass(&mut client, "orders", flags);
     }
-    let spans: Vec<Value> = eventually("all spans are exported", PATIENCE, || {
+    let spans: Vec<Value> = eventually("all spans are exported", TIMEOUT, || {
         let exported = exported.lock().unwrap();
         let scopes = exported.iter().map(|body| &body["resourceSpans"][0]["scopeSpans"][0]);
         let all = scopes.flat_map(|scope| scope["spans"].as_array().unwrap());

@@ -1,11 +1,11 @@
 //! Tests parked messages, also across a kill: dead letters without a target, delayed retries and
 //! delayed messages. Also covers deduplication, the recent-history exchange and the event exchange.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use leveret_tests::codec::{PropertiesWriter, TableWriter};
 use leveret_tests::{
     AMQPValue, Broker, Client, FieldTable, Folder, Management, Message, Options, Outgoing,
-    PATIENCE, Stopwatch, arguments, basic, eventually, exchange, queue, text,
+    Stopwatch, TIMEOUT, arguments, basic, eventually, exchange, queue, text,
 };
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ fn ready(client: &mut Client, name: &str) -> u32 {
 
 fn wait_for_count(client: &mut Client, name: &str, n: u32) {
     let what = format!("{n} messages in {name}");
-    eventually(&what, PATIENCE, || (ready(client, name) == n).then_some(()));
+    eventually(&what, TIMEOUT, || (ready(client, name) == n).then_some(()));
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn recent_messages_of_a_durable_exchange_survive_a_kill() {
 fn event_exchange_publishes_queue_and_connection_events() {
     let Some(broker) = Broker::own(&Options::default()) else { return };
     let mut client = Client::connect(&broker);
-    let events = client.declare_own(1);
+    let events = client.declare_exclusive(1);
     let bind = queue::Bind {
         queue: events.as_str().into(),
         exchange: "amq.rabbitmq.event".into(),

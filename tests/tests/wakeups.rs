@@ -1,6 +1,6 @@
 //! Tests for lost wake-ups. Short bursts alternate with idle periods, so a consumer that misses a
 //! wake-up stalls and times out.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_secs(4);
 
 fn connect(broker: &Broker) -> Client {
     let mut client = Client::connect(broker);
-    client.set_patience(LIMIT);
+    client.set_timeout(LIMIT);
     client
 }
 
@@ -171,7 +171,7 @@ fn confirms_come_for_every_single_publish() {
     let broker = Broker::shared();
     let mut client = connect(&broker);
     client.confirms(1);
-    let queue = client.declare_own(1);
+    let queue = client.declare_exclusive(1);
     for number in 0..6_000 {
         client.publish_confirmed(1, &Outgoing::number(&queue, number));
     }
@@ -194,7 +194,7 @@ fn request_reply_completes_20000_round_trips() {
         }
     });
     let mut caller = connect(&broker);
-    let own = caller.declare_own(1);
+    let own = caller.declare_exclusive(1);
     caller.consume(1, &own, "", true);
     let properties =
         PropertiesWriter { reply_to: Some(own.as_bytes()), ..PropertiesWriter::default() };
@@ -264,7 +264,7 @@ fn short_sessions_always_complete() {
                 for number in 0..SESSIONS {
                     let mut client = connect(broker);
                     client.confirms(1);
-                    let queue = client.declare_own(1);
+                    let queue = client.declare_exclusive(1);
                     let bind = queue::Bind {
                         queue: queue.as_str().into(),
                         exchange: "amq.direct".into(),

@@ -41,7 +41,8 @@ impl State {
         let variable = |name| std::env::var_os(name).map(OsString::into_vec);
         let dir = variable("LEVERET_POWER_DIR")?;
         let journal = Journal::open(&variable("LEVERET_POWER_LOG")?)?;
-        let fails = std::env::var("LEVERET_POWER_FAIL").ok().and_then(|text| InjectedFault::parse(&text));
+        let fails =
+            std::env::var("LEVERET_POWER_FAIL").ok().and_then(|text| InjectedFault::parse(&text));
         Some(Self { dir, journal: Mutex::new(journal), fails })
     }
 

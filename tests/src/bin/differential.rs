@@ -8,7 +8,7 @@
 //! doc                                         write docs/reference/conformance.md
 //! ```
 
-#![expect(clippy::print_stdout, reason = "a development command talks to the person who ran it")]
+#![expect(clippy::print_stdout, reason = "a development tool prints its results")]
 
 use std::path::Path;
 use std::process::ExitCode;

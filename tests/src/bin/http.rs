@@ -1,7 +1,7 @@
 //! Records or plays the tables in `tests/http`: `leveret-http record|play AMQP MANAGEMENT`, run
 //! from the root of the checkout. Record from a RabbitMQ 4.3 whose vhost `/` is unmodified.
 
-#![expect(clippy::print_stdout, reason = "a development command talks to the person who ran it")]
+#![expect(clippy::print_stdout, reason = "a development tool prints its results")]
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -44,7 +44,7 @@ fn connect(address: &str, heartbeat: u16) -> Client {
     client
 }
 
-#[expect(clippy::print_stdout, reason = "the pipe to the test")]
+#[expect(clippy::print_stdout, reason = "the test reads stdout")]
 fn report(line: &str) {
     println!("{line}");
 }

@@ -126,9 +126,9 @@ impl Client {
     pub fn next_confirm(&mut self, channel: u16) -> (u64, bool, bool) {
         let wanted =
             |event: &Event| matches!(event, Event::Confirm { channel: at, .. } if *at == channel);
-        match self.find_event(self.patience, wanted) {
+        match self.find_event(self.timeout, wanted) {
             Some(Event::Confirm { tag, multiple, ack, .. }) => (tag, multiple, ack),
-            _ => panic!("no confirm on channel {channel} within {:?}", self.patience),
+            _ => panic!("no confirm on channel {channel} within {:?}", self.timeout),
         }
     }
 
@@ -155,10 +155,10 @@ impl Client {
     /// On timeout.
     #[track_caller]
     pub fn next_message(&mut self, channel: u16) -> Message {
-        let patience = self.patience;
-        match self.message_within(channel, patience) {
+        let timeout = self.timeout;
+        match self.message_within(channel, timeout) {
             Some(message) => message,
-            None => panic!("no message on channel {channel} within {patience:?}"),
+            None => panic!("no message on channel {channel} within {timeout:?}"),
         }
     }
 
@@ -179,9 +179,9 @@ impl Client {
     #[track_caller]
     pub fn next_returned(&mut self, channel: u16) -> (Message, String) {
         let wanted = |event: &Event| matches!(event, Event::Returned(m, _) if m.channel == channel);
-        match self.find_event(self.patience, wanted) {
+        match self.find_event(self.timeout, wanted) {
             Some(Event::Returned(message, text)) => (message, text),
-            _ => panic!("no basic.return on channel {channel} within {:?}", self.patience),
+            _ => panic!("no basic.return on channel {channel} within {:?}", self.timeout),
         }
     }
 
@@ -190,12 +190,12 @@ impl Client {
     /// # Panics
     /// On timeout.
     #[track_caller]
-    pub fn next_notice(&mut self, channel: u16) -> AMQPClass {
+    pub fn next_async_method(&mut self, channel: u16) -> AMQPClass {
         let wanted =
             |event: &Event| matches!(event, Event::Method { channel: at, .. } if *at == channel);
-        match self.find_event(self.patience, wanted) {
+        match self.find_event(self.timeout, wanted) {
             Some(Event::Method { method, .. }) => method,
-            _ => panic!("no method on channel {channel} within {:?}", self.patience),
+            _ => panic!("no method on channel {channel} within {:?}", self.timeout),
         }
     }
 
@@ -215,10 +215,10 @@ impl Client {
         };
         // Deliveries carry a consumer tag; `basic.get-ok` does not.
         let got = |event: &Event| matches!(event, Event::Message(m) if m.channel == channel && m.consumer_tag.is_empty());
-        match self.find_event(self.patience, |event| empty(event) || got(event)) {
+        match self.find_event(self.timeout, |event| empty(event) || got(event)) {
             Some(Event::Message(message)) => Some(message),
             Some(_) => None,
-            None => panic!("basic.get was not answered within {:?}", self.patience),
+            None => panic!("basic.get was not answered within {:?}", self.timeout),
         }
     }
 
@@ -316,7 +316,7 @@ impl Client {
     /// # Panics
     /// If the broker refuses.
     #[track_caller]
-    pub fn declare_own(&mut self, channel: u16) -> String {
+    pub fn declare_exclusive(&mut self, channel: u16) -> String {
         let declare = queue::Declare { exclusive: true, ..Default::default() };
         self.call(channel, declare).queue.into()
     }

@@ -72,7 +72,7 @@ impl Client {
     #[track_caller]
     #[must_use]
     pub fn login(address: SocketAddr, login: &Login) -> Self {
-        let mut client = Self::mute(address);
+        let mut client = Self::raw(address);
         if let Err(closed) = client.try_log_in(login) {
             panic!("the login was refused: {closed:?}");
         }
@@ -84,7 +84,7 @@ impl Client {
     /// # Errors
     /// If the TLS handshake fails. With TLS 1.3, a rejected client certificate may only show on a
     /// later read.
-    pub fn mute_tls(address: SocketAddr, config: Arc<ClientConfig>) -> std::io::Result<Self> {
+    pub fn raw_tls(address: SocketAddr, config: Arc<ClientConfig>) -> std::io::Result<Self> {
         let name = ServerName::try_from("localhost").map_err(std::io::Error::other)?;
         Ok(Self::over(Stream::tls(address, config, name)?))
     }

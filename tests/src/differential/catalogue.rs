@@ -48,7 +48,7 @@ impl Method {
     }
 
     /// Returns whether a client that sends this method waits for a response.
-    pub(super) fn is_answered(&self) -> bool {
+    pub(super) fn has_response(&self) -> bool {
         matches!(self.sender, Request | BothRequest)
     }
 
@@ -109,7 +109,7 @@ const fn method(
     Method { class, id, name, sender, fields }
 }
 
-use Sender::{Request, BothRequest, BothOneWay, Broker, OneWay};
+use Sender::{BothOneWay, BothRequest, Broker, OneWay, Request};
 
 // rabbitmq: the 0-9-1 methods and its extensions
 pub(super) const METHODS: [Method; 66] = [
@@ -133,7 +133,13 @@ pub(super) const METHODS: [Method; 66] = [
     method(10, 31, "connection.tune-ok", OneWay, "channel-max:h frame-max:l heartbeat:h"),
     method(10, 40, "connection.open", Request, "virtual-host:s capabilities:s insist:b"),
     method(10, 41, "connection.open-ok", Broker, "known-hosts:s"),
-    method(10, 50, "connection.close", BothRequest, "reply-code:h reply-text:s class-id:h method-id:h"),
+    method(
+        10,
+        50,
+        "connection.close",
+        BothRequest,
+        "reply-code:h reply-text:s class-id:h method-id:h",
+    ),
     method(10, 51, "connection.close-ok", BothOneWay, ""),
     method(10, 60, "connection.blocked", Broker, "reason:s"),
     method(10, 61, "connection.unblocked", Broker, ""),
@@ -143,9 +149,21 @@ pub(super) const METHODS: [Method; 66] = [
     method(20, 11, "channel.open-ok", Broker, "channel-id:S"),
     method(20, 20, "channel.flow", Request, "active:b"),
     method(20, 21, "channel.flow-ok", BothOneWay, "active:b"),
-    method(20, 40, "channel.close", BothRequest, "reply-code:h reply-text:s class-id:h method-id:h"),
+    method(
+        20,
+        40,
+        "channel.close",
+        BothRequest,
+        "reply-code:h reply-text:s class-id:h method-id:h",
+    ),
     method(20, 41, "channel.close-ok", BothOneWay, ""),
-    method(30, 10, "access.request", Request, "realm:s exclusive:b passive:b active:b write:b read:b"),
+    method(
+        30,
+        10,
+        "access.request",
+        Request,
+        "realm:s exclusive:b passive:b active:b write:b read:b",
+    ),
     method(30, 11, "access.request-ok", Broker, "ticket:h"),
     method(
         40,
@@ -193,7 +211,13 @@ pub(super) const METHODS: [Method; 66] = [
     method(50, 31, "queue.purge-ok", Broker, "message-count:l"),
     method(50, 40, "queue.delete", Request, "ticket:h queue:s if-unused:b if-empty:b nowait:b"),
     method(50, 41, "queue.delete-ok", Broker, "message-count:l"),
-    method(50, 50, "queue.unbind", Request, "ticket:h queue:s exchange:s routing-key:s arguments:t"),
+    method(
+        50,
+        50,
+        "queue.unbind",
+        Request,
+        "ticket:h queue:s exchange:s routing-key:s arguments:t",
+    ),
     method(50, 51, "queue.unbind-ok", Broker, ""),
     method(60, 10, "basic.qos", Request, "prefetch-size:l prefetch-count:h global:b"),
     method(60, 11, "basic.qos-ok", Broker, ""),

@@ -1,44 +1,56 @@
-//! `docs/conformance.md` out of the scenarios and what was recorded for them. What is said to be ok, the
-//! differential run holds to be so: every scenario that is not listed otherwise must pass there.
+//! Generates `docs/reference/conformance.md` from the scenarios and their recordings. The
+//! differential run enforces the page: every scenario that it does not list as an exception must
+//! pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use super::answers::Answers;
 use super::catalogue::{self, METHODS};
-use super::scenario::{Library, Scenario};
+use super::recordings::Recordings;
+use super::scenario::{Library, Scenario, matches};
 use super::subjects::{self, Family, Subject};
 
-/// Scenarios that a row names at most.
-const NAMED: usize = 2;
-
-/// What cannot be played, and why.
+/// The methods that no scenario can cover, with reasons.
 const UNPLAYED: [(&str, &str); 4] = [
-    ("connection.blocked", "needs an alarm: played by `tests/tests/limits.rs`"),
-    ("connection.unblocked", "needs an alarm: played by `tests/tests/limits.rs`"),
-    ("connection.secure", "no mechanism of more than one round is offered"),
-    ("connection.secure-ok", "no mechanism of more than one round is offered"),
+    ("connection.blocked", "needs an alarm; `tests/tests/limits.rs` covers it"),
+    ("connection.unblocked", "needs an alarm; `tests/tests/limits.rs` covers it"),
+    ("connection.secure", "no multi-step SASL mechanism is offered"),
+    ("connection.secure-ok", "no multi-step SASL mechanism is offered"),
 ];
 
-/// How a scenario stands.
+const HEAD: &str = "# Conformance
+
+leveret's AMQP 0-9-1 responses are compared frame by frame with recordings of RabbitMQ 4.3 and 3.10.
+Where the two versions differ, leveret follows 4.3 unless this page lists an exception.
+`cargo xtask differential --doc` generates the page from [the scenarios](../../tests/differential/README.md), \
+and a test fails if it is out of date.
+";
+
+/// The differences that no scenario shows, because scenarios run against a single node.
+const MIRRORED_QUEUES: &str = "
+## Mirrored queues
+
+Scenarios run against a single node, so they do not cover mirroring.
+Mirrored queues differ from RabbitMQ 3.x as follows:
+
+| Case | RabbitMQ 3.x | leveret |
+|---|---|---|
+| `ha-promote-on-failure` not set | `always` | `when-synced`: a mirror that lacks messages is not promoted. \
+An operator policy can restore `always`. |
+| `ha-sync-mode` not set | `manual` | `automatic`. The queue stays available during the sync. |
+| Transient messages | lost on restart | stored like persistent ones while the queue has mirrors |
+| Non-durable queues | mirrored | not mirrored; lost with their node |
+";
+
+/// A scenario's conformance status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    Ok,
+    Matches,
     Differs,
-    NotYet,
+    KnownFailure,
 }
 
-impl State {
-    fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Differs => "differs",
-            Self::NotYet => "not yet",
-        }
-    }
-}
-
-/// A scenario as the page sees it.
+/// A scenario with the data that the page needs.
 struct Entry<'a> {
     scenario: &'a Scenario,
     state: State,
@@ -46,32 +58,23 @@ struct Entry<'a> {
     versions_disagree: bool,
 }
 
-/// The page.
+/// Returns the conformance page as Markdown.
 #[must_use]
 pub fn conformance(library: &Library) -> String {
     let entries = entries(library);
     let mut page = String::from(HEAD);
-    summary(&mut page, library, &entries);
-    wanted_differences(&mut page, &entries);
-    page.push_str(CLUSTERS);
-    older_answers(&mut page, &entries);
-    not_yet(&mut page, library, &entries);
+    summary(&mut page, &entries);
+    intended_differences(&mut page, &entries);
+    known_failures(&mut page, library, &entries);
+    follows_old_version(&mut page, &entries);
+    page.push_str(MIRRORED_QUEUES);
     methods(&mut page, &entries);
-    page.push_str("\n## Properties of messages\n\n| property | | scenario |\n|---|---|---|\n");
-    for (name, _) in catalogue::properties() {
-        row(&mut page, name, &Subject::Property(name), &entries);
-    }
-    for family in Family::ALL {
-        let _ = write!(page, "\n## {}\n\n| name | | scenario |\n|---|---|---|\n", family.heading());
-        for name in family.names() {
-            row(&mut page, name, &Subject::Extension(family, name), &entries);
-        }
-    }
-    scenarios(&mut page, &entries);
+    extensions(&mut page, &entries);
+    groups(&mut page, &entries);
     page
 }
 
-/// What no scenario is about, although it could be played.
+/// Returns the subjects that could have a scenario but have none.
 #[must_use]
 pub fn uncovered(library: &Library) -> Vec<String> {
     let entries = entries(library);
@@ -81,184 +84,128 @@ pub fn uncovered(library: &Library) -> Vec<String> {
     uncovered.map(|subject| format!("{subject:?}")).collect()
 }
 
-const HEAD: &str = "# Conformance
-
-What leveret answers, compared with RabbitMQ 4.3 and 3.10, frame by frame.
-This page is made by `cargo xtask differential --doc` from the scenarios of `tests/differential`; \
-a test fails when it is out of date.
-
-- **ok**: the named scenario is answered as RabbitMQ answered it. Where 4.3 and 3.10 differ, leveret answers as 4.3; \
-the exceptions are listed below.
-- **differs**: leveret means to answer otherwise; the reason is listed below.
-- **not yet**: leveret does not answer so yet.
-";
-
-/// No scenario has several nodes.
-const CLUSTERS: &str = "
-Mirrored queues, which no scenario shows, have safer defaults than with RabbitMQ 3.x:
-
-- `ha-promote-on-failure`: a policy that does not have it means `when-synced`, not `always`: a mirror that lacks \
-messages does not lead. [An operator policy](cluster.md#copies-of-queues) restores RabbitMQ's default.
-- `ha-sync-mode`: a policy that does not have it means `automatic`, not `manual`. A queue goes on while it is copied.
-- Transient messages [last like persistent ones](decisions/019-mirrored-queues-keep-transient-messages.md) while a queue has mirrors.
-
-Unlike there, a queue that is not durable gets no mirrors: it goes with its node.
-";
-
 fn entries(library: &Library) -> Vec<Entry<'_>> {
     let entry = |scenario| {
-        let answers = Answers::read(scenario);
+        let recordings = Recordings::read(scenario);
         let state = match (&scenario.differs, library.not_yet(&scenario.name)) {
             (Some(_), _) => State::Differs,
-            (None, Some(_)) => State::NotYet,
-            (None, None) => State::Ok,
+            (None, Some(_)) => State::KnownFailure,
+            (None, None) => State::Matches,
         };
-        let subjects = subjects::of(scenario, &answers.all_text());
-        Entry { scenario, state, subjects, versions_disagree: answers.disagree() }
+        let subjects = subjects::of(scenario, &recordings.all_text());
+        Entry { scenario, state, subjects, versions_disagree: recordings.disagree() }
     };
     library.scenarios.iter().map(entry).collect()
 }
 
-fn summary(page: &mut String, library: &Library, entries: &[Entry<'_>]) {
+fn summary(page: &mut String, entries: &[Entry<'_>]) {
     let count = |state| entries.iter().filter(|entry| entry.state == state).count();
-    let agree = entries.iter().filter(|entry| !entry.versions_disagree).count();
-    let _ = write!(
-        page,
-        "\n{} scenarios: {} ok, {} differ, {} not yet. In {agree} of them 4.3 and 3.10 answer the same.\n",
-        library.scenarios.len(),
-        count(State::Ok),
-        count(State::Differs),
-        count(State::NotYet),
-    );
-}
-
-fn wanted_differences(page: &mut String, entries: &[Entry<'_>]) {
-    page.push_str("\n## Wanted differences\n\n");
-    let reasons = entries.iter().filter_map(|e| Some((e.scenario, e.scenario.differs.as_ref()?)));
-    let lines: Vec<String> =
-        reasons.map(|(scenario, why)| format!("- `{}`: {why}\n", scenario.name)).collect();
-    page.push_str(if lines.is_empty() { "None.\n" } else { "" });
-    page.extend(lines);
-}
-
-fn older_answers(page: &mut String, entries: &[Entry<'_>]) {
-    page.push_str("\n## Answered as 3.10, not as 4.3\n\n");
-    for entry in entries {
-        if let Some(why) = &entry.scenario.follows {
-            let _ = writeln!(page, "- `{}`: {why}", entry.scenario.name);
-        }
+    let matching = || entries.iter().filter(|entry| entry.state == State::Matches);
+    let both = matching().filter(|entry| !entry.versions_disagree).count();
+    let old = matching().filter(|e| e.versions_disagree && e.scenario.follows.is_some()).count();
+    page.push_str("\n| Result | Scenarios |\n|---|---:|\n");
+    for (result, n) in [
+        ("Matches both versions", both),
+        ("Matches only 4.3", count(State::Matches) - both - old),
+        ("Matches only 3.10", old),
+        ("Intended difference", count(State::Differs)),
+        ("Known failure", count(State::KnownFailure)),
+        ("Total", entries.len()),
+    ] {
+        let _ = writeln!(page, "| {result} | {n} |");
     }
 }
 
-fn not_yet(page: &mut String, library: &Library, entries: &[Entry<'_>]) {
-    page.push_str("\n## Not yet\n\n");
-    let patterns: Vec<_> = library.not_yet_patterns().collect();
-    if patterns.is_empty() {
-        page.push_str("Nothing.\n");
+/// Appends a section with a table of scenarios and reasons, unless `rows` is empty.
+fn exceptions(page: &mut String, heading: &str, rows: impl Iterator<Item = (String, String)>) {
+    let rows: String = rows.map(|(name, reason)| format!("| {name} | {reason} |\n")).collect();
+    if !rows.is_empty() {
+        let _ = write!(page, "\n## {heading}\n\n| Scenario | Reason |\n|---|---|\n{rows}");
     }
-    for (pattern, why) in patterns {
-        let named = |entry: &&Entry<'_>| super::scenario::matches(pattern, &entry.scenario.name);
-        let count = entries.iter().filter(named).count();
-        let _ = writeln!(page, "- `{pattern}` ({count}): {why}");
-    }
+}
+
+fn intended_differences(page: &mut String, entries: &[Entry<'_>]) {
+    let rows = entries.iter().filter_map(|Entry { scenario, .. }| {
+        let reason = scenario.differs.clone()?;
+        let about: String = scenario.about.iter().map(|name| format!("`{name}`: ")).collect();
+        Some((format!("`{}`", scenario.name), about + &reason))
+    });
+    exceptions(page, "Intended differences", rows);
+}
+
+fn known_failures(page: &mut String, library: &Library, entries: &[Entry<'_>]) {
+    let rows = library.not_yet_patterns().map(|(pattern, reason)| {
+        let count = entries.iter().filter(|entry| matches(pattern, &entry.scenario.name)).count();
+        (format!("`{pattern}` ({count})"), reason.to_owned())
+    });
+    exceptions(page, "Known failures", rows);
+}
+
+fn follows_old_version(page: &mut String, entries: &[Entry<'_>]) {
+    let rows = entries.iter().filter_map(|Entry { scenario, .. }| {
+        Some((format!("`{}`", scenario.name), scenario.follows.clone()?))
+    });
+    exceptions(page, "Where leveret follows 3.10", rows);
 }
 
 fn methods(page: &mut String, entries: &[Entry<'_>]) {
-    let mut class = "";
-    for method in &METHODS {
-        let this = method.name.split('.').next().unwrap_or_default();
-        if this != class {
-            class = this;
-            let _ = write!(
-                page,
-                "\n## Class {class}\n\n| method, argument | | scenario |\n|---|---|---|\n"
-            );
+    page.push_str(
+        "\n## Methods\n\nThe number after a name is the number of scenarios that cover it.\n\
+         A test fails if a method or one of its non-reserved arguments has no scenario, \
+         except for the methods below the table.\n\n| Class | Methods |\n|---|---|\n",
+    );
+    for class in METHODS.chunk_by(|a, b| a.class == b.class) {
+        let mut class_name = "";
+        let mut cells = Vec::new();
+        for method in class {
+            let (prefix, name) = method.name.split_once('.').unwrap_or_default();
+            class_name = prefix;
+            cells.push(coverage(name, &Subject::Method(method.name), entries));
         }
-        row(page, method.name, &Subject::Method(method.name), entries);
-        for (argument, _) in method.arguments().filter(|(name, _)| !catalogue::is_reserved(name)) {
-            let subject = Subject::Argument(method.name, argument);
-            row(page, &format!("– {argument}"), &subject, entries);
-        }
+        let _ = writeln!(page, "| {class_name} | {} |", cells.join(", "));
+    }
+    page.push('\n');
+    for (method, reason) in UNPLAYED {
+        let _ = writeln!(page, "- `{method}`: {reason}.");
     }
 }
 
+fn extensions(page: &mut String, entries: &[Entry<'_>]) {
+    page.push_str("\n## Properties, arguments and policies\n\n| Kind | Names |\n|---|---|\n");
+    let cells: Vec<_> = catalogue::properties()
+        .map(|(name, _)| coverage(name, &Subject::Property(name), entries))
+        .collect();
+    let _ = writeln!(page, "| Message properties | {} |", cells.join(", "));
+    for family in Family::ALL {
+        let cell = |name: &&'static str| coverage(name, &Subject::Extension(family, name), entries);
+        let cells: Vec<_> = family.names().iter().map(cell).collect();
+        let _ = writeln!(page, "| {} | {} |", family.heading(), cells.join(", "));
+    }
+}
+
+/// Returns the reason if no scenario can cover `subject`.
 fn unplayed(subject: &Subject) -> Option<&'static str> {
     let (Subject::Method(method) | Subject::Argument(method, _)) = subject else { return None };
-    UNPLAYED.iter().find(|(name, _)| name == method).map(|(_, why)| *why)
+    UNPLAYED.iter().find(|(name, _)| name == method).map(|(_, reason)| *reason)
 }
 
-fn row(page: &mut String, name: &str, subject: &Subject, entries: &[Entry<'_>]) {
-    let mut about: Vec<&Entry<'_>> =
-        entries.iter().filter(|entry| entry.subjects.contains(subject)).collect();
-    if let (true, Some(why)) = (about.is_empty(), unplayed(subject)) {
-        let _ = writeln!(page, "| {name} | | {why} |");
-        return;
-    }
-    about.sort_by_key(|entry| distance(subject, entry));
-    let state = about.first().map_or("", |entry| entry.state.word());
-    let names: Vec<String> =
-        about.iter().take(NAMED).map(|entry| format!("`{}`", entry.scenario.name)).collect();
-    let more = match about.len().saturating_sub(NAMED) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    let _ = writeln!(page, "| {name} | {state} | {}{more} |", names.join(", "));
+/// Formats a name with the number of scenarios that cover its subject.
+fn coverage(name: &str, subject: &Subject, entries: &[Entry<'_>]) -> String {
+    let count = entries.iter().filter(|entry| entry.subjects.contains(subject)).count();
+    format!("`{name}` ({count})")
 }
 
-/// The nearer, the more a scenario is about the subject: one that is meant to differ in it first, then by
-/// its name, its section, and how little else is in it.
-fn distance<'a>(subject: &Subject, entry: &Entry<'a>) -> (bool, bool, bool, bool, usize, &'a str) {
-    let (word, groups): (&str, &[&str]) = match subject {
-        Subject::Method(method) => (method, home(method)),
-        Subject::Argument(method, argument) => (argument, home(method)),
-        Subject::Property(name) | Subject::Extension(_, name) => (name, &["2.06", "3.3"]),
-    };
-    let word = word.split('.').next_back().unwrap_or_default();
-    let name = &entry.scenario.name;
-    let differs = entry.state == State::Differs && entry.scenario.about.iter().any(|a| a == word);
-    let named = name.split('/').next_back().is_some_and(|last| last.contains(word));
-    let at_home = groups.iter().any(|group| name.starts_with(group));
-    (!differs, entry.state != State::Ok, !named, !at_home, entry.subjects.len(), name)
-}
-
-/// The sections of a method.
-fn home(method: &str) -> &'static [&'static str] {
-    match method.split_once('.').unwrap_or_default() {
-        ("connection", "start" | "start-ok" | "secure" | "secure-ok") => &["1.03"],
-        ("connection", "tune" | "tune-ok") => &["1.04"],
-        ("connection", "open" | "open-ok") => &["1.05"],
-        ("connection", _) => &["1.09", "1.12"],
-        ("channel" | "access", _) => &["1.08", "1.07"],
-        ("exchange", _) => &["2.02"],
-        ("queue", "bind" | "bind-ok" | "unbind" | "unbind-ok") => &["2.04"],
-        ("queue", _) => &["2.03"],
-        ("confirm", _) => &["2.07"],
-        ("tx", _) => &["2.08"],
-        ("basic", "publish" | "return") => &["2.06", "2.07"],
-        ("basic", "qos" | "qos-ok") => &["2.09"],
-        ("basic", "consume" | "consume-ok" | "cancel" | "cancel-ok" | "deliver") => &["2.10"],
-        ("basic", "get" | "get-ok" | "get-empty") => &["2.11"],
-        _ => &["2.12"],
-    }
-}
-
-fn scenarios(page: &mut String, entries: &[Entry<'_>]) {
-    let mut groups: BTreeMap<(u32, u32, &str), Vec<&Entry<'_>>> = BTreeMap::new();
+fn groups(page: &mut String, entries: &[Entry<'_>]) {
+    let mut groups: BTreeMap<((u32, u32), &str), Vec<&Entry<'_>>> = BTreeMap::new();
     for entry in entries {
-        let (major, minor) = entry.scenario.section();
-        groups.entry((major, minor, entry.scenario.group())).or_default().push(entry);
+        groups.entry((entry.scenario.section(), entry.scenario.group())).or_default().push(entry);
     }
-    page.push_str("\n## All scenarios\n");
-    for ((_, _, group), entries) in groups {
-        let _ = write!(page, "\n### {group}\n\n| scenario | | |\n|---|---|---|\n");
-        for entry in entries {
-            let name = entry.scenario.name.split('/').next_back().unwrap_or_default();
-            let state = match (entry.state, &entry.scenario.follows) {
-                (State::Ok, Some(_)) => "ok, as 3.10",
-                (State::Ok, None) if entry.versions_disagree => "ok, as 4.3",
-                (state, _) => state.word(),
-            };
-            let _ = writeln!(page, "| {name} | {state} | {} |", entry.scenario.title);
-        }
+    page.push_str(
+        "\n## Scenarios by topic\n\n| Topic | Scenarios | 4.3 and 3.10 differ |\n|---|---:|---:|\n",
+    );
+    for ((_, group), entries) in groups {
+        let disagree = entries.iter().filter(|entry| entry.versions_disagree).count();
+        let link = format!("[{group}](../../tests/differential/{group})");
+        let _ = writeln!(page, "| {link} | {} | {disagree} |", entries.len());
     }
 }

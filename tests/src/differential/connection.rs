@@ -60,7 +60,7 @@ impl Channel {
         };
         if tags.is_empty() {
             let name = if ack { "ack" } else { "nack" };
-            return Event::Odd(format!("{name} of {tag}, which is not outstanding"));
+            return Event::Unexpected(format!("{name} of {tag}, which is not outstanding"));
         }
         for tag in &tags {
             self.outstanding.remove(tag);
@@ -94,7 +94,7 @@ impl Connection {
     /// Takes the event that ends the connection, if one has arrived.
     pub(super) fn take_ending(&mut self) -> Option<Event> {
         self.channel(0).take(|event| {
-            event.is("connection.close") || matches!(event, Event::End | Event::Odd(_))
+            event.is("connection.close") || matches!(event, Event::End | Event::Unexpected(_))
         })
     }
 
@@ -167,7 +167,9 @@ impl Connection {
                 && head.starts_with(b"AMQP")
             {
                 let version = head.get(4..).unwrap_or_default();
-                self.channel(0).inbox.push_back(Event::Odd(format!("protocol header {version:?}")));
+                self.channel(0)
+                    .inbox
+                    .push_back(Event::Unexpected(format!("protocol header {version:?}")));
                 rest = tail;
                 continue;
             }
@@ -178,7 +180,7 @@ impl Connection {
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    let event = Event::Odd(format!("what is no frame ({error})"));
+                    let event = Event::Unexpected(format!("what is no frame ({error})"));
                     self.channel(0).inbox.push_back(event);
                     rest = &[];
                     break;
@@ -194,7 +196,7 @@ impl Connection {
             FrameKind::HEARTBEAT if number == 0 && payload.is_empty() => return,
             FrameKind::METHOD => self.method(number, payload),
             FrameKind::HEADER | FrameKind::BODY => self.content(kind, number, payload),
-            kind => Some(Event::Odd(format!("a frame of type {} {payload:?}", kind.0))),
+            kind => Some(Event::Unexpected(format!("a frame of type {} {payload:?}", kind.0))),
         };
         if let Some(event) = event {
             self.channel(number).inbox.push_back(event);
@@ -203,7 +205,7 @@ impl Connection {
 
     fn method(&mut self, number: u16, payload: &[u8]) -> Option<Event> {
         let Some((method, arguments)) = wire::decode_method(payload) else {
-            return Some(Event::Odd(format!("a method that is none {payload:?}")));
+            return Some(Event::Unexpected(format!("a method that is none {payload:?}")));
         };
         if method.has_content() {
             self.channel(number).partial = Some(Content::new(method, arguments));
@@ -232,11 +234,11 @@ impl Connection {
     fn content(&mut self, kind: FrameKind, number: u16, payload: &[u8]) -> Option<Event> {
         let channel = self.channel(number);
         let Some(partial) = &mut channel.partial else {
-            return Some(Event::Odd(format!("content that nothing announced {payload:?}")));
+            return Some(Event::Unexpected(format!("content that nothing announced {payload:?}")));
         };
         if kind == FrameKind::HEADER {
             let Ok(header) = decode_content_header(payload) else {
-                return Some(Event::Odd(format!("a header that is none {payload:?}")));
+                return Some(Event::Unexpected(format!("a header that is none {payload:?}")));
             };
             partial.size = Some(header.body_size);
             partial.properties = header.properties.to_vec();
@@ -244,7 +246,7 @@ impl Connection {
             partial.body.extend_from_slice(payload);
             partial.pieces.push(payload.len());
         }
-        if !partial.is_whole() {
+        if !partial.is_complete() {
             return None;
         }
         channel.partial.take().map(Event::Content)

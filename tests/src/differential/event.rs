@@ -14,7 +14,7 @@ pub(super) enum Event {
     /// A confirm of outstanding publishes.
     Confirm { ack: bool, tags: Vec<u64> },
     /// Unexpected input, such as a protocol header or a misplaced frame.
-    Odd(String),
+    Unexpected(String),
     /// The broker closed the socket.
     End,
 }
@@ -45,7 +45,7 @@ impl Content {
         }
     }
 
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.size.is_some_and(|size| self.body.len() as u64 >= size)
     }
 
@@ -83,13 +83,13 @@ impl Event {
             Self::Confirm { ack, tags } => {
                 format!("confirms: {} {}", if *ack { "ack" } else { "nack" }, spans(tags))
             }
-            Self::Odd(text) => text.clone(),
+            Self::Unexpected(text) => text.clone(),
             Self::End => "end of the socket".into(),
         }
     }
 
     /// Returns whether the event is asynchronous, not a response to a method.
-    pub(super) fn is_notice(&self) -> bool {
+    pub(super) fn is_asynchronous(&self) -> bool {
         match self {
             Self::Method { method, .. } => matches!(
                 method.name,
@@ -97,7 +97,7 @@ impl Event {
             ),
             Self::Content(content) => content.method.name != "basic.get-ok",
             Self::Confirm { .. } => true,
-            Self::Odd(_) | Self::End => false,
+            Self::Unexpected(_) | Self::End => false,
         }
     }
 

@@ -2,10 +2,10 @@
 
 use leveret_codec::{REFUSAL, Table, Value};
 
-use super::deeds::LOGGED_IN;
+use super::actions::LOGGED_IN;
 use super::event::Event;
-use super::stage::{Stage, Stuck};
-use super::step::{Login, Place};
+use super::stage::{Aborted, Stage};
+use super::step::{Endpoint, Login};
 use super::wire::{self, Argument, Arguments};
 
 /// The capabilities announced by default.
@@ -21,14 +21,14 @@ const CAPABILITIES: [&str; 6] = [
 impl Stage {
     /// Performs the handshake on a new socket. Returns `logged in` or the event that arrived
     /// instead.
-    pub(super) fn log_in(&mut self, label: &str, login: &Login) -> Result<String, Stuck> {
-        let place = Place { connection: label.to_owned(), channel: 0 };
+    pub(super) fn log_in(&mut self, label: &str, login: &Login) -> Result<String, Aborted> {
+        let endpoint = Endpoint { connection: label.to_owned(), channel: 0 };
         let vhost = self.mask.reveal(&login.vhost);
         if let Err(outcome) = self.greet(label) {
             return Ok(outcome);
         }
         self.send_handshake_method(label, "connection.start-ok", &start_ok(login));
-        let tune = match self.wait_for_answer(&place) {
+        let tune = match self.wait_for_response(&endpoint) {
             Some((_, Event::Method { method, arguments })) if method.name == "connection.tune" => {
                 arguments
             }
@@ -41,7 +41,7 @@ impl Stage {
         }
         let open = vec![("virtual-host", Argument::String(vhost.into_bytes()))];
         self.send_handshake_method(label, "connection.open", &open);
-        match self.wait_for_answer(&place) {
+        match self.wait_for_response(&endpoint) {
             Some((_, ok)) if ok.is("connection.open-ok") => Ok(LOGGED_IN.to_owned()),
             other => Ok(self.refused(label, other)),
         }
@@ -50,11 +50,11 @@ impl Stage {
     /// Sends the protocol header and waits for `connection.start`. The error is the event that
     /// arrived instead.
     pub(super) fn greet(&mut self, label: &str) -> Result<(), String> {
-        let place = Place { connection: label.to_owned(), channel: 0 };
+        let endpoint = Endpoint { connection: label.to_owned(), channel: 0 };
         if let Some(connection) = self.connection(label) {
             connection.write(&REFUSAL);
         }
-        match self.wait_for_answer(&place) {
+        match self.wait_for_response(&endpoint) {
             Some((_, start)) if start.is("connection.start") => Ok(()),
             other => Err(self.refused(label, other)),
         }
@@ -66,7 +66,7 @@ impl Stage {
         }
     }
 
-    fn refused(&mut self, label: &str, event: Option<(Place, Event)>) -> String {
+    fn refused(&mut self, label: &str, event: Option<(Endpoint, Event)>) -> String {
         self.forget(label);
         event.map_or_else(|| "no answer".to_owned(), |(_, event)| event.show(self.order))
     }

@@ -48,7 +48,7 @@ impl Mask {
     }
 
     fn real(&mut self, alias: &str) -> String {
-        if let Some((real, _)) = self.aliases.iter().find(|(_, aliases)| aliases == alias) {
+        if let Some((real, _)) = self.aliases.iter().find(|(_, known)| known == alias) {
             return real.clone();
         }
         let inner = alias.trim_matches(['<', '>']);
@@ -87,7 +87,8 @@ impl Mask {
             let is_new = self.aliases.iter().all(|(real, _)| real != name);
             if name.len() > prefix.len() && is_new {
                 let tag = format!("<{kind}-");
-                let count = self.aliases.iter().filter(|(_, alias)| alias.starts_with(&tag)).count();
+                let count =
+                    self.aliases.iter().filter(|(_, alias)| alias.starts_with(&tag)).count();
                 self.aliases.push((name.to_owned(), format!("{tag}{}>", count + 1)));
                 self.aliases.sort_by_key(|(real, _)| std::cmp::Reverse(real.len()));
             }

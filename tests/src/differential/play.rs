@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::scenario::Scenario;
-use super::stage::{Pace, Stage, Stuck};
+use super::stage::{Aborted, Stage, Timeouts};
 use super::step::Step;
 
 /// Plays a scenario and returns its transcript. An aborted scenario gets a line that starts with
@@ -13,29 +13,29 @@ pub(super) fn play(
     amqp: SocketAddr,
     management: SocketAddr,
     run: String,
-    pace: Pace,
+    timeouts: Timeouts,
 ) -> String {
-    let mut stage = match Stage::set(amqp, management, run, scenario.order, pace.patience) {
+    let mut stage = match Stage::set_up(amqp, management, run, scenario.order, timeouts.timeout) {
         Ok(stage) => stage,
-        Err(Stuck(why)) => return format!("!! {why}\n"),
+        Err(Aborted(why)) => return format!("!! {why}\n"),
     };
-    if let Err(Stuck(why)) = steps(scenario, &mut stage) {
+    if let Err(Aborted(why)) = steps(scenario, &mut stage) {
         stage.log(&format!("!! {why}"));
     }
-    stage.leftovers(pace.quiet);
-    stage.strike();
+    stage.leftovers(timeouts.quiet);
+    stage.tear_down();
     stage.transcript()
 }
 
-fn steps(scenario: &Scenario, stage: &mut Stage) -> Result<(), Stuck> {
+fn steps(scenario: &Scenario, stage: &mut Stage) -> Result<(), Aborted> {
     for (line, _) in &scenario.steps {
         if stage.is_over() {
-            return Err(Stuck("scenario timed out".to_owned()));
+            return Err(Aborted("scenario timed out".to_owned()));
         }
         let revealed = stage.mask.reveal(line);
-        let step = Step::read(&revealed).map_err(Stuck)?;
+        let step = Step::read(&revealed).map_err(Aborted)?;
         // A waiting step logs only the events that it receives.
-        if !matches!(&step, Step::On { deed, .. } if deed.waits()) {
+        if !matches!(&step, Step::On { action, .. } if action.waits()) {
             stage.log(line);
         }
         match step {
@@ -44,9 +44,9 @@ fn steps(scenario: &Scenario, stage: &mut Stage) -> Result<(), Stuck> {
                 stage.log(&format!("http {status}"));
             }
             Step::Sleep(time) => stage.pass(time),
-            Step::On { place, times, deed } => {
+            Step::On { endpoint, times, action } => {
                 for _ in 0..times {
-                    stage.perform(&place, &deed)?;
+                    stage.perform(&endpoint, &action)?;
                 }
             }
         }

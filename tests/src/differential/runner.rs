@@ -4,10 +4,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::answers::{Answers, Version};
 use super::play::play;
+use super::recordings::{Recordings, Version};
 use super::scenario::{Library, Scenario, matches};
-use super::stage::Pace;
+use super::stage::Timeouts;
 use crate::Target;
 
 /// The number of scenarios played concurrently. They spend most of their time waiting.
@@ -20,14 +20,15 @@ const RECORD_CONCURRENCY: usize = 6;
 const ATTEMPTS_MAX: usize = 4;
 
 /// The timeouts for a scenario that is expected to pass.
-const PLAYING: Pace = Pace { patience: Duration::from_secs(30), quiet: Duration::from_millis(60) };
+const PLAYING: Timeouts =
+    Timeouts { timeout: Duration::from_secs(30), quiet: Duration::from_millis(60) };
 
 /// Shorter timeouts, for a scenario that is known to fail.
-const TRYING: Pace = Pace { patience: Duration::from_secs(3), ..PLAYING };
+const TRYING: Timeouts = Timeouts { timeout: Duration::from_secs(3), ..PLAYING };
 
 /// The timeouts for recording. The longer quiet period captures late events.
-const RECORDING: Pace =
-    Pace { patience: Duration::from_secs(30), quiet: Duration::from_millis(400) };
+const RECORDING: Timeouts =
+    Timeouts { timeout: Duration::from_secs(30), quiet: Duration::from_millis(400) };
 
 /// The result of one scenario.
 #[derive(Clone, Debug)]
@@ -54,9 +55,9 @@ impl Outcome {
 pub fn play_all(library: &Library, target: Target, patterns: &[String]) -> Vec<Outcome> {
     for_each(chosen(library, patterns), PLAY_CONCURRENCY, |scenario, run| {
         let not_yet = library.not_yet(&scenario.name).map(ToOwned::to_owned);
-        let pace = if not_yet.is_some() { TRYING } else { PLAYING };
-        let transcript = play(scenario, target.amqp, target.management, run, pace);
-        let problem = Answers::read(scenario).judge(scenario, &transcript);
+        let timeouts = if not_yet.is_some() { TRYING } else { PLAYING };
+        let transcript = play(scenario, target.amqp, target.management, run, timeouts);
+        let problem = Recordings::read(scenario).check(scenario, &transcript);
         if problem.is_none() && library.is_named_not_yet(&scenario.name) {
             let problem = "passes, but is listed in not-yet.txt".to_owned();
             return Outcome { name: scenario.name.clone(), problem: Some(problem), not_yet: None };
@@ -81,7 +82,7 @@ pub fn record_all(
             let run = format!("{run}{turn}");
             let next = play(scenario, target.amqp, target.management, run, RECORDING);
             if next == last && !next.contains("!! ") {
-                let written = Answers::write(scenario, version, &next);
+                let written = Recordings::write(scenario, version, &next);
                 problem = written.err().map(|error| error.to_string());
                 break;
             }
@@ -100,7 +101,7 @@ pub fn record_own(library: &Library, target: Target) -> Vec<Outcome> {
     let wanted = library.scenarios.iter().filter(|scenario| scenario.differs.is_some()).collect();
     for_each(wanted, PLAY_CONCURRENCY, |scenario, run| {
         let transcript = play(scenario, target.amqp, target.management, run, PLAYING);
-        let problem = Answers::write_own(scenario, &transcript).err();
+        let problem = Recordings::write_own(scenario, &transcript).err();
         let problem = problem.map(|error| error.to_string());
         Outcome { name: scenario.name.clone(), problem, not_yet: None }
     })

@@ -173,7 +173,7 @@ impl Scenario {
     /// Returns whether both RabbitMQ versions are recorded.
     #[must_use]
     pub fn is_recorded(&self) -> bool {
-        super::answers::Answers::read(self).are_complete()
+        super::recordings::Recordings::read(self).are_complete()
     }
 
     /// Returns the directory name.

@@ -8,22 +8,22 @@ use std::time::Duration;
 use super::connection::Connection;
 use super::event::Event;
 use super::mask::Mask;
-use super::step::Place;
+use super::step::Endpoint;
 use super::text::Order;
 use crate::clock::{Deadline, pause};
 use crate::management::Management;
 
 /// A scenario's timeouts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct Timeouts {
     /// The timeout for expected events. It is long because a busy machine is slow.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// The time to wait for unexpected events before the scenario ends.
     pub(super) quiet: Duration,
 }
 
 /// The timeout for management API requests. RabbitMQ is slow to delete a vhost.
-const HTTP_PATIENCE: Duration = Duration::from_secs(60);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for a whole scenario.
 const LIMIT: Duration = Duration::from_secs(180);
@@ -41,12 +41,12 @@ pub(super) struct Stage {
     connections: BTreeMap<String, Connection>,
     transcript: Vec<String>,
     end: Deadline,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// The reason why a scenario cannot continue.
 #[derive(Debug)]
-pub(super) struct Stuck(pub(super) String);
+pub(super) struct Aborted(pub(super) String);
 
 impl Stage {
     /// Creates the scenario's vhost and gives guest full permissions in it.
@@ -55,8 +55,8 @@ impl Stage {
         management: SocketAddr,
         run: String,
         order: Order,
-        patience: Duration,
-    ) -> Result<Self, Stuck> {
+        timeout: Duration,
+    ) -> Result<Self, Aborted> {
         let mut stage = Self {
             amqp,
             management: Management(management),
@@ -65,7 +65,7 @@ impl Stage {
             connections: BTreeMap::new(),
             transcript: Vec::new(),
             end: Deadline::after(LIMIT),
-            patience,
+            timeout,
         };
         let everything = r#"{"configure":".*","write":".*","read":".*"}"#;
         stage.request("PUT", "/api/vhosts/<vhost>", "{}")?;
@@ -74,7 +74,7 @@ impl Stage {
     }
 
     /// Deletes the vhosts and users that the scenario created.
-    pub(super) fn strike(&mut self) {
+    pub(super) fn tear_down(&mut self) {
         self.connections.clear();
         let made: Vec<_> =
             self.mask.made().map(|(real, alias)| (real.to_owned(), alias.to_owned())).collect();
@@ -82,7 +82,7 @@ impl Stage {
             let kind = if alias.starts_with("<vhost") { "vhosts" } else { "users" };
             // A failed delete is harmless, because each run has its own names.
             let path = format!("/api/{kind}/{real}");
-            let _ = self.management.status("DELETE", &path, "", HTTP_PATIENCE);
+            let _ = self.management.status("DELETE", &path, "", HTTP_TIMEOUT);
         }
     }
 
@@ -100,24 +100,24 @@ impl Stage {
     }
 
     /// Appends an event to the transcript.
-    pub(super) fn show(&mut self, place: &Place, event: &Event) {
-        let line = format!("{place}< {}", event.show(self.order));
+    pub(super) fn show(&mut self, endpoint: &Endpoint, event: &Event) {
+        let line = format!("{endpoint}< {}", event.show(self.order));
         self.log(&line);
     }
 
     /// Sends a management API request and returns the status.
-    pub(super) fn request(&mut self, verb: &str, path: &str, body: &str) -> Result<u16, Stuck> {
+    pub(super) fn request(&mut self, verb: &str, path: &str, body: &str) -> Result<u16, Aborted> {
         let (path, body) = (self.mask.reveal(path), self.mask.reveal(body));
-        match self.management.status(verb, &path, &body, HTTP_PATIENCE) {
+        match self.management.status(verb, &path, &body, HTTP_TIMEOUT) {
             Ok(status) if status < 500 => Ok(status),
-            Ok(status) => Err(Stuck(format!("{verb} {path} answered {status}"))),
-            Err(error) => Err(Stuck(format!("{verb} {path}: {error}"))),
+            Ok(status) => Err(Aborted(format!("{verb} {path} answered {status}"))),
+            Err(error) => Err(Aborted(format!("{verb} {path}: {error}"))),
         }
     }
 
     /// Returns the deadline for an expected event.
-    pub(super) fn patience(&self) -> Deadline {
-        self.deadline(self.patience)
+    pub(super) fn timeout(&self) -> Deadline {
+        self.deadline(self.timeout)
     }
 
     /// Returns the deadline `limit` from now, capped by the scenario's timeout.
@@ -136,13 +136,13 @@ impl Stage {
     }
 
     /// Opens a socket under `label`.
-    pub(super) fn connect(&mut self, label: &str) -> Result<(), Stuck> {
+    pub(super) fn connect(&mut self, label: &str) -> Result<(), Aborted> {
         match Connection::open(self.amqp) {
             Ok(connection) => {
                 self.connections.insert(label.to_owned(), connection);
                 Ok(())
             }
-            Err(error) => Err(Stuck(format!("{label} cannot connect: {error}"))),
+            Err(error) => Err(Aborted(format!("{label} cannot connect: {error}"))),
         }
     }
 
@@ -165,15 +165,15 @@ impl Stage {
     /// connection. Returns `None` at the deadline.
     pub(super) fn wait(
         &mut self,
-        place: &Place,
+        endpoint: &Endpoint,
         deadline: Deadline,
         wanted: impl Fn(&Event) -> bool,
-    ) -> Option<(Place, Event)> {
-        let whole = Place { connection: place.connection.clone(), channel: 0 };
+    ) -> Option<(Endpoint, Event)> {
+        let whole = Endpoint { connection: endpoint.connection.clone(), channel: 0 };
         loop {
-            let connection = self.connections.get_mut(&place.connection)?;
-            if let Some(event) = connection.channel(place.channel).take(&wanted) {
-                return Some((place.clone(), event));
+            let connection = self.connections.get_mut(&endpoint.connection)?;
+            if let Some(event) = connection.channel(endpoint.channel).take(&wanted) {
+                return Some((endpoint.clone(), event));
             }
             if let Some(event) = connection.take_ending() {
                 return Some((whole, event));

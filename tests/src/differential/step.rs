@@ -19,17 +19,17 @@ pub(super) enum Step {
     /// A pause.
     Sleep(Duration),
     /// An action on a connection.
-    On { place: Place, times: u32, deed: Deed },
+    On { endpoint: Endpoint, times: u32, action: Action },
 }
 
 /// A connection label and a channel number; 0 if the line names no channel.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct Endpoint {
     pub(super) connection: String,
     pub(super) channel: u16,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.channel {
             0 => f.write_str(&self.connection),
@@ -40,7 +40,7 @@ impl std::fmt::Display for Place {
 
 /// An action on a connection.
 #[derive(Clone, Debug)]
-pub(super) enum Deed {
+pub(super) enum Action {
     /// Sends a method, with content where `content` is given.
     Send { method: &'static Method, arguments: Arguments, content: Option<(Arguments, Vec<u8>)> },
     /// Like `Send`, and waits for the response.
@@ -131,15 +131,15 @@ impl Step {
             None => (1, line),
         };
         let split = rest.find(['>', '<', '~']).ok_or("neither `>`, `<` nor `~`")?;
-        let (place, rest) = rest.split_at(split);
-        let place = Place::read(place)?;
-        let deed = match rest.as_bytes() {
-            [b'>', b'>', ..] => Deed::sending(rest.get(2..).unwrap_or_default(), Wait::Never)?,
-            [b'>', ..] => Deed::sending(rest.get(1..).unwrap_or_default(), Wait::IfSynchronous)?,
-            [b'<', ..] => Deed::waiting(rest.get(1..).unwrap_or_default())?,
-            _ => Deed::until(rest.get(1..).unwrap_or_default())?,
+        let (endpoint, rest) = rest.split_at(split);
+        let endpoint = Endpoint::read(endpoint)?;
+        let action = match rest.as_bytes() {
+            [b'>', b'>', ..] => Action::sending(rest.get(2..).unwrap_or_default(), Wait::Never)?,
+            [b'>', ..] => Action::sending(rest.get(1..).unwrap_or_default(), Wait::IfSynchronous)?,
+            [b'<', ..] => Action::waiting(rest.get(1..).unwrap_or_default())?,
+            _ => Action::until(rest.get(1..).unwrap_or_default())?,
         };
-        Ok(Self::On { place, times, deed })
+        Ok(Self::On { endpoint, times, action })
     }
 
     fn http(rest: &str) -> Result<Self> {
@@ -154,7 +154,7 @@ impl Step {
     }
 }
 
-impl Place {
+impl Endpoint {
     fn read(text: &str) -> Result<Self> {
         let (connection, channel) = match text.split_once('.') {
             Some((connection, channel)) => (connection, parse(channel)?),
@@ -174,7 +174,7 @@ enum Wait {
     Never,
 }
 
-impl Deed {
+impl Action {
     /// Returns whether the action only waits.
     pub(super) fn waits(&self) -> bool {
         matches!(
@@ -219,7 +219,7 @@ impl Deed {
             return Ok(Self::Send { method, arguments, content: Some((properties, body)) });
         }
         finished(reader)?;
-        let answered = method.is_answered() && !wire::is_set(&arguments, "nowait");
+        let answered = method.has_response() && !wire::is_set(&arguments, "nowait");
         if answered && wait == Wait::IfSynchronous {
             return Ok(Self::Call { method, arguments });
         }

@@ -7,7 +7,7 @@ use leveret_codec::Table;
 
 use super::catalogue::{self, METHODS, Method};
 use super::scenario::Scenario;
-use super::step::{Deed, Step};
+use super::step::{Action, Step};
 use super::wire::{Argument, Arguments};
 
 /// A protocol element that a scenario can cover.
@@ -146,7 +146,7 @@ pub(super) fn of(scenario: &Scenario, recorded: &str) -> BTreeSet<Subject> {
                     }
                 }
             }
-            Step::On { deed, .. } => of_deed(deed, &mut found),
+            Step::On { action, .. } => of_action(action, &mut found),
             _ => {}
         }
     }
@@ -154,9 +154,9 @@ pub(super) fn of(scenario: &Scenario, recorded: &str) -> BTreeSet<Subject> {
     found
 }
 
-fn of_deed(deed: &Deed, found: &mut BTreeSet<Subject>) {
-    let (method, arguments) = match deed {
-        Deed::Call { method, arguments } | Deed::Send { method, arguments, .. } => {
+fn of_action(action: &Action, found: &mut BTreeSet<Subject>) {
+    let (method, arguments) = match action {
+        Action::Call { method, arguments } | Action::Send { method, arguments, .. } => {
             (*method, arguments)
         }
         _ => return,
@@ -176,7 +176,7 @@ fn of_deed(deed: &Deed, found: &mut BTreeSet<Subject>) {
             _ => {}
         }
     }
-    if let Deed::Send { content: Some((properties, _)), .. } = deed {
+    if let Action::Send { content: Some((properties, _)), .. } = action {
         of_properties(properties, found);
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::event::{Event, spans};
-use super::stage::{PAUSE, Stage, Stuck};
-use super::step::{Place, QueueState};
+use super::stage::{Aborted, PAUSE, Stage};
+use super::step::{Endpoint, QueueState};
 use super::wire::{self, Argument};
 use crate::clock::Stopwatch;
 
@@ -16,29 +16,34 @@ const LATER: Duration = Duration::from_millis(1500);
 
 impl Stage {
     /// Waits for `count` events and logs them.
-    pub(super) fn take(&mut self, place: &Place, count: usize, wanted: impl Fn(&Event) -> bool) {
+    pub(super) fn take(
+        &mut self,
+        endpoint: &Endpoint,
+        count: usize,
+        wanted: impl Fn(&Event) -> bool,
+    ) {
         for done in 0..count {
-            let deadline = self.patience();
-            let Some((at, event)) = self.wait(place, deadline, &wanted) else {
-                self.log(&format!("{place}< nothing more: {done} of {count} came"));
+            let deadline = self.timeout();
+            let Some((at, event)) = self.wait(endpoint, deadline, &wanted) else {
+                self.log(&format!("{endpoint}< nothing more: {done} of {count} came"));
                 return;
             };
             self.show(&at, &event);
             self.after(&at, &event);
-            if at != *place {
+            if at != *endpoint {
                 return;
             }
         }
     }
 
     /// Waits for `count` confirms, or all outstanding ones, and logs their tags as sets.
-    pub(super) fn confirms(&mut self, place: &Place, count: Option<usize>) {
+    pub(super) fn confirms(&mut self, endpoint: &Endpoint, count: Option<usize>) {
         let (mut acks, mut nacks) = (Vec::new(), Vec::new());
-        let deadline = self.patience();
+        let deadline = self.timeout();
         let mut outstanding = 0;
         let ending = loop {
-            let Some(connection) = self.connection(&place.connection) else { break None };
-            let channel = connection.channel(place.channel);
+            let Some(connection) = self.connection(&endpoint.connection) else { break None };
+            let channel = connection.channel(endpoint.channel);
             while let Some(Event::Confirm { ack, tags }) = channel.take(Event::is_confirm) {
                 if ack { acks.extend(tags) } else { nacks.extend(tags) }
             }
@@ -47,18 +52,18 @@ impl Stage {
                 break None;
             }
             if let Some(close) = channel.take(|event| event.is("channel.close")) {
-                break Some((place.clone(), close));
+                break Some((endpoint.clone(), close));
             }
             if let Some(ending) = connection.take_ending() {
-                break Some((Place { channel: 0, ..place.clone() }, ending));
+                break Some((Endpoint { channel: 0, ..endpoint.clone() }, ending));
             }
             if !connection.pump(deadline) {
                 break None;
             }
         };
-        self.log(&format!("{place}< confirms: {}", show_confirms(&acks, &nacks)));
+        self.log(&format!("{endpoint}< confirms: {}", show_confirms(&acks, &nacks)));
         if outstanding > 0 && count.is_none() {
-            self.log(&format!("{place}< not confirmed: {outstanding}"));
+            self.log(&format!("{endpoint}< not confirmed: {outstanding}"));
         }
         if let Some((at, event)) = ending {
             self.show(&at, &event);
@@ -67,19 +72,19 @@ impl Stage {
     }
 
     /// Waits for `time` and logs the events that arrive.
-    pub(super) fn nothing(&mut self, place: &Place, time: Duration) {
+    pub(super) fn nothing(&mut self, endpoint: &Endpoint, time: Duration) {
         let deadline = self.deadline(time);
-        while let Some((at, event)) = self.wait(place, deadline, |_| true) {
+        while let Some((at, event)) = self.wait(endpoint, deadline, |_| true) {
             self.show(&at, &event);
             self.after(&at, &event);
         }
     }
 
     /// Logs events until the broker closes the socket.
-    pub(super) fn end(&mut self, place: &Place, timed: bool) {
+    pub(super) fn end(&mut self, endpoint: &Endpoint, timed: bool) {
         let watch = Stopwatch::start();
-        let deadline = self.patience();
-        while let Some((at, event)) = self.wait(place, deadline, |_| true) {
+        let deadline = self.timeout();
+        while let Some((at, event)) = self.wait(endpoint, deadline, |_| true) {
             if matches!(event, Event::End) {
                 let when = match (timed, watch.elapsed() >= LATER) {
                     (false, _) => "",
@@ -87,36 +92,36 @@ impl Stage {
                     (true, false) => " at once",
                 };
                 self.log(&format!("{at}< end of the socket{when}"));
-                self.forget(&place.connection);
+                self.forget(&endpoint.connection);
                 return;
             }
             self.show(&at, &event);
         }
-        self.log(&format!("{place}< the socket is still open"));
+        self.log(&format!("{endpoint}< the socket is still open"));
     }
 
     /// Polls with passive declares on a separate channel until the queue is in `state`.
     pub(super) fn until(
         &mut self,
-        place: &Place,
+        endpoint: &Endpoint,
         queue: &[u8],
         state: QueueState,
-    ) -> Result<(), Stuck> {
-        let probe = Place { connection: place.connection.clone(), channel: PROBE };
+    ) -> Result<(), Aborted> {
+        let probe = Endpoint { connection: endpoint.connection.clone(), channel: PROBE };
         let arguments =
             [("queue", Argument::String(queue.to_vec())), ("passive", Argument::Bit(true))];
-        let deadline = self.patience();
+        let deadline = self.timeout();
         let name = String::from_utf8_lossy(queue).into_owned();
         loop {
             self.ready(&probe)?.write_call(PROBE, "queue.declare", &arguments);
-            let Some((at, event)) = self.wait_for_answer(&probe) else {
-                self.log(&format!("{place}~ queue {name}: no answer"));
+            let Some((at, event)) = self.wait_for_response(&probe) else {
+                self.log(&format!("{endpoint}~ queue {name}: no answer"));
                 return Ok(());
             };
             self.after(&at, &event);
-            let (now, reached) = self.judge(&event, state);
+            let (now, reached) = self.check(&event, state);
             if reached || deadline.is_over() || at != probe {
-                self.log(&format!("{place}~ queue {name}: {now}"));
+                self.log(&format!("{endpoint}~ queue {name}: {now}"));
                 return Ok(());
             }
             self.pass(PAUSE);
@@ -124,7 +129,7 @@ impl Stage {
     }
 
     /// Describes the response to a passive declare, and returns whether it matches `state`.
-    fn judge(&self, event: &Event, state: QueueState) -> (String, bool) {
+    fn check(&self, event: &Event, state: QueueState) -> (String, bool) {
         let Event::Method { method, arguments } = event else {
             return (event.show(self.order), false);
         };
@@ -145,31 +150,31 @@ impl Stage {
     /// Waits for a quiet period, then logs the events that no step consumed.
     pub(super) fn leftovers(&mut self, quiet: Duration) {
         for label in self.labels() {
-            let deadline = self.patience();
+            let deadline = self.timeout();
             while !deadline.is_over()
                 && let Some(connection) = self.connection(&label)
                 && connection.pump(crate::clock::Deadline::after(quiet))
             {}
             let numbers = self.connection(&label).map(|c| c.channel_numbers()).unwrap_or_default();
             for channel in numbers {
-                self.leftovers_of(&Place { connection: label.clone(), channel });
+                self.leftovers_of(&Endpoint { connection: label.clone(), channel });
             }
         }
     }
 
-    fn leftovers_of(&mut self, place: &Place) {
+    fn leftovers_of(&mut self, endpoint: &Endpoint) {
         let (mut acks, mut nacks) = (Vec::new(), Vec::new());
-        while let Some(connection) = self.connection(&place.connection)
-            && let Some(event) = connection.channel(place.channel).take(|_| true)
+        while let Some(connection) = self.connection(&endpoint.connection)
+            && let Some(event) = connection.channel(endpoint.channel).take(|_| true)
         {
             match event {
                 Event::Confirm { ack: true, tags } => acks.extend(tags),
                 Event::Confirm { ack: false, tags } => nacks.extend(tags),
-                event => self.log(&format!("left: {place}< {}", event.show(self.order))),
+                event => self.log(&format!("left: {endpoint}< {}", event.show(self.order))),
             }
         }
         if !acks.is_empty() || !nacks.is_empty() {
-            self.log(&format!("left: {place}< confirms: {}", show_confirms(&acks, &nacks)));
+            self.log(&format!("left: {endpoint}< confirms: {}", show_confirms(&acks, &nacks)));
         }
     }
 }

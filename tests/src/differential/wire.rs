@@ -229,8 +229,8 @@ pub(super) fn decode_properties(bytes: &[u8]) -> Option<Arguments> {
     let mut cursor = Cursor(bytes);
     let flags = cursor.number(2)?;
     let mut found = Arguments::new();
-    for (place, (name, kind)) in catalogue::properties().enumerate() {
-        if flags >> (15 - place) & 1 == 1 {
+    for (index, (name, kind)) in catalogue::properties().enumerate() {
+        if flags >> (15 - index) & 1 == 1 {
             found.push((name, cursor.argument(kind)?));
         }
     }

@@ -10,7 +10,7 @@ use super::compare::Difference;
 const WANTED_MAX: usize = 5;
 
 /// The entries of `differences.txt`.
-pub(super) struct Known {
+pub(super) struct KnownDifferences {
     entries: Vec<Entry>,
 }
 
@@ -20,11 +20,11 @@ struct Entry {
     /// The verb and path, or `*`.
     request: String,
     /// A JSON path, or `*` followed by a path suffix.
-    place: String,
+    location: String,
     matched: Cell<bool>,
 }
 
-impl Known {
+impl KnownDifferences {
     /// Reads the file.
     ///
     /// # Errors
@@ -69,22 +69,22 @@ impl Entry {
             "not yet" => false,
             _ => return None,
         };
-        let (request, place) = (parts.next()?.to_owned(), parts.next()?.to_owned());
+        let (request, location) = (parts.next()?.to_owned(), parts.next()?.to_owned());
         let reason = parts.next()?;
         (!reason.is_empty() && parts.next().is_none()).then(|| Self {
             line: line.to_owned(),
             wanted,
             request,
-            place,
+            location,
             matched: Cell::new(false),
         })
     }
 
     fn matches(&self, request: &str, difference: &Difference) -> bool {
-        let place = match self.place.strip_prefix('*') {
-            Some(end) => difference.place.ends_with(end),
-            None => difference.place == self.place,
+        let location = match self.location.strip_prefix('*') {
+            Some(end) => difference.location.ends_with(end),
+            None => difference.location == self.location,
         };
-        place && (self.request == "*" || self.request == request)
+        location && (self.request == "*" || self.request == request)
     }
 }

@@ -161,12 +161,12 @@ mod tests {
 
     #[test]
     fn nondeterministic_values_are_replaced_by_their_type() {
-        let answer = json!({"uptime": 5, "name": "q", "list": [{"name": "b"}, {"name": "a"}]});
+        let response = json!({"uptime": 5, "name": "q", "list": [{"name": "b"}, {"name": "a"}]});
         let expected =
             json!({"uptime": "<number>", "name": "q", "list": [{"name": "a"}, {"name": "b"}]});
-        assert_eq!(mask(&answer, false), expected);
+        assert_eq!(mask(&response, false), expected);
         let types =
             json!({"uptime": "<number>", "name": "<string>", "list": [{"name": "<string>"}]});
-        assert_eq!(mask(&answer, true), types);
+        assert_eq!(mask(&response, true), types);
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::compare::{Difference, compare};
-use super::differences::Known;
+use super::differences::KnownDifferences;
 use super::mask::mask;
-use super::table::{Answer, Ask, Line, Table};
+use super::table::{Case, Line, Response, Table};
 use crate::Target;
 use crate::client::{Client, Login, Outgoing};
-use crate::clock::{Deadline, PATIENCE, pause};
+use crate::clock::{Deadline, TIMEOUT, pause};
 use crate::request::Request;
 use leveret_codec::amqp::{basic, queue};
 
@@ -32,19 +32,19 @@ const LAG: Duration = Duration::from_secs(4);
 /// # Errors
 /// If the directory cannot be read or the broker does not respond.
 pub fn play_all(folder: &Path, target: Target) -> Result<(usize, Vec<String>), String> {
-    let known = Known::load(&folder.join("differences.txt"))?;
+    let known = KnownDifferences::load(&folder.join("differences.txt"))?;
     let (mut n_requests, mut problems) = (0, Vec::new());
     for mut table in Table::load_all(folder)? {
         let name = table.name();
-        let mut check = |player: &Player, request: &mut Ask| {
+        let mut check = |player: &Player, request: &mut Case| {
             n_requests += 1;
-            let Some(recorded) = &request.answer else {
+            let Some(recorded) = &request.response else {
                 problems.push(format!("{name}: {} has no recorded response", request.name()));
                 return Ok(());
             };
             for difference in player.differences(request, recorded, &known)? {
-                let Difference { place, what } = difference;
-                problems.push(format!("{name} | {} | {place} | {what}", request.name()));
+                let Difference { location, what } = difference;
+                problems.push(format!("{name} | {} | {location} | {what}", request.name()));
             }
             Ok(())
         };
@@ -61,12 +61,12 @@ pub fn play_all(folder: &Path, target: Target) -> Result<(usize, Vec<String>), S
 pub fn record_all(folder: &Path, target: Target) -> Result<usize, String> {
     let mut n_requests = 0;
     for mut table in Table::load_all(folder)? {
-        let mut record = |player: &Player, request: &mut Ask| {
+        let mut record = |player: &Player, request: &mut Case| {
             n_requests += 1;
             if request.eventually {
                 pause(LAG);
             }
-            request.answer = Some(player.execute(request)?);
+            request.response = Some(player.execute(request)?);
             Ok(())
         };
         Player::new(target)?.play(&mut table, &mut record)?;
@@ -120,7 +120,7 @@ impl Player {
     fn play(
         &mut self,
         table: &mut Table,
-        each: &mut dyn FnMut(&Self, &mut Ask) -> Result<(), String>,
+        each: &mut dyn FnMut(&Self, &mut Case) -> Result<(), String>,
     ) -> Result<(), String> {
         for line in &mut table.lines {
             match line {
@@ -128,7 +128,7 @@ impl Player {
                 Line::As(user) => user.clone_into(&mut self.user),
                 Line::ClientOpens => self.open_client()?,
                 Line::ClientLeaves => self.client = None,
-                Line::Ask(request) => each(self, request)?,
+                Line::Case(request) => each(self, request)?,
             }
         }
         self.client = None;
@@ -175,15 +175,15 @@ impl Player {
 
     /// Sends a request and returns the masked response, with placeholders for node and connection
     /// names.
-    fn execute(&self, request: &Ask) -> Result<Answer, String> {
-        let answer = self.send(&request.verb, &self.with_names(&request.path), &request.body)?;
-        let text = mask(&answer.body, request.only_types).to_string();
+    fn execute(&self, request: &Case) -> Result<Response, String> {
+        let response = self.send(&request.verb, &self.with_names(&request.path), &request.body)?;
+        let text = mask(&response.body, request.only_types).to_string();
         let mut text = text.replace(&self.node, "{node}");
         if !self.connection.is_empty() {
             text = text.replace(&self.connection, "{connection}");
         }
         let body: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
-        Ok(Answer { status: answer.status, body })
+        Ok(Response { status: response.status, body })
     }
 
     fn with_names(&self, path: &str) -> String {
@@ -191,18 +191,18 @@ impl Player {
         path.replace("{node}", &self.node).replace("{connection}", &connection)
     }
 
-    fn send(&self, verb: &str, path: &str, body: &str) -> Result<Answer, String> {
-        let (to, user, limit) = (self.target.management, &*self.user, PATIENCE);
+    fn send(&self, verb: &str, path: &str, body: &str) -> Result<Response, String> {
+        let (to, user, limit) = (self.target.management, &*self.user, TIMEOUT);
         let (status, body) = Request { to, user, verb, path, body, limit }.send()?;
-        Ok(Answer { status, body })
+        Ok(Response { status, body })
     }
 
     /// Returns the differences from the recording that `differences.txt` does not list.
     fn differences(
         &self,
-        request: &Ask,
-        recorded: &Answer,
-        known: &Known,
+        request: &Case,
+        recorded: &Response,
+        known: &KnownDifferences,
     ) -> Result<Vec<Difference>, String> {
         let deadline = Deadline::after(EVENTUALLY);
         let name = request.name();

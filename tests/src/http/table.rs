@@ -22,11 +22,11 @@ pub(super) enum Line {
     /// Disconnects the AMQP client.
     ClientLeaves,
     /// A request.
-    Ask(Box<Ask>),
+    Case(Box<Case>),
 }
 
 /// A request and its recorded response.
-pub(super) struct Ask {
+pub(super) struct Case {
     /// Whether only keys and types are compared, and only the first element of each list.
     pub(super) only_types: bool,
     /// Whether the request is retried for a few seconds, because statistics lag.
@@ -34,12 +34,12 @@ pub(super) struct Ask {
     pub(super) verb: String,
     pub(super) path: String,
     pub(super) body: String,
-    pub(super) answer: Option<Answer>,
+    pub(super) response: Option<Response>,
 }
 
 /// An HTTP status and body.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub(super) status: u16,
     /// `Null` if there is no body.
     pub(super) body: Value,
@@ -79,14 +79,14 @@ impl Table {
                 Line::As(user) => writeln!(text, "as {user}"),
                 Line::ClientOpens => writeln!(text, "client opens"),
                 Line::ClientLeaves => writeln!(text, "client leaves"),
-                Line::Ask(request) => writeln!(text, "{}", request.show()),
+                Line::Case(request) => writeln!(text, "{}", request.show()),
             };
         }
         std::fs::write(&self.path, text)
     }
 }
 
-impl Ask {
+impl Case {
     /// Returns the verb and path, which identify the request in reports and `differences.txt`.
     pub(super) fn name(&self) -> String {
         format!("{} {}", self.verb, self.path)
@@ -104,10 +104,10 @@ impl Ask {
             text.push(' ');
             text.push_str(&self.body);
         }
-        if let Some(answer) = &self.answer {
-            let _infallible = write!(text, "\n{INDENT}{}", answer.status);
-            if !answer.body.is_null() {
-                let _infallible = write!(text, " {}", answer.body);
+        if let Some(response) = &self.response {
+            let _infallible = write!(text, "\n{INDENT}{}", response.status);
+            if !response.body.is_null() {
+                let _infallible = write!(text, " {}", response.body);
             }
         }
         text
@@ -125,7 +125,7 @@ impl Ask {
             verb: verb.to_owned(),
             path: path.to_owned(),
             body: words.next().unwrap_or_default().to_owned(),
-            answer: None,
+            response: None,
         })
     }
 }
@@ -134,9 +134,9 @@ fn parse(text: &str) -> Result<Vec<Line>, String> {
     let mut lines = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let wrong = || format!("line {}: {line}", number + 1);
-        if let Some(answer) = line.strip_prefix(INDENT) {
-            let Some(Line::Ask(request)) = lines.last_mut() else { return Err(wrong()) };
-            request.answer = Some(parse_answer(answer).ok_or_else(wrong)?);
+        if let Some(response) = line.strip_prefix(INDENT) {
+            let Some(Line::Case(request)) = lines.last_mut() else { return Err(wrong()) };
+            request.response = Some(parse_response(response).ok_or_else(wrong)?);
             continue;
         }
         lines.push(match line {
@@ -145,16 +145,16 @@ fn parse(text: &str) -> Result<Vec<Line>, String> {
             _ if line.is_empty() || line.starts_with('#') => Line::Text(line.to_owned()),
             _ => match line.strip_prefix("as ") {
                 Some(user) => Line::As(user.to_owned()),
-                None => Line::Ask(Box::new(Ask::parse(line).ok_or_else(wrong)?)),
+                None => Line::Case(Box::new(Case::parse(line).ok_or_else(wrong)?)),
             },
         });
     }
     Ok(lines)
 }
 
-fn parse_answer(text: &str) -> Option<Answer> {
+fn parse_response(text: &str) -> Option<Response> {
     let (status, body) = text.split_once(' ').unwrap_or((text, "null"));
-    Some(Answer { status: status.parse().ok()?, body: serde_json::from_str(body).ok()? })
+    Some(Response { status: status.parse().ok()?, body: serde_json::from_str(body).ok()? })
 }
 
 #[cfg(test)]
@@ -169,7 +169,7 @@ mod tests {
             "PUT /api/queues/%2F/q {\"a\": 1}\n    201",
         ] {
             let lines = parse(text).unwrap();
-            let [Line::Ask(request)] = lines.as_slice() else { panic!("{text}") };
+            let [Line::Case(request)] = lines.as_slice() else { panic!("{text}") };
             assert_eq!(request.show(), text);
         }
         assert!(parse("    200").is_err());

@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 
 use super::{CLIENTS, QUEUE, Shared};
 use crate::node::Node;
-use crate::{PATIENCE, eventually};
+use crate::{TIMEOUT, eventually};
 
 /// pika's client index in the ledger.
 const ME: usize = CLIENTS - 1;
@@ -30,7 +30,10 @@ pub(super) struct Pika {
 pub(crate) fn prepare() {
     let turn = File::open(PROGRAM).unwrap();
     turn.lock().unwrap();
-    assert!(Command::new(PROGRAM).arg("prepare").status().unwrap().success(), "cannot install pika");
+    assert!(
+        Command::new(PROGRAM).arg("prepare").status().unwrap().success(),
+        "cannot install pika"
+    );
 }
 
 impl Pika {
@@ -46,13 +49,13 @@ impl Pika {
 
     pub(super) fn publish_no_more(&mut self) {
         self.send_command("publish no more");
-        assert!(self.quiet.recv_timeout(PATIENCE * 2).is_ok(), "pika did not stop publishing");
+        assert!(self.quiet.recv_timeout(TIMEOUT * 2).is_ok(), "pika did not stop publishing");
     }
 
     pub(super) fn end(mut self) {
         self.send_command("end");
         assert!(
-            eventually("pika has ended", PATIENCE, || self.process.try_wait().unwrap()).success()
+            eventually("pika has ended", TIMEOUT, || self.process.try_wait().unwrap()).success()
         );
         assert!(self.reader.join().unwrap() > 0, "pika received no confirms");
     }

@@ -29,7 +29,7 @@ impl fmt::Display for Version {
 const BOTH: &str = ".rabbitmq.txt";
 
 /// The file suffix of leveret's recording for an intended difference.
-const OWN: &str = ".leveret.txt";
+const LEVERET: &str = ".leveret.txt";
 
 fn suffix(version: Version) -> &'static str {
     match version {
@@ -40,13 +40,13 @@ fn suffix(version: Version) -> &'static str {
 
 /// The recordings of one scenario.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct Recordings {
     old: Option<String>,
     new: Option<String>,
-    own: Option<String>,
+    leveret: Option<String>,
 }
 
-impl Answers {
+impl Recordings {
     /// Reads the recordings that exist.
     pub(super) fn read(scenario: &Scenario) -> Self {
         let text = |suffix: &str| fs::read_to_string(scenario.beside(suffix)).ok();
@@ -54,7 +54,7 @@ impl Answers {
         Self {
             old: both.clone().or_else(|| text(suffix(Version::Old))),
             new: both.or_else(|| text(suffix(Version::New))),
-            own: text(OWN),
+            leveret: text(LEVERET),
         }
     }
 
@@ -70,7 +70,8 @@ impl Answers {
 
     /// Returns all recordings concatenated.
     pub(super) fn all_text(&self) -> String {
-        let parts = [&self.old, &self.new, &self.own].map(|text| text.clone().unwrap_or_default());
+        let parts =
+            [&self.old, &self.new, &self.leveret].map(|text| text.clone().unwrap_or_default());
         parts.join("\n")
     }
 
@@ -100,30 +101,31 @@ impl Answers {
     /// Writes leveret's recording, which only a scenario with a `differs` line has.
     pub(super) fn write_own(scenario: &Scenario, transcript: &str) -> io::Result<()> {
         put(
-            &scenario.beside(OWN),
+            &scenario.beside(LEVERET),
             Some(&transcript.to_owned()).filter(|_| scenario.differs.is_some()),
         )
     }
 
     /// Checks a transcript and describes the mismatch, if any.
-    pub(super) fn judge(&self, scenario: &Scenario, transcript: &str) -> Option<String> {
+    pub(super) fn check(&self, scenario: &Scenario, transcript: &str) -> Option<String> {
         let is = |text: &Option<String>| text.as_deref() == Some(transcript);
         let (old, new) = (is(&self.old), is(&self.new));
         if self.old.is_none() && self.new.is_none() {
             return Some("the scenario has no recording".to_owned());
         }
         if scenario.differs.is_some() {
-            return match (old || new, is(&self.own)) {
+            return match (old || new, is(&self.leveret)) {
                 (true, _) => Some("matches RabbitMQ: remove the `differs` line".to_owned()),
                 (false, true) => None,
-                (false, false) => Some(diff(self.own.as_deref().unwrap_or_default(), transcript)),
+                (false, false) => {
+                    Some(diff(self.leveret.as_deref().unwrap_or_default(), transcript))
+                }
             };
         }
         match (old, new, &scenario.follows) {
             (true, true, None) | (false, true, None) | (true, false, Some(_)) => None,
             (true, false, None) => Some(
-                "matches RabbitMQ 3.10 but not 4.3: add a line `follows 3.10: REASON`"
-                    .to_owned(),
+                "matches RabbitMQ 3.10 but not 4.3: add a line `follows 3.10: REASON`".to_owned(),
             ),
             (_, true, Some(_)) => {
                 Some("matches RabbitMQ 4.3: remove the `follows 3.10` line".to_owned())

@@ -15,11 +15,11 @@ use rand::{Rng, SeedableRng};
 
 use super::ledger::{Ledger, QUEUES};
 use super::messages::Id;
-use crate::{Client, Event, Outgoing, PATIENCE};
+use crate::{Client, Event, Outgoing, TIMEOUT};
 
 /// The fanout exchange bound to the first two queues, and the queue for durability markers.
 pub(super) const BOTH: &str = "both";
-pub(super) const MARKS: &str = "marks";
+pub(super) const MARKERS: &str = "marks";
 
 /// The maximum publishes per write, and the maximum unconfirmed publishes.
 const BATCH: usize = 12;
@@ -42,7 +42,7 @@ pub(super) struct Shared {
 }
 
 /// The broker has exited.
-pub(super) struct Gone;
+pub(super) struct BrokerGone;
 
 impl Shared {
     pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -62,16 +62,16 @@ impl Shared {
 pub(super) fn publish(
     shared: &Shared,
     mut client: Client,
-    (who, own, fanout): (u32, usize, bool),
+    (publisher_id, own, fanout): (u32, usize, bool),
     count: u32,
-) -> Result<(), Gone> {
-    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(who));
+) -> Result<(), BrokerGone> {
+    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(publisher_id));
     let mut open = BTreeMap::new();
     let mut number = 0;
     while number < count {
         let mut out = BytesMut::new();
         for _ in 0..rng.random_range(1..=BATCH) {
-            let id = Id::new(who, number);
+            let id = Id::new(publisher_id, number);
             number += 1;
             let persistent = !rng.random_bool(0.05);
             let wide = fanout && rng.random_bool(0.3);
@@ -81,7 +81,7 @@ pub(super) fn publish(
             id.outgoing(shared.seed, address, persistent).put(&mut out, 1, client.frame_max());
             open.insert(u64::from(number), id);
         }
-        client.try_send_bytes(&out).map_err(|_| Gone)?;
+        client.try_send_bytes(&out).map_err(|_| BrokerGone)?;
         settle_confirms(shared, &mut client, &mut open, WINDOW)?;
     }
     settle_confirms(shared, &mut client, &mut open, 0)
@@ -93,11 +93,11 @@ fn settle_confirms(
     client: &mut Client,
     open: &mut BTreeMap<u64, Id>,
     left: usize,
-) -> Result<(), Gone> {
+) -> Result<(), BrokerGone> {
     while open.len() > left {
         let Event::Confirm { tag, multiple, ack, .. } = next(client)? else { continue };
         let Some(id) = open.remove(&tag) else {
-            shared.ledger().breaks(format!("O4: confirm {tag} is not outstanding"));
+            shared.ledger().report_violation(format!("O4: confirm {tag} is not outstanding"));
             continue;
         };
         let mut ids = vec![id];
@@ -117,17 +117,17 @@ fn settle_confirms(
 pub(super) fn transact(
     shared: &Shared,
     mut client: Client,
-    (who, own): (u32, usize),
+    (publisher_id, own): (u32, usize),
     count: u32,
-) -> Result<(), Gone> {
-    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(who));
+) -> Result<(), BrokerGone> {
+    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(publisher_id));
     let mut number = 0;
     while number < count {
         let mut out = BytesMut::new();
         let commits = rng.random_bool(0.8);
         let mut ids = Vec::new();
         for _ in 0..rng.random_range(1..=BATCH) {
-            let id = Id::new(who, number);
+            let id = Id::new(publisher_id, number);
             number += 1;
             if commits {
                 shared.ledger().send(id, &[own], true);
@@ -142,7 +142,7 @@ pub(super) fn transact(
             tx::AMQPMethod::Rollback(tx::Rollback {})
         };
         put_method(&mut out, 1, &AMQPClass::Tx(end));
-        client.try_send_bytes(&out).map_err(|_| Gone)?;
+        client.try_send_bytes(&out).map_err(|_| BrokerGone)?;
         while !matches!(next(&mut client)?, Event::Method { method: AMQPClass::Tx(_), .. }) {}
         if commits {
             shared.confirm(&ids);
@@ -156,10 +156,10 @@ pub(super) fn transact(
 pub(super) fn consume(
     shared: &Shared,
     client: Client,
-    (who, own): (u32, usize),
+    (publisher_id, own): (u32, usize),
     rejects: f64,
-) -> Result<(), Gone> {
-    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(who));
+) -> Result<(), BrokerGone> {
+    let mut rng = StdRng::seed_from_u64(shared.seed ^ u64::from(publisher_id));
     let mut consumer =
         Consumer { shared, client, own, waiting: VecDeque::new(), unsynced: Vec::new(), marks: 0 };
     let mut held = Vec::new();
@@ -195,12 +195,12 @@ struct Consumer<'a> {
 }
 
 impl Consumer<'_> {
-    fn delivery(&mut self) -> Result<Option<(u64, Id)>, Gone> {
+    fn delivery(&mut self) -> Result<Option<(u64, Id)>, BrokerGone> {
         if let Some(delivery) = self.waiting.pop_front() {
             return Ok(Some(delivery));
         }
         match self.client.next_event(POLL_INTERVAL) {
-            Some(Event::End | Event::Closed(_)) => Err(Gone),
+            Some(Event::End | Event::Closed(_)) => Err(BrokerGone),
             Some(event) => Ok(self.check_delivery(&event)),
             None => Ok(None),
         }
@@ -213,19 +213,22 @@ impl Consumer<'_> {
         let name = QUEUES[self.own];
         match Id::of_body(&message.body, self.shared.seed) {
             Some(id) if ledger.knows(self.own, id) => return Some((message.delivery_tag, id)),
-            Some(id) => ledger.breaks(format!("D2: {id} is delivered from {name} but was not routed there")),
-            None => ledger.breaks(format!("D2: {name} delivers a body that was never published")),
+            Some(id) => ledger.report_violation(format!(
+                "D2: {id} is delivered from {name} but was not routed there"
+            )),
+            None => ledger
+                .report_violation(format!("D2: {name} delivers a body that was never published")),
         }
         None
     }
 
-    fn send(&mut self, put: impl FnOnce(&mut BytesMut)) -> Result<(), Gone> {
+    fn send(&mut self, put: impl FnOnce(&mut BytesMut)) -> Result<(), BrokerGone> {
         let mut out = BytesMut::new();
         put(&mut out);
-        self.client.try_send_bytes(&out).map_err(|_| Gone)
+        self.client.try_send_bytes(&out).map_err(|_| BrokerGone)
     }
 
-    fn settle(&mut self, tag: u64, id: Id, rejected: bool) -> Result<(), Gone> {
+    fn settle(&mut self, tag: u64, id: Id, rejected: bool) -> Result<(), BrokerGone> {
         self.shared.ledger().settle(self.own, id, rejected);
         self.unsynced.push(id);
         self.send(|out| {
@@ -239,13 +242,13 @@ impl Consumer<'_> {
 
     /// Waits until earlier settlements are on disk. The response to a call proves that they were
     /// applied, and a later publish is confirmed only after they are durable.
-    fn durability_barrier(&mut self) -> Result<(), Gone> {
-        let probe = queue::Declare { queue: MARKS.into(), passive: true, ..Default::default() };
+    fn durability_barrier(&mut self) -> Result<(), BrokerGone> {
+        let probe = queue::Declare { queue: MARKERS.into(), passive: true, ..Default::default() };
         let probe = AMQPClass::Queue(queue::AMQPMethod::Declare(probe));
         self.send(|out| put_method(out, 1, &probe))?;
         self.wait(|event| matches!(event, Event::Method { method: AMQPClass::Queue(_), .. }))?;
         let properties = PropertiesWriter { delivery_mode: Some(2), ..PropertiesWriter::default() };
-        let mark = Outgoing::new("", MARKS, self.marks.to_be_bytes()).with(&properties);
+        let mark = Outgoing::new("", MARKERS, self.marks.to_be_bytes()).with(&properties);
         self.marks += 1;
         let frame_max = self.client.frame_max();
         self.send(|out| mark.put(out, 1, frame_max))?;
@@ -258,7 +261,7 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    fn wait(&mut self, wanted: impl Fn(&Event) -> bool) -> Result<(), Gone> {
+    fn wait(&mut self, wanted: impl Fn(&Event) -> bool) -> Result<(), BrokerGone> {
         loop {
             let event = next(&mut self.client)?;
             if wanted(&event) {
@@ -271,9 +274,9 @@ impl Consumer<'_> {
 }
 
 /// Returns the next event. A broker that stays silent until the timeout counts as gone.
-fn next(client: &mut Client) -> Result<Event, Gone> {
-    match client.next_event(PATIENCE) {
-        None | Some(Event::End | Event::Closed(_)) => Err(Gone),
+fn next(client: &mut Client) -> Result<Event, BrokerGone> {
+    match client.next_event(TIMEOUT) {
+        None | Some(Event::End | Event::Closed(_)) => Err(BrokerGone),
         Some(event) => Ok(event),
     }
 }

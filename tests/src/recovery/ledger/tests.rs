@@ -25,8 +25,8 @@ fn found(work: &[u32], dead: &[u32]) -> Found {
 
 #[track_caller]
 fn assert_violation(mut ledger: Ledger, found: Found, what: &str) {
-    let broken = ledger.close_round(found);
-    assert!(broken.iter().any(|line| line.contains(what)), "{what}: {broken:?}");
+    let violations = ledger.close_round(found);
+    assert!(violations.iter().any(|line| line.contains(what)), "{what}: {violations:?}");
 }
 
 #[test]
@@ -88,8 +88,16 @@ fn a_dead_letter_is_in_exactly_one_place() {
     };
     assert_eq!(rejected(false).close_round(found(&[0, 1, 2, 3, 4], &[])), [""; 0]);
     assert_eq!(rejected(true).close_round(found(&[0, 1, 3, 4], &[2])), [""; 0]);
-    assert_violation(rejected(false), found(&[0, 1, 3, 4], &[]), "D8: 1/2 was rejected and is in 0");
-    assert_violation(rejected(false), found(&[0, 1, 2, 3, 4], &[2]), "D8: 1/2 was rejected and is in 2");
+    assert_violation(
+        rejected(false),
+        found(&[0, 1, 3, 4], &[]),
+        "D8: 1/2 was rejected and is in 0",
+    );
+    assert_violation(
+        rejected(false),
+        found(&[0, 1, 2, 3, 4], &[2]),
+        "D8: 1/2 was rejected and is in 2",
+    );
     assert_violation(rejected(true), found(&[0, 1, 2, 3, 4], &[]), "D8: 1/2 was rejected durably");
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::ledger::{Ledger, QUEUES};
-use super::load::{self, BOTH, MARKS, Shared};
+use super::load::{self, BOTH, MARKERS, Shared};
 use super::messages::Id;
 use super::read_back::read_back;
 use crate::client::{arguments, text};
@@ -120,12 +120,12 @@ impl Series {
             }
             return Err(startup_failure(end(broker)));
         }
-        let mut broken = Vec::new();
-        let found = read_back(&broker, self.seed, &mut broken);
-        broken.extend(self.ledger.close_round(found));
+        let mut violations = Vec::new();
+        let found = read_back(&broker, self.seed, &mut violations);
+        violations.extend(self.ledger.close_round(found));
         end(broker);
         between(&self.folder);
-        if broken.is_empty() { Ok(ended) } else { Err(broken) }
+        if violations.is_empty() { Ok(ended) } else { Err(violations) }
     }
 
     fn under_load(&mut self, plan: &Round) -> Ended {
@@ -229,7 +229,7 @@ fn set_up(broker: &Broker) {
         let table = if name == "work" { letters.clone() } else { table };
         client.declare_durable(1, name, table);
     }
-    client.declare_durable(1, MARKS, short);
+    client.declare_durable(1, MARKERS, short);
     for name in &QUEUES[..2] {
         let bind =
             queue::Bind { queue: (*name).into(), exchange: BOTH.into(), ..queue::Bind::default() };
@@ -247,7 +247,7 @@ fn purge_large(broker: &Broker, ledger: &mut Ledger) {
             client.call(1, queue::Purge { queue: (*name).into(), nowait: false });
             let mut other = Client::connect(broker);
             other.confirms(1);
-            other.publish_confirmed(1, &Id::new(0, 0).outgoing(0, ("", MARKS), true));
+            other.publish_confirmed(1, &Id::new(0, 0).outgoing(0, ("", MARKERS), true));
             ledger.durable(queue, &all);
         }
     }
@@ -288,25 +288,25 @@ impl Clients {
         let mut publishers = Vec::new();
         for (n, client) in self.publishers.into_iter().enumerate() {
             let shared = Arc::clone(shared);
-            let who = first + n as u32;
+            let publisher_id = first + n as u32;
             // The publishers of `left` and `right` also use the fanout exchange; that of `work`
             // does not.
             publishers.push(std::thread::spawn(move || {
-                let _ended = load::publish(&shared, client, (who, n, n < 2), MESSAGES);
+                let _ended = load::publish(&shared, client, (publisher_id, n, n < 2), MESSAGES);
             }));
         }
-        let (client, who) = (self.transactions, first + 3);
+        let (client, publisher_id) = (self.transactions, first + 3);
         let transacting = Arc::clone(shared);
         publishers.push(std::thread::spawn(move || {
-            let _ended = load::transact(&transacting, client, (who, 4), MESSAGES);
+            let _ended = load::transact(&transacting, client, (publisher_id, 4), MESSAGES);
         }));
         let mut consumers = Vec::new();
         for (own, client) in self.consumers {
             let shared = Arc::clone(shared);
             let rejects = if QUEUES[own] == "work" { 0.35 } else { 0.0 };
-            let who = first + 8 + own as u32;
+            let publisher_id = first + 8 + own as u32;
             consumers.push(std::thread::spawn(move || {
-                let _ended = load::consume(&shared, client, (who, own), rejects);
+                let _ended = load::consume(&shared, client, (publisher_id, own), rejects);
             }));
         }
         Threads { publishers, consumers }

@@ -31,7 +31,7 @@ pub struct Ledger {
     /// Rejected messages, in the order in which the rejects were sent.
     rejected: Vec<Id>,
     /// Violations that clients detected during the round.
-    broken: Vec<String>,
+    violations: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -100,36 +100,37 @@ impl Ledger {
     }
 
     /// Records a violation that a client detected.
-    pub fn breaks(&mut self, what: String) {
-        self.broken.push(what);
+    pub fn report_violation(&mut self, what: String) {
+        self.violations.push(what);
     }
 
     /// Checks the contents `found` after a restart and returns the violations. The contents become
     /// the baseline for the next round.
     pub(super) fn close_round(&mut self, found: Found) -> Vec<String> {
-        let mut broken = std::mem::take(&mut self.broken);
+        let mut violations = std::mem::take(&mut self.violations);
         for (queue, found) in found.iter().enumerate() {
             for check in [Self::unexpected, Self::missing, Self::out_of_order] {
                 let name = QUEUES[queue];
                 let all = check(self, queue, found);
                 let more = all.len().saturating_sub(REPORTED_MAX);
-                let qualifying = all.into_iter().take(REPORTED_MAX);
-                broken.extend(qualifying.map(|what| format!("queue {name}: {what}")));
-                broken.extend((more > 0).then(|| format!("queue {name}: and {more} more")));
+                let reported = all.into_iter().take(REPORTED_MAX);
+                violations.extend(reported.map(|what| format!("queue {name}: {what}")));
+                violations.extend((more > 0).then(|| format!("queue {name}: and {more} more")));
             }
         }
-        broken.extend(self.misplaced(&found));
+        violations.extend(self.misplaced(&found));
         self.sent.clear();
         self.settled.clear();
         self.rejected.clear();
         self.holds = found;
-        broken
+        violations
     }
 
     /// Returns whether the message was durably in the queue before any consumer settled it.
     fn was_durably_enqueued(&self, queue: usize, id: Id) -> bool {
-        let qualifying = |sent: &Sent| sent.persistent && sent.confirmed && sent.queues.contains(&queue);
-        self.holds[queue].contains(&id) || self.sent.get(&id).is_some_and(qualifying)
+        let is_durable =
+            |sent: &Sent| sent.persistent && sent.confirmed && sent.queues.contains(&queue);
+        self.holds[queue].contains(&id) || self.sent.get(&id).is_some_and(is_durable)
     }
 
     /// Finds messages that must not be present: duplicate or unknown (D2), durably settled (D3) or
@@ -170,23 +171,23 @@ impl Ledger {
         let rejected: HashMap<_, _> =
             self.rejected.iter().enumerate().map(|(at, id)| (*id, at)).collect();
         let mut last = HashMap::new();
-        let mut broken = Vec::new();
+        let mut violations = Vec::new();
         for id in found {
             // Order is checked separately for older contents, dead letters and each publisher.
             // Older contents come first.
             let (list, at) = match positions.get(id) {
                 Some(at) => (None, *at),
                 None if queue == DEAD => (Some(0), rejected.get(id).copied().unwrap_or_default()),
-                None => (Some(id.who()), id.0 as usize),
+                None => (Some(id.publisher_id()), id.0 as usize),
             };
             let before = last.insert(list, at);
             let late = list.is_none() && last.len() > usize::from(last.contains_key(&None));
             if before.is_some_and(|before| before >= at) || late {
-                broken.push(format!("O1: {id} is out of order"));
+                violations.push(format!("O1: {id} is out of order"));
             }
         }
-        broken.extend(self.gaps(queue, found));
-        broken
+        violations.extend(self.gaps(queue, found));
+        violations
     }
 
     /// Finds gaps. Group commits reach the disk in order, so a prefix of each publisher's messages
@@ -195,7 +196,7 @@ impl Ledger {
         let found: HashSet<_> = found.iter().copied().collect();
         let mut newest: HashMap<u32, Id> = HashMap::new();
         for id in &found {
-            let newest = newest.entry(id.who()).or_insert(*id);
+            let newest = newest.entry(id.publisher_id()).or_insert(*id);
             *newest = (*newest).max(*id);
         }
         let gap = |(id, sent): (&Id, &Sent)| {
@@ -203,7 +204,7 @@ impl Ledger {
                 && !sent.confirmed
                 && sent.queues.contains(&queue)
                 && !self.settled.contains_key(&(queue, *id));
-            let later = newest.get(&id.who()).is_some_and(|newest| newest > id);
+            let later = newest.get(&id.publisher_id()).is_some_and(|newest| newest > id);
             (expected && later && !found.contains(id))
                 .then(|| format!("O1: {id} is lost and a later one of the same publisher is there"))
         };
@@ -214,11 +215,11 @@ impl Ledger {
     fn misplaced(&self, found: &Found) -> Vec<String> {
         let [work, dead] = [WORK, DEAD].map(|queue| found[queue].iter().collect::<HashSet<_>>());
         let misplaced = |id: &Id| {
-            let positions = usize::from(work.contains(id)) + usize::from(dead.contains(id));
+            let n_queues = usize::from(work.contains(id)) + usize::from(dead.contains(id));
             let durable = self.settled.get(&(WORK, *id)).is_some_and(|settled| settled.durable);
             let gone = self.settled.contains_key(&(DEAD, *id));
-            if positions > 1 || (positions == 0 && self.was_durably_enqueued(WORK, *id) && !gone) {
-                return Some(format!("D8: {id} was rejected and is in {positions} queues"));
+            if n_queues > 1 || (n_queues == 0 && self.was_durably_enqueued(WORK, *id) && !gone) {
+                return Some(format!("D8: {id} was rejected and is in {n_queues} queues"));
             }
             (durable && !gone && !dead.contains(id))
                 .then(|| format!("D8: {id} was rejected durably and is not in the other queue"))

@@ -14,13 +14,13 @@ pub struct Id(pub u64);
 impl Id {
     /// Creates the id of a publisher's message `number`.
     #[must_use]
-    pub fn new(who: u32, number: u32) -> Self {
-        Self(u64::from(who) << 32 | u64::from(number))
+    pub fn new(publisher_id: u32, number: u32) -> Self {
+        Self(u64::from(publisher_id) << 32 | u64::from(number))
     }
 
     /// Returns the publisher.
     #[must_use]
-    pub fn who(self) -> u32 {
+    pub fn publisher_id(self) -> u32 {
         (self.0 >> 32) as u32
     }
 
@@ -63,7 +63,7 @@ impl Id {
 
 impl std::fmt::Display for Id {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.who(), self.0 as u32)
+        write!(f, "{}/{}", self.publisher_id(), self.0 as u32)
     }
 }
 
