@@ -1,11 +1,11 @@
-# Sourced by the `run` programs: packages at the pinned versions, in a cache outside the checkout.
-# A folder's cache is named after its lock file, so a changed lock is a new installation.
+# Sourced by the `run` scripts. Installs pinned packages into a cache outside the checkout.
+# A cache is named after the lock file's checksum, so a changed lock file triggers a new installation.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[1]}")"
 name=$(basename "$PWD")
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/leveret/interop
 
-# installed LOCK-FILE: sets $home to the folder for these packages; true when they are all there.
+# installed LOCK-FILE: sets $home to the cache directory; succeeds if the installation is complete.
 installed() {
   home=$cache/$name-$(cksum <"$1" | tr -s ' ' - | cut -d- -f1,2)
   [ -e "$home/.complete" ]
@@ -37,7 +37,7 @@ node_packages() {
   export NODE_PATH=$home/node_modules
 }
 
-# prepared ARGUMENTS-OF-RUN: ends the program here when it was only asked to prepare.
+# prepared ARGUMENTS-OF-RUN: exits if the script was called as `run prepare`.
 prepared() {
   if [ "${1:-}" = prepare ]; then exit 0; fi
   : "${AMQP_URL:?names the broker under test}" "${MGMT_PORT:?is the port of its management API}"
