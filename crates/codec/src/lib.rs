@@ -18,10 +18,12 @@ mod cursor;
 mod encode;
 mod error;
 mod frame;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod header;
 mod method;
+mod parser;
 mod properties;
 mod protocol_header;
 mod reply_code;

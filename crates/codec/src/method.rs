@@ -4,13 +4,18 @@ mod basic;
 mod guard;
 
 use amq_protocol::protocol::{AMQPClass, parse_class};
+use nom::Parser;
+use nom::bytes::complete::tag;
+use nom::number::complete::{be_u8, be_u16};
+use nom::sequence::preceded;
 
 pub use basic::{Deliver, Publish, decode_deliver};
+#[cfg(feature = "testing")]
 pub(crate) use guard::{check as check_fields, has_irregular_keys};
 
 use std::collections::HashSet;
 
-use crate::cursor::Cursor;
+use crate::parser::{long_bytes, short_bytes};
 use crate::{DecodeError, Table, TableView};
 
 /// A decoded method. What runs once per message borrows from its frame; the rest is owned.
@@ -66,14 +71,10 @@ pub fn qos_prefetch_size(payload: &[u8]) -> Option<u32> {
 /// that occurs twice the first value counts.
 #[must_use]
 pub fn declare_arguments(payload: &[u8]) -> Table {
-    let arguments = |payload: &[u8]| {
-        let mut cursor = Cursor(payload.strip_prefix(&[0, 50, 0, 10])?);
-        cursor.u16().ok()?;
-        cursor.short().ok()?;
-        cursor.bytes(1).ok()?;
-        Table::try_from(TableView::new(cursor.long().ok()?)).ok()
-    };
-    let mut table = arguments(payload).unwrap_or_default();
+    let before = (tag(&[0, 50, 0, 10][..]), be_u16, short_bytes, be_u8);
+    let arguments = preceded(before, long_bytes).parse(payload).ok();
+    let table = arguments.and_then(|(_, bytes)| Table::try_from(TableView::new(bytes)).ok());
+    let mut table = table.unwrap_or_default();
     let mut keys = HashSet::new();
     table.0.retain(|(key, _)| keys.insert(key.clone()));
     table

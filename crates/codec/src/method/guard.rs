@@ -1,15 +1,25 @@
 //! Stands before amq-protocol's parser, which has no limit on nesting and one error for everything.
 //! Walks a method's fields, names the defect, and writes tables anew that it would not read as RabbitMQ does.
 
-use crate::cursor::Cursor;
+use nom::Parser;
+use nom::bytes::complete::take;
+use nom::combinator::consumed;
+use nom::number::complete::be_u16;
+
+use crate::DecodeError;
+use crate::parser::{ParseResult, long_bytes, parse_all, short_bytes};
 use crate::string::key_text;
 use crate::table::check_table;
 use crate::table::view::{ArrayView, Field, TableView, ValueView};
 use crate::table::writer::{ArrayWriter, TableWriter};
-use crate::{DecodeError, method_id};
 
-/// Bytes before the arguments: class and method id.
-const IDS: usize = 4;
+/// A validated piece of a method payload.
+enum Piece<'a> {
+    /// The ids or a field that is not a table, as encoded.
+    Raw(&'a [u8]),
+    /// A table that is well formed and within the depth limit, so it is safe to recurse into.
+    Table(TableView<'a>),
+}
 
 /// The fields of a method in order, one letter each: `o` an octet or up to eight bits, `w` 16 bits,
 /// `l` 32 bits, `q` 64 bits, `s` short string, `S` long string, `t` table.
@@ -63,43 +73,54 @@ fn layout(class: u16, method: u16) -> Option<&'static [u8]> {
     Some(layout)
 }
 
-/// Walks the whole payload. `true` means that a table holds a key twice, or one that is not UTF-8.
+/// Validates a whole method payload. Returns `true` if a table has a duplicate or non-UTF-8 key.
 pub(crate) fn check(payload: &[u8]) -> Result<bool, DecodeError> {
-    let (class, method) = method_id(payload).ok_or(DecodeError::Truncated)?;
-    let fields = layout(class, method).ok_or(DecodeError::UnknownMethod { class, method })?;
-    let mut cursor = Cursor(payload.get(IDS..).unwrap_or_default());
     let mut irregular_keys = false;
-    for field in fields {
-        match field {
-            b's' => utf8(cursor.short()?)?,
-            b't' => irregular_keys |= check_arguments(cursor.long()?)?,
-            _ => skip(&mut cursor, *field)?,
+    for piece in parse_all(payload, method)? {
+        if let Piece::Table(table) = piece {
+            irregular_keys |= has_irregular_keys(table)?;
         }
     }
-    cursor.finish()?;
     Ok(irregular_keys)
 }
 
-fn skip(cursor: &mut Cursor<'_>, field: u8) -> Result<(), DecodeError> {
-    match field {
-        b'o' => cursor.bytes(1),
-        b'w' => cursor.bytes(2),
-        b'l' => cursor.bytes(4),
-        b'q' => cursor.bytes(8),
-        b's' => cursor.short(),
-        _ => cursor.long(),
+/// Parses the class and method ids, then the fields of that method's [`layout`].
+fn method(input: &[u8]) -> ParseResult<'_, Vec<Piece<'_>>> {
+    let known = (be_u16, be_u16).map_res(|(class, method)| {
+        layout(class, method).ok_or(DecodeError::UnknownMethod { class, method })
+    });
+    let (mut input, (ids, kinds)) = consumed(known).parse(input)?;
+    let mut pieces = Vec::with_capacity(1 + kinds.len());
+    pieces.push(Piece::Raw(ids));
+    for kind in kinds {
+        let (rest, piece) = field(input, *kind)?;
+        pieces.push(piece);
+        input = rest;
     }
-    .map(drop)
+    Ok((input, pieces))
 }
 
-fn utf8(bytes: &[u8]) -> Result<(), DecodeError> {
-    str::from_utf8(bytes).map(drop).map_err(|_| DecodeError::BadShortString)
+/// Parses one field; `kind` is its letter in [`layout`].
+fn field(input: &[u8], kind: u8) -> ParseResult<'_, Piece<'_>> {
+    let fixed = |len: usize| take(len).map(Piece::Raw).parse(input);
+    match kind {
+        b'o' => fixed(1),
+        b'w' => fixed(2),
+        b'l' => fixed(4),
+        b'q' => fixed(8),
+        b's' => consumed(short_text).map(|(raw, _)| Piece::Raw(raw)).parse(input),
+        b't' => table.map(Piece::Table).parse(input),
+        _ => consumed(long_bytes).map(|(raw, _)| Piece::Raw(raw)).parse(input),
+    }
 }
 
-/// Depth and validity first, so that what comes after may recurse.
-fn check_arguments(bytes: &[u8]) -> Result<bool, DecodeError> {
-    check_table(bytes)?;
-    has_irregular_keys(TableView::new(bytes))
+fn short_text(input: &[u8]) -> ParseResult<'_, &str> {
+    let utf8 = |bytes| str::from_utf8(bytes).map_err(|_| DecodeError::BadShortString);
+    short_bytes.map_res(utf8).parse(input)
+}
+
+fn table(input: &[u8]) -> ParseResult<'_, TableView<'_>> {
+    long_bytes.map_res(|bytes| check_table(bytes).map(|()| TableView::new(bytes))).parse(input)
 }
 
 /// Whether a key is there twice or is not UTF-8, at any depth.
@@ -133,21 +154,16 @@ fn value_has_irregular_keys(value: ValueView<'_>) -> Result<bool, DecodeError> {
 /// The catalogue's tables let the last one win and take no other bytes; RabbitMQ looks up the first.
 // rabbitmq: field tables
 pub(super) fn normalise_keys(payload: &[u8]) -> Result<Vec<u8>, DecodeError> {
-    let (class, method) = method_id(payload).ok_or(DecodeError::Truncated)?;
-    let fields = layout(class, method).ok_or(DecodeError::UnknownMethod { class, method })?;
-    let mut cursor = Cursor(payload);
-    let mut out = cursor.bytes(IDS)?.to_vec();
-    for field in fields {
-        let before = cursor.0;
-        if *field == b't' {
-            let mut kept = Vec::new();
-            copy_table(TableView::new(cursor.long()?), &mut TableWriter::new(&mut kept))?;
-            out.extend((kept.len() as u32).to_be_bytes());
-            out.extend(kept);
-        } else {
-            skip(&mut cursor, *field)?;
-            let used = before.len() - cursor.0.len();
-            out.extend(before.get(..used).unwrap_or_default());
+    let mut out = Vec::with_capacity(payload.len());
+    for piece in parse_all(payload, method)? {
+        match piece {
+            Piece::Raw(bytes) => out.extend(bytes),
+            Piece::Table(table) => {
+                let mut normalised = Vec::new();
+                copy_table(table, &mut TableWriter::new(&mut normalised))?;
+                out.extend((normalised.len() as u32).to_be_bytes());
+                out.extend(normalised);
+            }
         }
     }
     Ok(out)

@@ -2,6 +2,7 @@
 //! messages, whose headers are forwarded byte for byte.
 
 mod convert;
+mod parse;
 mod serial;
 
 use serde::{Deserialize, Serialize};

@@ -1,57 +1,11 @@
-//! Between owned tables, views and amq-protocol's types.
+//! Conversions between owned tables and amq-protocol's types, and from Rust primitives.
 //!
-//! Recursion is bounded where the source was checked: a view by [`TableView::check`], a catalogue table
-//! by the guard it was parsed behind.
+//! Recursion is bounded because the method guard checks the depth of every table that amq-protocol
+//! parses.
 
 use amq_protocol::types::{AMQPValue, DecimalValue, FieldArray, FieldTable};
 
-use crate::string::key_text;
-use crate::{DecodeError, Table, TableView, Value, ValueView, short_string};
-
-impl TryFrom<TableView<'_>> for Table {
-    type Error = DecodeError;
-
-    /// Checks the table, then copies it. Of a key that is not UTF-8, [`key_bytes`](crate::key_bytes) finds the bytes.
-    fn try_from(view: TableView<'_>) -> Result<Self, DecodeError> {
-        view.check()?;
-        from_checked(view)
-    }
-}
-
-fn from_checked(view: TableView<'_>) -> Result<Table, DecodeError> {
-    view.iter()
-        .map(|field| {
-            let (key, value) = field?;
-            Ok((key_text(key).into_owned(), value_from_checked(value)?))
-        })
-        .collect::<Result<_, _>>()
-        .map(Table)
-}
-
-fn value_from_checked(view: ValueView<'_>) -> Result<Value, DecodeError> {
-    Ok(match view {
-        ValueView::Bool(value) => Value::Bool(value),
-        ValueView::Byte(value) => Value::Byte(value),
-        ValueView::UnsignedByte(value) => Value::UnsignedByte(value),
-        ValueView::Short(value) => Value::Short(value),
-        ValueView::UnsignedShort(value) => Value::UnsignedShort(value),
-        ValueView::Int(value) => Value::Int(value),
-        ValueView::UnsignedInt(value) => Value::UnsignedInt(value),
-        ValueView::Long(value) => Value::Long(value),
-        ValueView::LongUpper(value) => Value::LongUpper(value),
-        ValueView::Float(value) => Value::Float(value),
-        ValueView::Double(value) => Value::Double(value),
-        ValueView::Decimal { scale, value } => Value::Decimal { scale, value },
-        ValueView::LongString(bytes) => Value::LongString(bytes.to_vec()),
-        ValueView::Array(array) => Value::Array(
-            array.iter().map(|value| value_from_checked(value?)).collect::<Result<_, _>>()?,
-        ),
-        ValueView::Timestamp(value) => Value::Timestamp(value),
-        ValueView::Table(table) => Value::Table(from_checked(table)?),
-        ValueView::Void => Value::Void,
-        ValueView::ByteArray(bytes) => Value::ByteArray(bytes.to_vec()),
-    })
-}
+use crate::{Table, Value, short_string};
 
 impl From<&FieldTable> for Table {
     fn from(table: &FieldTable) -> Self {
