@@ -1,10 +1,11 @@
-//! Nanoseconds per call of what runs once per message, and basic.publish decoded by a cursor and by nom.
+//! Measures the per-message codec functions in nanoseconds per call, and compares decoding
+//! basic.publish with a cursor and with nom.
 //!
-//! `cargo bench -p leveret-codec`. Each line is the best of several rounds: what the code costs when
-//! nobody else has the processor. Figures and conclusions: `docs/decisions/002-codec-hot-path.md`.
+//! Run `cargo bench -p leveret-codec`. Each line is the best of several rounds, which approximates
+//! the cost on an idle CPU. Results: `docs/decisions/002-codec-hot-path.md`.
 
-#![expect(clippy::print_stdout, reason = "the figures are the output")]
-#![expect(clippy::disallowed_methods, reason = "it measures time")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 #[path = "hot_path/with_nom.rs"]
 mod with_nom;
@@ -20,9 +21,9 @@ use leveret_codec::{
 
 /// Calls per round.
 const CALLS: u32 = 200_000;
-/// Rounds; the best one counts.
+/// Rounds per measurement; the fastest is reported.
 const ROUNDS: u32 = 15;
-/// Output buffers are emptied when they pass this, as a connection does when it has written.
+/// The output buffer is cleared above this size, as a connection does after a write.
 const OUTPUT_BYTES: usize = 64 * 1024;
 const FRAME_MAX: u32 = 131_072;
 const ADDRESS: &[u8] = b"\x0Bamq.default\x0Dorders.queue1";
@@ -34,7 +35,7 @@ fn main() {
     encoding();
 }
 
-/// The best round's time per call.
+/// Prints the time per call of the fastest round.
 fn measure(name: &str, mut call: impl FnMut()) {
     let mut best = f64::INFINITY;
     for _ in 0..ROUNDS {
@@ -47,7 +48,7 @@ fn measure(name: &str, mut call: impl FnMut()) {
     println!("{name:<44} {best:6.1} ns");
 }
 
-/// Three frames as a publisher sends them.
+/// Encodes the three frames of one publish.
 fn message(properties: &[u8], body: &[u8]) -> BytesMut {
     let mut stream = BytesMut::new();
     put_publish(&mut stream, 1, ADDRESS, false);
@@ -56,7 +57,7 @@ fn message(properties: &[u8], body: &[u8]) -> BytesMut {
     stream
 }
 
-/// The three frames of a message: split, decoded and summarised.
+/// Splits, decodes and summarises the three frames of one publish.
 fn take_message(splitter: Splitter, stream: &[u8]) -> usize {
     let Ok(Some((method, used))) = splitter.split(stream) else { return 0 };
     let Ok(Method::Publish(publish)) = decode_method(method.payload) else { return 0 };

@@ -1,11 +1,11 @@
-//! Random mutations of golden frames against every fuzzing entry point, on a stable toolchain.
+//! Runs every fuzz target on random mutations of the golden frames, on a stable toolchain.
 //!
-//! `cargo run --release -p leveret-codec --example fuzz_smoke -- [SECONDS] [SEED]`: each target runs for
-//! SECONDS (20). It panics where a target finds a violation, and prints the input first.
+//! Run `cargo run --release -p leveret-codec --example fuzz_smoke -- [SECONDS] [SEED]`. Each target
+//! runs for SECONDS (default 20). On a violation the program prints the input and panics.
 
 #![expect(clippy::print_stdout, reason = "the counts are the output")]
-#![expect(clippy::disallowed_methods, reason = "it runs for a time that its user names")]
-#![expect(clippy::expect_used, reason = "it reports by panicking")]
+#![expect(clippy::disallowed_methods, reason = "the run is limited by wall-clock time")]
+#![expect(clippy::expect_used, reason = "failures are reported by panicking")]
 
 #[path = "../tests/golden/files.rs"]
 mod files;
@@ -17,11 +17,11 @@ use leveret_codec::{
     FrameKind, Method, Properties, ProtocolHeader, Splitter, decode_content_header, decode_method,
 };
 
-/// Inputs between two looks at the clock.
+/// Inputs to run between two clock checks.
 const BATCH: u64 = 256;
-/// Inputs stay below this, as a frame would.
+/// The maximum input size, comparable to a frame.
 const INPUT_BYTES_MAX: usize = 16 * 1024;
-/// Bytes that mean something somewhere: lengths, type letters, ends, frame kinds.
+/// Bytes with a special meaning: lengths, type tags, frame end and frame kinds.
 const INTERESTING: &[u8] = b"\x00\x01\x02\x03\x08\x3C\x7F\x80\xCE\xFFtbBsuIilLfdDSATFVxUZ";
 
 /// A fuzzing entry point.
@@ -63,7 +63,7 @@ fn execute(target: Target, input: &[u8]) {
     drop(guard);
 }
 
-/// Prints its bytes when it is dropped by a panic.
+/// Prints the input if dropped during a panic.
 struct PrintOnPanic<'a>(&'a [u8]);
 
 impl Drop for PrintOnPanic<'_> {
@@ -74,7 +74,7 @@ impl Drop for PrintOnPanic<'_> {
     }
 }
 
-/// Streams, tables and properties of the golden frames.
+/// Extracts the stream, table and properties corpora from the golden frames.
 fn corpora() -> [Vec<Vec<u8>>; 3] {
     let [mut streams, mut tables, mut properties] = [const { Vec::new() }; 3];
     for golden in files::load() {
@@ -96,11 +96,11 @@ fn corpora() -> [Vec<Vec<u8>>; 3] {
         }
     }
     let all = [streams, tables, properties];
-    assert!(all.iter().all(|corpus| corpus.len() > 3), "the golden frames lack something");
+    assert!(all.iter().all(|corpus| corpus.len() > 3), "a corpus is too small");
     all
 }
 
-/// One input of the corpus with up to eight changes.
+/// Returns a corpus input with up to eight mutations.
 fn mutated(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     let mut input = corpus[random.below(corpus.len())].clone();
     for _ in 0..=random.below(8) {
@@ -128,7 +128,7 @@ fn mutated(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     input
 }
 
-/// Wraps what follows `at` into a table or array field.
+/// Wraps the bytes from `at` onwards in nested tables and arrays.
 fn nest(input: &mut Vec<u8>, at: usize, random: &mut Random) {
     let content = input.split_off(at);
     for _ in 0..=random.below(80) {
@@ -150,7 +150,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `limit`, which is not zero.
+    /// Returns a number below `limit`, which must not be zero.
     fn below(&mut self, limit: usize) -> usize {
         (self.next() % limit as u64) as usize
     }

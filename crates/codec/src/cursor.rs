@@ -1,10 +1,10 @@
-//! A read position in a byte slice: fixed-size and counted pieces, or `Truncated`.
+//! Reads fixed-size and length-prefixed fields from a byte slice, failing with `Truncated`.
 //!
 //! Hot path.
 
 use crate::DecodeError;
 
-/// Hands out the front of what is left of a slice.
+/// The unread rest of a slice.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor<'a>(pub(crate) &'a [u8]);
 
@@ -43,21 +43,21 @@ impl<'a> Cursor<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// The bytes of a short string, in whatever encoding.
+    /// Reads a short string, in any encoding.
     #[inline]
     pub(crate) fn short(&mut self) -> Result<&'a [u8], DecodeError> {
         let len = self.u8()?;
         self.bytes(usize::from(len))
     }
 
-    /// The bytes behind a 32-bit length: a long string, a table, an array.
+    /// Reads bytes with a 32-bit length prefix: a long string, a table or an array.
     #[inline]
     pub(crate) fn long(&mut self) -> Result<&'a [u8], DecodeError> {
         let len = self.u32()?;
         self.bytes(len as usize)
     }
 
-    /// Fails unless everything was read.
+    /// Fails if any bytes are left.
     #[inline]
     pub(crate) fn finish(self) -> Result<(), DecodeError> {
         if self.0.is_empty() { Ok(()) } else { Err(DecodeError::TrailingBytes) }

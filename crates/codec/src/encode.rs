@@ -1,5 +1,5 @@
-//! Values into frames, appended to an output buffer. What runs once per message is written by hand with
-//! one reservation; every other method goes through amq-protocol.
+//! Encodes frames into an output buffer. Per-message frames have dedicated encoders that reserve
+//! space once; all other methods go through amq-protocol.
 //!
 //! Hot path.
 
@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use crate::string::clamp;
 use crate::{FRAME_END, FRAME_OVERHEAD, FrameKind, short_string};
 
-/// The class and method ids that start a hot method's payload.
+/// The class and method ids of the per-message methods.
 mod id {
     pub(super) const PUBLISH: [u8; 4] = [0, 60, 0, 40];
     pub(super) const RETURN: [u8; 4] = [0, 60, 0, 50];
@@ -19,15 +19,15 @@ mod id {
     pub(super) const NACK: [u8; 4] = [0, 60, 0, 120];
 }
 
-/// Bytes of a content header's payload before the properties.
+/// Size of a content header payload without its properties.
 const HEADER_FIXED: usize = 12;
-/// Bytes of a deliver's payload besides consumer tag and address.
+/// Size of a basic.deliver payload without its consumer tag and address.
 const DELIVER_FIXED: usize = 14;
 
-/// Bytes of a frame before its payload.
+/// Size of a frame header.
 const BODY_HEAD: usize = FRAME_OVERHEAD - 1;
 
-/// The seven bytes before a payload.
+/// Returns a frame header: kind, channel and payload size.
 #[inline]
 fn frame_head(kind: FrameKind, channel: u16, len: usize) -> [u8; 7] {
     let [c0, c1] = channel.to_be_bytes();
@@ -35,7 +35,7 @@ fn frame_head(kind: FrameKind, channel: u16, len: usize) -> [u8; 7] {
     [kind.0, c0, c1, s0, s1, s2, s3]
 }
 
-/// The head of a method frame and its ids; `len` is the whole payload's.
+/// Returns a method frame's header and ids. `len` is the size of the whole payload.
 #[inline]
 fn method_head(channel: u16, len: usize, id: [u8; 4]) -> [u8; 11] {
     let [kind, c0, c1, s0, s1, s2, s3] = frame_head(FrameKind::METHOD, channel, len);
@@ -43,14 +43,14 @@ fn method_head(channel: u16, len: usize, id: [u8; 4]) -> [u8; 11] {
     [kind, c0, c1, s0, s1, s2, s3, i0, i1, i2, i3]
 }
 
-/// A delivery tag and a bit.
+/// Encodes a delivery tag followed by an octet of flags.
 #[inline]
 fn tag_and_bits(delivery_tag: u64, bits: u8) -> [u8; 9] {
     let [t0, t1, t2, t3, t4, t5, t6, t7] = delivery_tag.to_be_bytes();
     [t0, t1, t2, t3, t4, t5, t6, t7, bits]
 }
 
-/// A frame whose payload is ids, `front`, `address` and `back`.
+/// Appends a method frame whose payload is `id`, `front`, `address` and `back`.
 #[inline]
 fn put_addressed(
     out: &mut BytesMut,
@@ -67,23 +67,20 @@ fn put_addressed(
     out.extend_from_slice(&[FRAME_END]);
 }
 
-/// Any method, through amq-protocol. Its short strings are at most 255 bytes by construction.
+/// Appends any method, encoded by amq-protocol, whose types limit short strings to 255 bytes.
 pub fn put_method(out: &mut BytesMut, channel: u16, method: &AMQPClass) {
-    #[expect(
-        clippy::expect_used,
-        reason = "amq-protocol's generators fail only where the sink does"
-    )]
+    #[expect(clippy::expect_used, reason = "amq-protocol's generators fail only if the sink fails")]
     let (payload, _) = gen_class::<Vec<u8>>(method)(Vec::new().into())
         .map(|context| context.into_inner())
-        .expect("a vector takes every byte");
+        .expect("writing to a Vec cannot fail");
     out.reserve(payload.len() + FRAME_OVERHEAD);
     out.extend_from_slice(&frame_head(FrameKind::METHOD, channel, payload.len()));
     out.extend_from_slice(&payload);
     out.extend_from_slice(&[FRAME_END]);
 }
 
-/// basic.deliver: the method frame alone. `address` is exchange and routing key, each behind its length
-/// byte; a consumer tag is at most 255 bytes.
+/// Appends a basic.deliver method frame. `address` is the exchange and routing key, each with its
+/// length byte. The consumer tag is truncated to 255 bytes.
 // spec: basic.deliver
 #[inline]
 pub fn put_deliver(
@@ -106,7 +103,7 @@ pub fn put_deliver(
     out.extend_from_slice(&[FRAME_END]);
 }
 
-/// A deliver frame up to its end octet.
+/// Appends a basic.deliver frame without its end octet.
 #[inline]
 fn push_deliver(
     out: &mut BytesMut,
@@ -123,8 +120,8 @@ fn push_deliver(
     out.extend_from_slice(address);
 }
 
-/// basic.deliver with content header and body, the frames of one message to one consumer. The same bytes
-/// as [`put_deliver`], [`put_content_header`] and [`put_body`], with one reservation.
+/// Appends a whole delivery: basic.deliver, content header and body. Writes the same bytes as
+/// [`put_deliver`], [`put_content_header`] and [`put_body`], but reserves space once.
 #[expect(clippy::too_many_arguments, reason = "the fields of three frames, once per message")]
 #[inline]
 pub fn put_delivery(
@@ -161,22 +158,22 @@ pub fn put_delivery(
     out.extend_from_slice(&[FRAME_END]);
 }
 
-/// The frames of messages that go to one consumer with the same address and properties, made once: for
-/// each message only what differs is written into them. The same bytes as [`put_delivery`].
+/// A reusable frame template for deliveries with the same consumer, address and properties. Only
+/// the fields that differ are patched per message. Writes the same bytes as [`put_delivery`].
 #[derive(Debug)]
 pub struct DeliveryFrames {
-    /// The deliver frame, the header frame and the head of the body frame.
+    /// The basic.deliver frame, the content header frame and the header of the body frame.
     bytes: Vec<u8>,
-    /// Where the delivery tag is.
+    /// Offset of the delivery tag.
     tag_at: usize,
-    /// Where the header frame's body size is.
+    /// Offset of the body size in the content header.
     size_at: usize,
-    /// The largest body in one frame.
+    /// The largest body that fits in one frame.
     body_max: usize,
 }
 
 impl DeliveryFrames {
-    /// The frames on `channel` for the consumer of this tag.
+    /// Builds the template for one consumer on `channel`.
     #[must_use]
     pub fn new(
         channel: u16,
@@ -187,15 +184,15 @@ impl DeliveryFrames {
     ) -> Self {
         let mut bytes = BytesMut::new();
         put_delivery(&mut bytes, channel, consumer_tag, 0, false, address, properties, 0, &[0]);
-        // Without the body and its end octet.
+        // Remove the placeholder body and its end octet.
         bytes.truncate(bytes.len() - 2);
         let tag_at = FRAME_OVERHEAD + 4 + clamp(consumer_tag).len();
         let size_at = bytes.len() - BODY_HEAD - 1 - properties.len() - 8;
         Self { bytes: bytes.to_vec(), tag_at, size_at, body_max: body_frame_max(frame_max) }
     }
 
-    /// Appends the frames of one message. `false`, and nothing is appended, if its body is empty or
-    /// does not fit into one frame.
+    /// Appends the frames of one message. Returns `false` and appends nothing if the body is empty
+    /// or does not fit in one frame.
     #[inline]
     pub fn put(
         &mut self,
@@ -219,10 +216,10 @@ impl DeliveryFrames {
         true
     }
 
-    /// Gives the messages that follow other properties, which must be as long as those before.
+    /// Replaces the properties for subsequent messages. The length must not change.
     #[inline]
     pub fn set_properties(&mut self, properties: &[u8]) {
-        // They come right behind the size of the body.
+        // The properties directly follow the body size.
         let start = self.size_at + 8;
         if let Some(target) = self.bytes.get_mut(start..start + properties.len()) {
             target.copy_from_slice(properties);
@@ -237,7 +234,7 @@ impl DeliveryFrames {
     }
 }
 
-/// The end octet of the frame before, and a header frame up to its own.
+/// Appends the previous frame's end octet, then a content header frame without its own.
 #[inline]
 fn push_header_after_end(out: &mut BytesMut, channel: u16, body_size: u64, properties: &[u8]) {
     let [k, c0, c1, s0, s1, s2, s3] =
@@ -251,7 +248,7 @@ fn push_header_after_end(out: &mut BytesMut, channel: u16, body_size: u64, prope
     out.extend_from_slice(properties);
 }
 
-/// basic.get-ok: the method frame alone.
+/// Appends a basic.get-ok method frame.
 // spec: basic.get-ok
 #[inline]
 pub fn put_get_ok(
@@ -267,7 +264,7 @@ pub fn put_get_ok(
     put_addressed(out, channel, id::GET_OK, (&front, address, &back));
 }
 
-/// basic.return: the method frame alone. A text of more than 255 bytes is cut.
+/// Appends a basic.return method frame. The reply text is truncated to 255 bytes.
 // spec: basic.return
 pub fn put_return(
     out: &mut BytesMut,
@@ -283,14 +280,14 @@ pub fn put_return(
     put_addressed(out, channel, id::RETURN, (&front, address, &[]));
 }
 
-/// basic.publish as a client sends it: the method frame alone.
+/// Appends a basic.publish method frame, as a client sends it.
 // spec: basic.publish
 #[inline]
 pub fn put_publish(out: &mut BytesMut, channel: u16, address: &[u8], mandatory: bool) {
     put_addressed(out, channel, id::PUBLISH, (&[0, 0], address, &[mandatory.into()]));
 }
 
-/// A content header of class basic. `properties` are flags and values.
+/// Appends a content header of class basic. `properties` holds the flags and values.
 #[inline]
 pub fn put_content_header(out: &mut BytesMut, channel: u16, body_size: u64, properties: &[u8]) {
     let len = HEADER_FIXED + properties.len();
@@ -303,8 +300,8 @@ pub fn put_content_header(out: &mut BytesMut, channel: u16, body_size: u64, prop
     out.extend_from_slice(&[FRAME_END]);
 }
 
-/// The largest payload of a body frame under `frame_max`; 0 is no limit. A frame_max too small for any
-/// payload, which no handshake lets pass, counts as one byte of payload.
+/// Returns the largest body payload that `frame_max` allows; 0 means no limit. A `frame_max` too
+/// small for any payload, which the handshake rejects, allows one byte.
 #[inline]
 fn body_frame_max(frame_max: u32) -> usize {
     match frame_max {
@@ -313,7 +310,7 @@ fn body_frame_max(frame_max: u32) -> usize {
     }
 }
 
-/// A body in frames of at most `frame_max` bytes each; nothing at all for an empty body.
+/// Appends a body in frames of at most `frame_max` bytes. An empty body has no frames.
 #[inline]
 pub fn put_body(out: &mut BytesMut, channel: u16, frame_max: u32, body: &[u8]) {
     let max = body_frame_max(frame_max);
@@ -325,22 +322,22 @@ pub fn put_body(out: &mut BytesMut, channel: u16, frame_max: u32, body: &[u8]) {
     }
 }
 
-/// The head of a body frame of `len` bytes, for bodies that are written by reference; after them comes
-/// [`FRAME_END`].
+/// Returns the header of a body frame with `len` payload bytes, for bodies written by reference.
+/// The caller writes the payload and [`FRAME_END`] after it.
 #[inline]
 #[must_use]
 pub fn body_frame_head(channel: u16, len: usize) -> [u8; 7] {
     frame_head(FrameKind::BODY, channel, len)
 }
 
-/// basic.ack: a client's, or a confirm.
+/// Appends a basic.ack: a consumer acknowledgement or a publisher confirm.
 // spec: basic.ack
 #[inline]
 pub fn put_ack(out: &mut BytesMut, channel: u16, delivery_tag: u64, multiple: bool) {
     put_settlement(out, channel, id::ACK, delivery_tag, multiple.into());
 }
 
-/// basic.nack: a client's, or a negative confirm.
+/// Appends a basic.nack: a consumer rejection or a negative publisher confirm.
 // rabbitmq: basic.nack
 #[inline]
 pub fn put_nack(
@@ -363,7 +360,7 @@ fn put_settlement(out: &mut BytesMut, channel: u16, id: [u8; 4], delivery_tag: u
     ]);
 }
 
-/// A heartbeat.
+/// Appends a heartbeat frame.
 #[inline]
 pub fn put_heartbeat(out: &mut BytesMut) {
     out.extend_from_slice(&[FrameKind::HEARTBEAT.0, 0, 0, 0, 0, 0, 0, FRAME_END]);

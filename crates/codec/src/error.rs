@@ -1,29 +1,29 @@
-//! What can be wrong with bytes from a peer: one small value that names the defect.
+//! The error type of all decoders.
 
 use crate::ReplyCode;
 
-/// A defect in bytes received from a peer. "More bytes are needed" is not an error.
+/// Malformed input from a peer. Incomplete input in a stream is not an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
     /// The octet after a frame's payload is not `0xCE`.
     #[error("frame end octet is {0}, not 206")]
     BadFrameEnd(u8),
-    /// A short string that must be UTF-8 is not.
+    /// A short string is not valid UTF-8.
     #[error("malformed UTF-8 in shortstr")]
     BadShortString,
-    /// A table or array holds a type letter that RabbitMQ does not know.
+    /// A table or array has a type tag that RabbitMQ does not support.
     #[error("unknown table field type {0}")]
     BadTableType(u8),
-    /// A frame head announces a payload of `size` bytes where at most `max` were negotiated.
+    /// A frame header announces a payload larger than the negotiated limit.
     #[error("frame payload of {size} bytes exceeds {max}")]
     FrameTooLarge {
         /// The announced payload size.
         size: u32,
-        /// frame_max less the eight bytes around a payload, as RabbitMQ prints it.
+        /// frame_max minus the eight bytes of framing, as RabbitMQ reports it.
         max: u32,
     },
-    /// A short string or table key longer than 255 bytes was to be written.
+    /// A short string or table key to be encoded is longer than 255 bytes.
     #[error("string is too long for a shortstr")]
     StringTooLong,
     /// Tables and arrays are nested deeper than [`TABLE_DEPTH_MAX`](crate::TABLE_DEPTH_MAX).
@@ -32,10 +32,10 @@ pub enum DecodeError {
     /// Bytes are left after the last field.
     #[error("bytes are left after the last field")]
     TrailingBytes,
-    /// The bytes end inside a field.
+    /// The input ends in the middle of a field.
     #[error("bytes end inside a field")]
     Truncated,
-    /// No such method.
+    /// The class and method ids are not a known method.
     #[error("unknown method {class}.{method}")]
     UnknownMethod {
         /// The class id.
@@ -46,10 +46,10 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The reply code to close the connection with; always a hard error.
+    /// Returns the reply code for closing the connection, always a hard error.
     ///
-    /// RabbitMQ crashes without a frame where it does not know a method; 503 is what its channels
-    /// answer to a method they do not implement, and clients accept it.
+    /// On an unknown method RabbitMQ drops the connection without a close frame. Its channels reply
+    /// 503 to unimplemented methods and clients accept that, so 503 is used here.
     // rabbitmq: framing errors
     #[must_use]
     pub fn reply_code(self) -> ReplyCode {

@@ -1,11 +1,11 @@
-//! One frame: kind, channel, payload. Splitting a stream into frames is `splitter`'s.
+//! The frame type and framing constants. `splitter` extracts frames from a stream.
 
 /// The octet that ends every frame.
 pub const FRAME_END: u8 = 0xCE;
-/// Bytes around a payload: seven in front, one behind.
+/// Framing bytes per frame: a seven-byte header and the end octet.
 pub const FRAME_OVERHEAD: usize = 8;
 
-/// The kind of a frame; a value that AMQP does not define is kept as it came.
+/// The type of a frame. Values that AMQP does not define are preserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FrameKind(pub u8);
 
@@ -16,7 +16,7 @@ impl FrameKind {
     pub const HEADER: Self = Self(2);
     /// A piece of a content body.
     pub const BODY: Self = Self(3);
-    /// A heartbeat; its payload must be empty and its channel 0, which the receiver checks.
+    /// A heartbeat. The receiver checks that its payload is empty and its channel is 0.
     pub const HEARTBEAT: Self = Self(8);
 }
 
@@ -24,10 +24,10 @@ impl FrameKind {
 // spec: 4.2.3 general frame format
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// What the payload is.
+    /// The frame type.
     pub kind: FrameKind,
     /// The channel; 0 is the connection itself.
     pub channel: u16,
-    /// The bytes between head and end octet.
+    /// The bytes between the header and the end octet.
     pub payload: &'a [u8],
 }

@@ -1,7 +1,7 @@
-//! Entry points for fuzzers: any bytes go in, a panic comes out where an invariant does not hold.
+//! Fuzz targets: each accepts arbitrary bytes and panics if an invariant is violated.
 //!
-//! Each compares a decoder with itself (any split of a stream, decode and encode again) and with
-//! amq-protocol's parser wherever both must accept.
+//! A target checks a decoder against itself (any split of a stream, round trips) and against
+//! amq-protocol's parser on input that both must accept.
 
 mod method;
 mod properties;
@@ -16,23 +16,23 @@ use crate::{
 pub use properties::fuzz_properties;
 pub use table::fuzz_table;
 
-/// The limits that a stream may be read under; the first byte of the input picks one.
+/// The frame_max values to test; the first input byte selects one.
 const FRAME_MAXES: [u32; 4] = [0, 64, 4096, 131_072];
 
-/// A stream of frames: the first byte picks frame_max, the second how the rest is cut into pieces.
+/// Fuzzes a frame stream. The first byte selects frame_max and the second seeds the read sizes.
 pub fn fuzz_stream(data: &[u8]) {
     let [limit, cut, stream @ ..] = data else { return };
     protocol_header(stream);
     let frame_max = FRAME_MAXES[usize::from(*limit) % FRAME_MAXES.len()];
     let splitter = Splitter::new(frame_max);
     let whole = read_whole(splitter, stream);
-    assert_eq!(whole, read_in_pieces(splitter, stream, *cut), "pieces give other frames");
+    assert_eq!(whole, read_in_pieces(splitter, stream, *cut), "frames depend on the read sizes");
     for (kind, channel, payload) in &whole.0 {
         frame(&Frame { kind: *kind, channel: *channel, payload });
     }
 }
 
-/// Frames, and the error that ended the stream.
+/// The frames read, and the error that ended the stream, if any.
 type Outcome = (Vec<(FrameKind, u16, Vec<u8>)>, Option<DecodeError>);
 
 fn read_whole(splitter: Splitter, stream: &[u8]) -> Outcome {
@@ -51,7 +51,7 @@ fn read_whole(splitter: Splitter, stream: &[u8]) -> Outcome {
     }
 }
 
-/// As a connection reads: bytes are appended, whole frames are taken off the front.
+/// Reads as a connection does: appends bytes to a buffer and removes complete frames from it.
 fn read_in_pieces(splitter: Splitter, stream: &[u8], cut: u8) -> Outcome {
     let mut buffer = BytesMut::new();
     let mut frames = Vec::new();
@@ -76,12 +76,12 @@ fn read_in_pieces(splitter: Splitter, stream: &[u8], cut: u8) -> Outcome {
     (frames, None)
 }
 
-/// A verdict, once given, stands whatever follows; a supported header needs its eight bytes.
+/// Checks that more input never changes a result, and that a supported header takes eight bytes.
 fn protocol_header(stream: &[u8]) {
     let mut result = None;
     for len in 0..=stream.len().min(ProtocolHeader::LEN + 1) {
         let next = ProtocolHeader::recognise(&stream[..len]);
-        assert!(result.is_none() || result == next, "a verdict changed");
+        assert!(result.is_none() || result == next, "more input changed the result");
         assert!(next != Some(ProtocolHeader::Supported) || len >= ProtocolHeader::LEN);
         result = next;
     }
@@ -108,7 +108,7 @@ fn header(payload: &[u8]) {
     }
 }
 
-/// The payload of the only frame in `out`.
+/// Returns the payload of the only frame in `out`.
 fn only_payload(out: &BytesMut) -> &[u8] {
     match Splitter::new(0).split(out) {
         Ok(Some((frame, used))) if used == out.len() => frame.payload,
@@ -116,7 +116,7 @@ fn only_payload(out: &BytesMut) -> &[u8] {
     }
 }
 
-/// The bytes that an encoder appends.
+/// Returns the bytes that an encoder appends to a non-empty buffer.
 fn encoded(put: impl FnOnce(&mut BytesMut)) -> BytesMut {
     let mut out = BytesMut::new();
     put_ack(&mut out, 1, 1, false);

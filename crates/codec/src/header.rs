@@ -1,4 +1,4 @@
-//! The content header: body size and property bytes, which stay as they came.
+//! Decodes the content header: the body size and the still encoded properties.
 //!
 //! Hot path.
 
@@ -11,20 +11,20 @@ pub const BASIC_CLASS: u16 = 60;
 // spec: 4.2.6.1 the content header
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ContentHeader<'a> {
-    /// The class of the method before it; [`BASIC_CLASS`], which the receiver checks.
+    /// The class of the preceding method. The receiver checks that it is [`BASIC_CLASS`].
     pub class_id: u16,
-    /// Zero, which the receiver checks.
+    /// Unused. The receiver checks that it is zero.
     pub weight: u16,
-    /// Bytes of the body frames that follow.
+    /// The total size of the body in bytes.
     pub body_size: u64,
-    /// Property flags and values, byte for byte; see [`Properties`](crate::Properties).
+    /// The encoded property flags and values; see [`Properties`](crate::Properties).
     pub properties: &'a [u8],
 }
 
-/// Reads the payload of a header frame. The properties are not looked at.
+/// Decodes the payload of a content header frame without validating the properties.
 ///
 /// # Errors
-/// [`DecodeError::Truncated`] without room for the fixed fields and the property flags.
+/// [`DecodeError::Truncated`] if the fixed fields or the property flags are incomplete.
 #[inline]
 pub fn decode_content_header(payload: &[u8]) -> Result<ContentHeader<'_>, DecodeError> {
     let Some((&[c0, c1, w0, w1, b0, b1, b2, b3, b4, b5, b6, b7], properties @ [_, _, ..])) =

@@ -1,7 +1,8 @@
-//! Bytes in, AMQP 0-9-1 values out, and back: frames, methods, content headers, tables, reply codes.
+//! Encodes and decodes AMQP 0-9-1 frames, methods, content headers, field tables and reply codes.
 //!
-//! Nothing here reads a socket, knows a queue or keeps state between frames. Input is hostile: every
-//! decoder answers with a value or a [`DecodeError`], in time proportional to the bytes it was given.
+//! The crate does no IO and keeps no state between frames. Input is untrusted: every decoder
+//! returns a value or a [`DecodeError`], in time proportional to the input size. Per-message
+//! decoders read slices directly; the parsers off the hot path use nom.
 //!
 //! ```text
 //! frame    | kind u8 | channel u16 | size u32 | payload (size bytes) | 0xCE |
@@ -10,7 +11,8 @@
 //! body     | bytes |
 //! ```
 //!
-//! Start reading at [`Splitter`], then [`decode_method`], [`decode_content_header`] and [`Properties`].
+//! Start reading at [`Splitter`], then [`decode_method`], [`decode_content_header`] and
+//! [`Properties`].
 
 #![forbid(unsafe_code)]
 

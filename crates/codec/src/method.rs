@@ -1,4 +1,5 @@
-//! Methods: the hot ones decoded in place, the rest by the catalogue of amq-protocol behind `guard`.
+//! Decodes methods. Per-message methods are decoded in place; amq-protocol parses the others after
+//! `guard` has validated them.
 
 mod basic;
 mod guard;
@@ -18,46 +19,47 @@ use std::collections::HashSet;
 use crate::parser::{long_bytes, short_bytes};
 use crate::{DecodeError, Table, TableView};
 
-/// A decoded method. What runs once per message borrows from its frame; the rest is owned.
+/// A decoded method. Per-message methods borrow from their frame; the others are owned.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Method<'a> {
     /// basic.publish.
     Publish(Publish<'a>),
     /// basic.ack.
     Ack {
-        /// The delivery, or publish in confirm mode.
+        /// The delivery tag, or the publish sequence number in a publisher confirm.
         delivery_tag: u64,
-        /// Whether everything before it is meant too.
+        /// Whether all earlier tags are acknowledged too.
         multiple: bool,
     },
     /// basic.nack.
     Nack {
-        /// The delivery.
+        /// The delivery tag.
         delivery_tag: u64,
-        /// Whether everything before it is meant too.
+        /// Whether all earlier tags are rejected too.
         multiple: bool,
-        /// Whether the messages go back to their queues.
+        /// Whether to requeue the messages.
         requeue: bool,
     },
     /// basic.reject.
     Reject {
-        /// The delivery.
+        /// The delivery tag.
         delivery_tag: u64,
-        /// Whether the message goes back to its queue.
+        /// Whether to requeue the message.
         requeue: bool,
     },
     /// Every other method.
     Other(AMQPClass),
 }
 
-/// The class and method id that start a method's payload, for error replies; `None` if it is too short.
+/// Returns the class and method ids of a payload, for error replies, or `None` if it is too short.
 #[must_use]
 pub fn method_id(payload: &[u8]) -> Option<(u16, u16)> {
     let &[c0, c1, m0, m1, ..] = payload else { return None };
     Some((u16::from_be_bytes([c0, c1]), u16::from_be_bytes([m0, m1])))
 }
 
-/// The prefetch_size of a basic.qos, which the catalogue drops; `None` for other methods.
+/// Returns the prefetch_size of a basic.qos, which amq-protocol discards, or `None` for other
+/// methods.
 // spec: basic.qos
 #[must_use]
 pub fn qos_prefetch_size(payload: &[u8]) -> Option<u32> {
@@ -67,8 +69,8 @@ pub fn qos_prefetch_size(payload: &[u8]) -> Option<u32> {
     }
 }
 
-/// The arguments of a queue.declare in their order, which the catalogue loses; empty for other methods. Of a key
-/// that occurs twice the first value counts.
+/// Returns the arguments of a queue.declare in wire order, which amq-protocol loses, or an empty
+/// table for other methods. For a duplicate key the first value wins.
 #[must_use]
 pub fn declare_arguments(payload: &[u8]) -> Table {
     let before = (tag(&[0, 50, 0, 10][..]), be_u16, short_bytes, be_u8);
@@ -80,13 +82,13 @@ pub fn declare_arguments(payload: &[u8]) -> Table {
     table
 }
 
-/// Reads the payload of a method frame, all of it.
+/// Decodes the whole payload of a method frame.
 ///
-/// Short strings are checked for UTF-8, save in basic.publish, where RabbitMQ does not; so are no keys of
-/// tables ([`key_bytes`](crate::key_bytes)). Of a key that occurs twice in a table the first value counts.
+/// As in RabbitMQ, short strings must be UTF-8, except in basic.publish and in table keys (see
+/// [`key_bytes`](crate::key_bytes)). For a duplicate table key the first value wins.
 ///
 /// # Errors
-/// Every defect that [`DecodeError`] names except those of frames.
+/// Any [`DecodeError`] except the framing errors.
 #[inline]
 pub fn decode_method(payload: &[u8]) -> Result<Method<'_>, DecodeError> {
     match payload {
@@ -108,8 +110,8 @@ pub fn decode_method(payload: &[u8]) -> Result<Method<'_>, DecodeError> {
     }
 }
 
-/// The way through amq-protocol. The guard has walked every field, so its parser can neither recurse
-/// too deep nor meet bytes that it refuses.
+/// Decodes a method with amq-protocol. The guard validates every field first, so that parser
+/// neither recurses too deeply nor fails.
 #[cold]
 #[inline(never)]
 fn decode_other(payload: &[u8]) -> Result<Method<'_>, DecodeError> {

@@ -1,4 +1,4 @@
-//! Message properties, viewed in the bytes they came in: a word of flags and the values it announces.
+//! Reads message properties in place: a flag word followed by the values whose flags are set.
 //!
 //! Hot path (`summary`).
 
@@ -9,8 +9,8 @@ use crate::cursor::Cursor;
 use crate::table::check_table;
 use crate::{DecodeError, TableView};
 
-/// The bit of each property in the flag word, in wire order. The two lowest bits mean nothing to
-/// RabbitMQ: it ignores and forwards them, and never reads a second flag word.
+/// The bit of each property in the flag word, in wire order. RabbitMQ ignores and forwards the two
+/// lowest bits, and never reads a second flag word.
 // spec: 4.2.6.1 the content header; rabbitmq: field tables
 pub(crate) mod flag {
     pub(crate) const CONTENT_TYPE: u16 = 1 << 15;
@@ -27,30 +27,31 @@ pub(crate) mod flag {
     pub(crate) const USER_ID: u16 = 1 << 4;
     pub(crate) const APP_ID: u16 = 1 << 3;
     pub(crate) const CLUSTER_ID: u16 = 1 << 2;
-    /// The properties behind priority.
+    /// All properties that follow priority.
     pub(crate) const AFTER_PRIORITY: u16 = (PRIORITY - 1) & ALL;
     /// Every property.
     pub(crate) const ALL: u16 = !0b11;
 }
 
-/// A view of property bytes: flags and values as [`ContentHeader`](crate::ContentHeader) carries them.
+/// A view of encoded properties, as carried by a [`ContentHeader`](crate::ContentHeader).
 ///
-/// The accessors walk to the property they want. They answer `None` both where it is absent and where the
-/// bytes are damaged; [`Properties::summary`] or [`Properties::check`] tells the two apart.
+/// Each accessor scans to its property and returns `None` if the property is absent or the bytes
+/// are malformed. Use [`Properties::summary`] or [`Properties::check`] to detect malformed input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Properties<'a>(&'a [u8]);
 
-/// What a publish needs to know about a message's properties.
+/// The properties that the publish path needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary<'a> {
     /// The headers table.
     pub headers: Option<TableView<'a>>,
-    /// Delivery mode and priority, each 0 where there is none. As one word, since it is written for every message and moved
-    /// on at once: a load that is wider than the stores before it waits for all of them, here some 100 ns.
+    /// The delivery mode and priority, each 0 if absent. They share one word because the summary is
+    /// moved right after it is written: a load wider than the preceding stores stalls store
+    /// forwarding, which costs about 100 ns per message here.
     modes: u64,
-    /// Where replies go.
+    /// The address for replies.
     pub reply_to: Option<&'a [u8]>,
-    /// Milliseconds in decimal, as text that is not yet parsed.
+    /// The per-message TTL in milliseconds, as unparsed decimal text.
     pub expiration: Option<&'a [u8]>,
     /// The user that the publisher claims to be.
     pub user_id: Option<&'a [u8]>,
@@ -61,13 +62,13 @@ impl Summary<'_> {
         Self { modes: u64::from(delivery_mode) << 8 | u64::from(priority), ..Self::default() }
     }
 
-    /// Whether the delivery mode is 2.
+    /// Returns whether the delivery mode is 2.
     #[must_use]
     pub const fn is_persistent(&self) -> bool {
         self.modes >> 8 == 2
     }
 
-    /// The priority; 0 if there is none.
+    /// Returns the priority, or 0 if absent.
     #[must_use]
     pub const fn priority(&self) -> u8 {
         self.modes as u8
@@ -75,23 +76,24 @@ impl Summary<'_> {
 }
 
 impl<'a> Properties<'a> {
-    /// A view of `bytes`, which are not checked.
+    /// Creates a view of `bytes` without validating them.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// Flags and values.
+    /// Returns the encoded flags and values.
     #[must_use]
     pub const fn as_bytes(self) -> &'a [u8] {
         self.0
     }
 
-    /// Checks everything, the headers table to its depths included, and picks what a publish needs, in
-    /// one walk without an allocation. A few nanoseconds where there are no properties.
+    /// Validates all properties, including nested headers, and extracts those that a publish needs.
+    /// Takes one pass without allocating, and a few nanoseconds if there are no properties.
     ///
     /// # Errors
-    /// [`DecodeError::Truncated`], [`DecodeError::TrailingBytes`], and those of the headers table.
+    /// [`DecodeError::Truncated`], [`DecodeError::TrailingBytes`] and the errors of
+    /// [`TableView::check`].
     #[inline]
     pub fn summary(self) -> Result<Summary<'a>, DecodeError> {
         match self.0 {
@@ -104,15 +106,15 @@ impl<'a> Properties<'a> {
         }
     }
 
-    /// Checks everything, the headers table to its depths included.
+    /// Validates all properties, including nested headers.
     ///
     /// # Errors
-    /// As [`Properties::summary`].
+    /// The same as [`Properties::summary`].
     pub fn check(self) -> Result<(), DecodeError> {
         self.summary().map(drop)
     }
 
-    /// The raw value of one property, length bytes included.
+    /// Returns a cursor at the encoded value of one property, including its length prefix.
     fn find(self, wanted: u16) -> Option<Cursor<'a>> {
         let mut cursor = Cursor(self.0);
         let flags = cursor.u16().ok()?;
@@ -151,7 +153,7 @@ impl<'a> Properties<'a> {
         self.find(flag::HEADERS)?.long().ok().map(TableView::new)
     }
 
-    /// 2 is persistent.
+    /// The delivery mode; 2 means persistent.
     #[must_use]
     pub fn delivery_mode(self) -> Option<u8> {
         self.find(flag::DELIVERY_MODE)?.u8().ok()
@@ -163,37 +165,37 @@ impl<'a> Properties<'a> {
         self.find(flag::PRIORITY)?.u8().ok()
     }
 
-    /// What a reply refers to.
+    /// The id that relates a reply to its request.
     #[must_use]
     pub fn correlation_id(self) -> Option<&'a [u8]> {
         self.short(flag::CORRELATION_ID)
     }
 
-    /// Where replies go.
+    /// The address for replies.
     #[must_use]
     pub fn reply_to(self) -> Option<&'a [u8]> {
         self.short(flag::REPLY_TO)
     }
 
-    /// Milliseconds in decimal, as text.
+    /// The per-message TTL in milliseconds, as decimal text.
     #[must_use]
     pub fn expiration(self) -> Option<&'a [u8]> {
         self.short(flag::EXPIRATION)
     }
 
-    /// The application's name for the message.
+    /// The message id chosen by the application.
     #[must_use]
     pub fn message_id(self) -> Option<&'a [u8]> {
         self.short(flag::MESSAGE_ID)
     }
 
-    /// Seconds since 1970.
+    /// The timestamp, in seconds since the Unix epoch.
     #[must_use]
     pub fn timestamp(self) -> Option<u64> {
         self.find(flag::TIMESTAMP)?.u64().ok()
     }
 
-    /// The application's type of the message.
+    /// The message type chosen by the application.
     #[must_use]
     pub fn type_(self) -> Option<&'a [u8]> {
         self.short(flag::TYPE)
@@ -205,20 +207,20 @@ impl<'a> Properties<'a> {
         self.short(flag::USER_ID)
     }
 
-    /// The application.
+    /// The id of the publishing application.
     #[must_use]
     pub fn app_id(self) -> Option<&'a [u8]> {
         self.short(flag::APP_ID)
     }
 
-    /// Deprecated, kept for those who set it.
+    /// The cluster id, which AMQP deprecates but clients may still set.
     #[must_use]
     pub fn cluster_id(self) -> Option<&'a [u8]> {
         self.short(flag::CLUSTER_ID)
     }
 }
 
-/// Passes over the value of one property.
+/// Skips the value of one property.
 #[inline]
 pub(crate) fn skip(cursor: &mut Cursor<'_>, property: u16) -> Result<(), DecodeError> {
     match property {
@@ -229,7 +231,7 @@ pub(crate) fn skip(cursor: &mut Cursor<'_>, property: u16) -> Result<(), DecodeE
     }
 }
 
-/// The walk of [`Properties::summary`] where there is at least one property.
+/// Implements [`Properties::summary`] when at least one flag is set.
 fn summarise(flags: u16, values: &[u8]) -> Result<Summary<'_>, DecodeError> {
     let mut cursor = Cursor(values);
     let (mut headers, mut delivery_mode, mut priority) = (None, 0, 0);
@@ -259,7 +261,7 @@ fn summarise(flags: u16, values: &[u8]) -> Result<Summary<'_>, DecodeError> {
     Ok(summary)
 }
 
-/// The properties after priority, which few messages have.
+/// Reads the properties after priority, which few messages have.
 fn summarise_rest<'a>(
     flags: u16,
     cursor: &mut Cursor<'a>,

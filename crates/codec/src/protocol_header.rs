@@ -1,26 +1,26 @@
-//! The eight bytes a client says first: recognised or refused, nothing else.
+//! Recognises the eight-byte protocol header that opens a connection.
 
-/// What a server that speaks only 0-9-1 answers to any other header before it closes.
+/// The reply to an unsupported protocol header, sent before closing the connection.
 // spec: 4.2.2 protocol header; rabbitmq: protocol header
 pub const REFUSAL: [u8; 8] = *b"AMQP\x00\x00\x09\x01";
 
-/// The headers that get connection.start: 0-9-1, and the form that 0-9 clients send.
+/// The supported headers: AMQP 0-9-1, and the form that 0-9 clients send.
 const ACCEPTED: [[u8; 8]; 2] = [REFUSAL, *b"AMQP\x01\x01\x00\x09"];
 
-/// The verdict on a client's first bytes.
+/// The classification of a client's first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolHeader {
     /// AMQP 0-9-1 (or 0-9): the handshake follows.
     Supported,
-    /// Anything else: answer [`REFUSAL`] and close.
+    /// Any other input: reply with [`REFUSAL`] and close.
     Unsupported,
 }
 
 impl ProtocolHeader {
-    /// Bytes that a supported header takes up.
+    /// The length of a supported header in bytes.
     pub const LEN: usize = 8;
 
-    /// The verdict, or `None` while the bytes so far could still become a supported header.
+    /// Classifies `input`. Returns `None` while it is an incomplete prefix of a supported header.
     #[must_use]
     pub fn recognise(input: &[u8]) -> Option<Self> {
         let given = input.get(..Self::LEN).unwrap_or(input);

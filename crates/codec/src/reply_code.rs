@@ -1,19 +1,19 @@
-//! The reply codes of close and return methods: value, name, and what they close.
+//! The reply codes of close and return methods, with their names and severities.
 
 use serde::{Deserialize, Serialize};
 
-/// A reply code. Values that are not in the table are kept as they are.
+/// An AMQP reply code. Unknown values are preserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplyCode(pub u16);
 
-/// Which scope an error closes.
+/// The scope that an error closes.
 #[derive(Clone, Copy, PartialEq)]
 enum Severity {
     /// Not an error.
     None,
-    /// The channel.
+    /// Closes the channel.
     Soft,
-    /// The connection.
+    /// Closes the connection.
     Hard,
 }
 
@@ -36,7 +36,7 @@ macro_rules! reply_codes {
 reply_codes! {
     /// Success.
     REPLY_SUCCESS(200, None);
-    /// The content is larger than the peer takes.
+    /// The content is larger than the peer accepts.
     CONTENT_TOO_LARGE(311, Soft);
     /// A mandatory message matched no queue.
     NO_ROUTE(312, Soft);
@@ -46,43 +46,42 @@ reply_codes! {
     CONNECTION_FORCED(320, Hard);
     /// The virtual host path is unknown.
     INVALID_PATH(402, Hard);
-    /// Permission is missing.
+    /// The user lacks a permission.
     ACCESS_REFUSED(403, Soft);
     /// A queue or exchange does not exist.
     NOT_FOUND(404, Soft);
     /// Another connection owns the queue, or a consumer is exclusive.
     RESOURCE_LOCKED(405, Soft);
-    /// Arguments disagree with what exists, or a delivery tag is unknown.
+    /// Arguments conflict with an existing object, or a delivery tag is unknown.
     PRECONDITION_FAILED(406, Soft);
     /// A frame cannot be decoded.
     FRAME_ERROR(501, Hard);
     /// A field holds an illegal value.
     SYNTAX_ERROR(502, Hard);
-    /// The method is not known here.
+    /// The method is unknown or invalid.
     COMMAND_INVALID(503, Hard);
-    /// The method is not legal on this channel now.
+    /// The method is not allowed in the channel's current state.
     CHANNEL_ERROR(504, Hard);
-    /// A frame arrived where another kind was due.
+    /// A frame of another type was expected.
     UNEXPECTED_FRAME(505, Hard);
     /// The server lacks resources.
     RESOURCE_ERROR(506, Hard);
-    /// Forbidden by settings of the server.
+    /// The server's settings forbid the operation.
     NOT_ALLOWED(530, Hard);
-    /// The feature does not exist here.
+    /// The feature is not implemented.
     NOT_IMPLEMENTED(540, Hard);
     /// The server failed.
     INTERNAL_ERROR(541, Hard);
 }
 
 impl ReplyCode {
-    /// The name that starts a reply text, such as `NOT_FOUND`; `UNKNOWN` for a value outside the table.
+    /// Returns the name that starts a reply text, such as `NOT_FOUND`, or `UNKNOWN`.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.entry().map_or("UNKNOWN", |(name, _)| name)
     }
 
-    /// Whether an error with this code closes the connection; a soft one closes its channel.
-    /// A value outside the table counts as hard.
+    /// Returns whether this error closes the connection rather than a channel. Unknown codes do.
     #[must_use]
     pub fn is_hard(self) -> bool {
         self.entry().is_none_or(|(_, severity)| severity == Severity::Hard)

@@ -1,29 +1,29 @@
-//! Whole frames out of whatever has arrived so far. Keeps no bytes: the caller owns the buffer and advances
-//! by the length that came with each frame.
+//! Extracts complete frames from a byte stream. The caller owns the buffer and advances it by the
+//! length returned with each frame.
 //!
 //! Hot path.
 
 use crate::{DecodeError, FRAME_END, FRAME_OVERHEAD, Frame, FrameKind};
 
-/// The largest payload taken where frame_max is 0 (unlimited) or larger than this: 128 MiB, the largest
-/// default message size of any RabbitMQ, since such a peer may send a whole body in one frame.
+/// The payload limit when frame_max is 0 (unlimited) or larger. 128 MiB is the largest default
+/// message size of any RabbitMQ version, and such a peer may send a whole body in one frame.
 pub const FRAME_PAYLOAD_CAP: u32 = 128 * 1024 * 1024;
 
-/// RabbitMQ takes payloads that are this much larger than frame_max allows.
+/// RabbitMQ accepts payloads that exceed the frame_max limit by this many bytes.
 // rabbitmq: framing errors
 const PAYLOAD_TOLERANCE: u32 = 8;
 
-/// Cuts a byte stream into frames and refuses frames that are too large before they are buffered.
+/// Splits a byte stream into frames and rejects oversized frames before they are buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Splitter {
     frame_max: u32,
-    /// Largest accepted payload; follows from `frame_max`.
+    /// The largest accepted payload, derived from `frame_max`.
     payload_max: u32,
 }
 
 impl Splitter {
-    /// A splitter for frames of at most `frame_max` bytes including head and end octet; 0 leaves only
-    /// [`FRAME_PAYLOAD_CAP`].
+    /// Creates a splitter for frames of at most `frame_max` bytes, including header and end octet.
+    /// With 0, only [`FRAME_PAYLOAD_CAP`] applies.
     #[must_use]
     pub fn new(frame_max: u32) -> Self {
         let payload_max = match frame_max {
@@ -41,17 +41,18 @@ impl Splitter {
         *self = Self::new(frame_max);
     }
 
-    /// The limit as it was set; 0 is none.
+    /// Returns the configured frame_max; 0 means unlimited.
     #[must_use]
     pub fn frame_max(&self) -> u32 {
         self.frame_max
     }
 
-    /// The first frame of `input` and the bytes it takes up, or `None` where more bytes are needed.
+    /// Returns the first frame of `input` and its encoded length, or `None` if more bytes are
+    /// needed.
     ///
     /// # Errors
-    /// [`DecodeError::FrameTooLarge`] as soon as the head is there, [`DecodeError::BadFrameEnd`]. Both
-    /// are final: what follows in the stream has no meaning.
+    /// [`DecodeError::FrameTooLarge`] as soon as the frame header is complete, and
+    /// [`DecodeError::BadFrameEnd`]. After either, the rest of the stream cannot be decoded.
     #[inline]
     pub fn split<'b>(&self, input: &'b [u8]) -> Result<Option<(Frame<'b>, usize)>, DecodeError> {
         let [kind, c0, c1, s0, s1, s2, s3, rest @ ..] = input else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! Short strings: at most 255 bytes; and the keys of tables, which need not be text.
+//! Short strings (at most 255 bytes) and table keys, which need not be UTF-8.
 
 use amq_protocol::types::ShortString;
 use std::borrow::Cow;
@@ -6,11 +6,12 @@ use std::borrow::Cow;
 /// The longest short string, in bytes.
 pub const SHORT_STRING_MAX: usize = 255;
 
-/// The end of a text that did not fit.
+/// The suffix of a truncated text.
 const ELLIPSIS: &str = "...";
 
-/// `text` as a short string; one that is too long is cut at a character and ends in `...`, as RabbitMQ
-/// cuts reply texts. `ShortString::from` panics there, so use this for text of unknown length.
+/// Converts `text` to a short string. Longer text is truncated at a character boundary and ends in
+/// `...`, like RabbitMQ's reply texts. `ShortString::from` panics on such text, so use this
+/// function when the length is unknown.
 // rabbitmq: error classes
 #[must_use]
 pub fn short_string(text: &str) -> ShortString {
@@ -22,15 +23,17 @@ pub fn short_string(text: &str) -> ShortString {
     ShortString::try_new(fitted).unwrap_or_default()
 }
 
-/// The longest prefix of whole characters within `max` bytes.
+/// Returns the longest prefix of whole characters within `max` bytes.
 fn fit(text: &str, max: usize) -> &str {
     text.get(..text.floor_char_boundary(max)).unwrap_or_default()
 }
 
-/// The characters for private use from here on stand for the bytes of a key that are not UTF-8.
+/// A key byte that is not valid UTF-8 is escaped as the private-use character at this base plus the
+/// byte.
 const ESCAPE_BASE: u32 = 0xF700;
 
-/// A table's key as text. RabbitMQ takes any bytes there; [`key_bytes`] finds them again.
+/// Converts a table key to text, escaping invalid UTF-8, since RabbitMQ accepts any bytes.
+/// [`key_bytes`] reverses the conversion.
 // rabbitmq: field tables
 pub(crate) fn key_text(key: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = str::from_utf8(key) {
@@ -46,7 +49,8 @@ pub(crate) fn key_text(key: &[u8]) -> Cow<'_, str> {
     text.into()
 }
 
-/// The bytes of a key as a client sent it, from the text that stands for it in a [`Table`](crate::Table).
+/// Returns the original bytes of a [`Table`](crate::Table) key, undoing the escapes for invalid
+/// UTF-8.
 #[must_use]
 pub fn key_bytes(text: &str) -> Box<[u8]> {
     let mut bytes = Vec::with_capacity(text.len());
@@ -59,7 +63,7 @@ pub fn key_bytes(text: &str) -> Box<[u8]> {
     bytes.into()
 }
 
-/// The part of `bytes` that a short string can hold.
+/// Truncates `bytes` to the maximum length of a short string.
 #[inline]
 pub(crate) fn clamp(bytes: &[u8]) -> &[u8] {
     bytes.get(..SHORT_STRING_MAX).unwrap_or(bytes)

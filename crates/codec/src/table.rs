@@ -1,9 +1,9 @@
-//! Field tables: `view` reads them in place, `writer` appends them, `value` owns them. This file has what
-//! the three share: type letters, the depth limit and the check.
+//! Field tables: `view` reads them in place, `writer` encodes them and `value` owns them. This file
+//! holds the shared type tags, depth limit and validation.
 //!
 //! ```text
-//! table    | key length u8 | key | type letter | value |  ...
-//! array    | type letter | value |  ...
+//! table    | key length u8 | key | type tag | value |  ...
+//! array    | type tag | value |  ...
 //! ```
 
 pub(crate) mod value;
@@ -13,14 +13,14 @@ pub(crate) mod writer;
 use crate::DecodeError;
 use crate::cursor::Cursor;
 
-/// Tables and arrays within one another, the outermost counted.
+/// The maximum nesting depth of tables and arrays, counting the outermost table.
 ///
-/// amq-protocol's parser takes about 1.1 KiB of stack for each level in release and 2.1 KiB in a debug
-/// build, so 64 levels need 140 KiB of a thread's 2 MiB, while a frame of 128 KiB could hold 21,000. The
-/// deepest table that RabbitMQ itself writes has four levels; JSON parsers commonly stop at 128.
+/// amq-protocol's parser uses about 1.1 KiB of stack per level in a release build and 2.1 KiB in a
+/// debug build. 64 levels need 140 KiB of a thread's 2 MiB, while a 128 KiB frame could hold 21,000
+/// levels. RabbitMQ itself writes at most four levels; JSON parsers commonly stop at 128.
 pub const TABLE_DEPTH_MAX: usize = 64;
 
-/// The type of a field: RabbitMQ's letters, which differ from the specification's.
+/// The type of a field value. The tags are RabbitMQ's, which differ from the specification's.
 // rabbitmq: field tables
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
@@ -41,7 +41,7 @@ pub enum ValueKind {
     UnsignedInt = b'i',
     /// `l`, 64 bits.
     Long = b'l',
-    /// `L`, 64 bits, signed as RabbitMQ reads it: the same as `l` but for the letter.
+    /// `L`, 64 bits. RabbitMQ reads it as signed, so only the tag differs from `l`.
     LongUpper = b'L',
     /// `f`, 32 bits.
     Float = b'f',
@@ -53,7 +53,7 @@ pub enum ValueKind {
     LongString = b'S',
     /// `A`.
     Array = b'A',
-    /// `T`, seconds since 1970.
+    /// `T`, seconds since the Unix epoch.
     Timestamp = b'T',
     /// `F`.
     Table = b'F',
@@ -64,7 +64,7 @@ pub enum ValueKind {
 }
 
 impl ValueKind {
-    /// The kind of a type letter.
+    /// Returns the kind with this type tag.
     #[inline]
     pub(crate) fn from_letter(letter: u8) -> Result<Self, DecodeError> {
         Ok(match letter {
@@ -90,13 +90,13 @@ impl ValueKind {
         })
     }
 
-    /// The letter on the wire.
+    /// Returns the type tag used on the wire.
     #[must_use]
     pub fn letter(self) -> u8 {
         self as u8
     }
 
-    /// RabbitMQ's name of the type, as its error texts and its HTTP API print it.
+    /// Returns the type name that RabbitMQ uses in error texts and in its HTTP API.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -121,12 +121,12 @@ impl ValueKind {
     }
 }
 
-/// In [`LENGTHS`]: not a type letter.
+/// Marks an invalid type tag in [`LENGTHS`].
 const UNKNOWN: u8 = 255;
-/// In [`LENGTHS`]: a 32-bit length and as many bytes.
+/// Marks a value with a 32-bit length prefix in [`LENGTHS`].
 const LENGTH_PREFIXED: u8 = 254;
 
-/// Bytes of a value by its type letter.
+/// The encoded size of a value, indexed by type tag.
 static LENGTHS: [u8; 256] = lengths();
 
 const fn lengths() -> [u8; 256] {
@@ -153,7 +153,7 @@ const fn lengths() -> [u8; 256] {
     lengths
 }
 
-/// Passes over a value and answers with its type letter and its bytes, without their length.
+/// Skips a value and returns its type tag and its bytes without the length prefix.
 #[inline]
 pub(crate) fn skip_value<'a>(cursor: &mut Cursor<'a>) -> Result<(u8, &'a [u8]), DecodeError> {
     let letter = cursor.u8()?;
@@ -165,12 +165,12 @@ pub(crate) fn skip_value<'a>(cursor: &mut Cursor<'a>) -> Result<(u8, &'a [u8]), 
     Ok((letter, content))
 }
 
-/// Walks a whole table: lengths, type letters, depth. Keys may be any bytes.
+/// Validates the lengths, type tags and depth of a table. Keys may be any bytes.
 pub(crate) fn check_table(bytes: &[u8]) -> Result<(), DecodeError> {
     check_fields(bytes, true, TABLE_DEPTH_MAX)
 }
 
-/// `levels` is what is left of the depth limit, so the recursion is bounded.
+/// `levels` is the remaining nesting budget, which bounds the recursion.
 fn check_fields(bytes: &[u8], keyed: bool, levels: usize) -> Result<(), DecodeError> {
     let levels = levels.checked_sub(1).ok_or(DecodeError::TableTooDeep)?;
     let mut cursor = Cursor(bytes);

@@ -1,6 +1,7 @@
-//! Golden frames: every stream decodes to the text beside it, and encodes back to what came.
+//! Golden tests: every captured stream decodes to its text file and encodes to the original bytes.
 //!
-//! `UPDATE_GOLDEN=1 cargo test -p leveret-codec --test golden` writes the texts anew; read the difference.
+//! `UPDATE_GOLDEN=1 cargo test -p leveret-codec --test golden` regenerates the text files; review
+//! the diff.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -86,7 +87,7 @@ fn wire(frame: &Frame<'_>) -> Vec<u8> {
     bytes
 }
 
-/// Whether the frame is one that has an encoder of its own.
+/// Encodes the frame again if it has a dedicated encoder, and returns whether it has.
 fn encode_again(frame: &Frame<'_>, out: &mut BytesMut) -> bool {
     let channel = frame.channel;
     if frame.kind == FrameKind::HEADER {
@@ -160,7 +161,8 @@ fn method(payload: &[u8], text: &mut String) {
     .unwrap();
 }
 
-/// The catalogue's Debug form with `LongString([104, 105])` as `LongString("hi")`.
+/// Rewrites amq-protocol's `Debug` output so that `LongString([104, 105])` reads
+/// `LongString("hi")`.
 fn readable(debug: &str) -> String {
     let mut out = String::new();
     let mut rest = debug;

@@ -1,5 +1,6 @@
-//! Property tests: any split of a stream, round trips of tables, properties and hot methods, agreement
-//! with amq-protocol. The invariants themselves are in `fuzzing`; here the inputs are well formed.
+//! Property tests: stream splitting, round trips of tables, properties and per-message methods, and
+//! consistency with amq-protocol. `fuzzing` holds the invariants; this file generates well-formed
+//! input.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -39,7 +40,7 @@ fn leaf() -> impl Strategy<Value = Value> {
     ]
 }
 
-/// Keys are few, so that duplicates occur.
+/// Draws from few keys, so that duplicates occur.
 fn fields(value: impl Strategy<Value = Value>) -> impl Strategy<Value = Table> {
     vec(("[a-cé]{0,2}", value), 0..6).prop_map(Table)
 }
@@ -54,7 +55,7 @@ fn table() -> impl Strategy<Value = Table> {
     fields(value)
 }
 
-/// Property values that own their bytes.
+/// Owned property values.
 type Owned = (
     (Option<Vec<u8>>, Option<Vec<u8>>, Option<Table>, Option<u8>, Option<u8>),
     (Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>, Option<u64>),
@@ -93,7 +94,7 @@ fn properties(owned: &Owned) -> Vec<u8> {
     writer.to_bytes().unwrap()
 }
 
-/// Exchange and routing key as they stand on the wire.
+/// Generates an encoded exchange and routing key.
 fn address() -> impl Strategy<Value = Vec<u8>> {
     (short(), short()).prop_map(|(exchange, key)| {
         [&[exchange.len() as u8], &exchange[..], &[key.len() as u8], &key[..]].concat()

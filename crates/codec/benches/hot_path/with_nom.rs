@@ -1,4 +1,4 @@
-//! basic.publish decoded twice over, by nom and by a plain cursor, with the same answers.
+//! Two equivalent basic.publish decoders, one with nom and one with plain slices.
 
 use leveret_codec::Publish;
 use nom::bytes::complete::{tag, take};
@@ -13,7 +13,7 @@ fn short(input: &[u8]) -> IResult<&[u8], &[u8], Failure<'_>> {
     length_data(be_u8).parse(input)
 }
 
-/// The payload of a basic.publish, by nom.
+/// Decodes a basic.publish payload with nom.
 pub(crate) fn publish(payload: &[u8]) -> Option<Publish<'_>> {
     let ids = tag(&b"\x00\x3C\x00\x28"[..]);
     let ticket = take::<_, _, Failure<'_>>(2_usize);
@@ -23,7 +23,7 @@ pub(crate) fn publish(payload: &[u8]) -> Option<Publish<'_>> {
     Some(Publish { exchange, routing_key, address, mandatory, immediate })
 }
 
-/// The same by slices alone, which is what `decode_method` comes to.
+/// Decodes a basic.publish payload with slices, as `decode_method` does.
 pub(crate) fn cursor(payload: &[u8]) -> Option<Publish<'_>> {
     let [0, 60, 0, 40, _, _, names @ ..] = payload else { return None };
     let (exchange_len, rest) = names.split_first()?;

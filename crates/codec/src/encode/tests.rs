@@ -1,11 +1,11 @@
-//! Encoders: the frames they append, read by our own splitter and by amq-protocol.
+//! Tests the encoders against each other and against amq-protocol's parser.
 
 use amq_protocol::frame::{AMQPFrame, parsing::parse_frame};
 use amq_protocol::protocol::basic;
 
 use super::*;
 
-/// Frames of a buffer as amq-protocol reads them.
+/// Parses all frames of a buffer with amq-protocol.
 fn oracle(out: &BytesMut) -> Vec<AMQPFrame> {
     let mut rest = &out[..];
     let mut frames = Vec::new();

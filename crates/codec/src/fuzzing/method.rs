@@ -1,4 +1,4 @@
-//! Methods: decode, encode, decode; and amq-protocol's opinion.
+//! Checks that methods round-trip and that amq-protocol decodes them the same way.
 
 use amq_protocol::protocol::{AMQPClass, basic, parse_class};
 
@@ -15,20 +15,20 @@ pub(super) fn check(payload: &[u8]) {
         Ok(Method::Publish(publish)) => check_publish(payload, &publish),
         Ok(Method::Other(class)) => check_other(payload, &class),
         Ok(settlement) => check_settlement(payload, &settlement),
-        // Beyond these two amq-protocol reads on, and would recurse without a limit.
+        // amq-protocol continues past these two errors and could recurse without limit.
         Err(DecodeError::TableTooDeep | DecodeError::BadTableType(b'U')) => {}
         Err(error) => {
             let accepted = matches!(parse_class(payload), Ok(([], _)));
-            assert!(!accepted, "refused with {error:?} what amq-protocol accepts");
+            assert!(!accepted, "amq-protocol accepts input rejected with {error:?}");
         }
     }
 }
 
-/// What amq-protocol makes of a payload that it must accept.
+/// Parses a payload that amq-protocol must accept.
 fn oracle(payload: &[u8]) -> AMQPClass {
     match parse_class(payload) {
         Ok(([], class)) => class,
-        other => panic!("accepted what amq-protocol refuses: {other:?}"),
+        other => panic!("amq-protocol rejects accepted input: {other:?}"),
     }
 }
 
@@ -71,19 +71,19 @@ fn check_settlement(payload: &[u8], settlement: &Method<'_>) {
     assert_eq!(decode_method(only_payload(&out)).as_ref(), Ok(settlement));
 }
 
-/// Compared as bytes: a table may hold a NaN, which is not equal to itself.
+/// Compares encoded bytes, because a table may hold a NaN, which is not equal to itself.
 fn check_other(payload: &[u8], class: &AMQPClass) {
     match parse_class(payload) {
         Ok(([], accepted)) => {
             assert_eq!(accepted.get_amqp_class_id(), class.get_amqp_class_id());
             assert_eq!(accepted.get_amqp_method_id(), class.get_amqp_method_id());
         }
-        // It takes no keys of tables that are not text.
-        other => assert_eq!(check_fields(payload), Ok(true), "refused by amq-protocol: {other:?}"),
+        // amq-protocol rejects table keys that are not UTF-8.
+        other => assert_eq!(check_fields(payload), Ok(true), "amq-protocol rejects: {other:?}"),
     }
     let out = encoded(|out| put_method(out, 9, class));
     let Ok(Method::Other(again)) = decode_method(only_payload(&out)) else {
-        panic!("cannot read what was written: {class:?}");
+        panic!("cannot decode the encoded method: {class:?}");
     };
     assert_eq!(out, encoded(|out| put_method(out, 9, &again)));
 }

@@ -1,11 +1,11 @@
-//! Properties: accessors, summary, rewriting and building agree; and amq-protocol's opinion.
+//! Checks that the property accessors, summary, rewrite, writer and amq-protocol are consistent.
 
 use amq_protocol::protocol::basic::parse_properties;
 
 use crate::properties::flag;
 use crate::{Change, Properties, PropertiesWriter, PropertyChanges, Summary, rewrite};
 
-/// Property bytes: flags and values.
+/// Fuzzes encoded properties: flags and values.
 pub fn fuzz_properties(data: &[u8]) {
     let properties = Properties::new(data);
     let all = collect(properties);
@@ -14,7 +14,7 @@ pub fn fuzz_properties(data: &[u8]) {
     match properties.summary() {
         Ok(summary) => {
             assert_eq!(kept, Ok(()));
-            assert_eq!(same, data, "no change changed something");
+            assert_eq!(same, data, "an empty rewrite changed the bytes");
             check_summary(&summary, &all);
             rebuilt(data, &all);
             changed(data, &all);
@@ -55,7 +55,7 @@ fn check_summary(summary: &Summary<'_>, all: &PropertiesWriter<'_>) {
     assert_eq!(summary.user_id, all.user_id);
 }
 
-/// What the accessors found makes the same bytes again, but for flag bits without a meaning.
+/// Checks that encoding the accessors' values gives the input again, apart from unused flag bits.
 fn rebuilt(data: &[u8], all: &PropertiesWriter<'_>) {
     let [f0, f1, values @ ..] = data else { panic!("accepted without flags") };
     let flags = u16::from_be_bytes([*f0, *f1]) & flag::ALL;
@@ -63,7 +63,7 @@ fn rebuilt(data: &[u8], all: &PropertiesWriter<'_>) {
     assert_eq!(all.to_bytes(), Ok(expected));
 }
 
-/// A rewrite sets and removes what it was told to and nothing else.
+/// Checks that a rewrite changes exactly the requested properties.
 fn changed(data: &[u8], all: &PropertiesWriter<'_>) {
     let changes = PropertyChanges {
         headers: Change::Set(b"\x01kV"),
@@ -85,7 +85,7 @@ fn changed(data: &[u8], all: &PropertiesWriter<'_>) {
     assert_eq!(collect(rewritten), expected);
 }
 
-/// Where every text is UTF-8, amq-protocol must read the same.
+/// Checks that amq-protocol reads the same values if all strings are UTF-8.
 fn oracle(data: &[u8], all: &PropertiesWriter<'_>) {
     let Ok((rest, oracle)) = parse_properties(data) else {
         let texts = [
@@ -101,7 +101,7 @@ fn oracle(data: &[u8], all: &PropertiesWriter<'_>) {
             all.cluster_id,
         ];
         let text = texts.into_iter().flatten().all(|text| str::from_utf8(text).is_ok());
-        assert!(!text || all.headers.is_some(), "accepted what amq-protocol refuses");
+        assert!(!text || all.headers.is_some(), "amq-protocol rejects accepted input");
         return;
     };
     assert_eq!(rest, b"");

@@ -1,4 +1,4 @@
-//! Tables: the check against the iterators, copies, owned tables, and amq-protocol's opinion.
+//! Checks that table validation, iterators, copying, owned tables and amq-protocol are consistent.
 
 use amq_protocol::types::FieldTable;
 use amq_protocol::types::parsing::parse_field_table;
@@ -6,17 +6,19 @@ use amq_protocol::types::parsing::parse_field_table;
 use crate::method::has_irregular_keys;
 use crate::{DecodeError, TABLE_DEPTH_MAX, Table, TableView, TableWriter, ValueView};
 
-/// The bytes of a table, without their length.
+/// Fuzzes an encoded table without its length prefix.
 pub fn fuzz_table(data: &[u8]) {
     let view = TableView::new(data);
     let checked = view.check();
-    assert_eq!(checked, walk(ValueView::Table(view), TABLE_DEPTH_MAX), "the walks disagree");
-    let Ok(table) = Table::try_from(view) else {
-        assert!(checked.is_err(), "a checked table cannot be copied");
-        return;
-    };
-    assert!(checked.is_ok());
-    copies(view);
+    assert_eq!(
+        checked,
+        walk(ValueView::Table(view), TABLE_DEPTH_MAX),
+        "check and iterators differ"
+    );
+    let parsed = Table::try_from(view);
+    assert_eq!(parsed.as_ref().err(), checked.as_ref().err(), "check and parser differ");
+    let Ok(table) = parsed else { return };
+    check_copy(view);
     lookups(view);
     let Ok(irregular_keys) = has_irregular_keys(view) else { return };
     owned(&table);
@@ -25,7 +27,7 @@ pub fn fuzz_table(data: &[u8]) {
     }
 }
 
-/// The walk of the check, made of the iterators.
+/// Validates a value like `TableView::check`, but with the iterators.
 fn walk(value: ValueView<'_>, levels: usize) -> Result<(), DecodeError> {
     match value {
         ValueView::Table(table) => {
@@ -40,22 +42,22 @@ fn walk(value: ValueView<'_>, levels: usize) -> Result<(), DecodeError> {
     }
 }
 
-/// Field by field the same bytes.
-fn copies(view: TableView<'_>) {
+/// Checks that copying every field reproduces the input.
+fn check_copy(view: TableView<'_>) {
     let mut out = Vec::new();
     let mut writer = TableWriter::new(&mut out);
     view.fields().flatten().for_each(|field| writer.copy(&field));
     assert_eq!(out, view.as_bytes());
 }
 
-/// The first field with a key is the one that is found.
+/// Checks that a lookup finds the first field with its key.
 fn lookups(view: TableView<'_>) {
     let Some(Ok(first)) = view.fields().next() else { return };
     let found = view.get(first.key).map(ValueView::kind);
     assert_eq!(found, Some(first.value.kind()));
 }
 
-/// Written and read again an owned table gives the same bytes.
+/// Checks that an owned table round-trips to the same bytes.
 fn owned(table: &Table) {
     assert_eq!(table.check(), Ok(()));
     let bytes = table.to_bytes();
@@ -63,11 +65,12 @@ fn owned(table: &Table) {
     assert_eq!(again.map(|again| again.to_bytes()), Ok(bytes));
 }
 
-/// Keys are UTF-8, differ, and depth is within the limit: amq-protocol must read the same.
+/// Checks that amq-protocol reads the same table. Keys must be unique and UTF-8, and the depth
+/// within the limit.
 fn oracle(data: &[u8], table: &Table) {
     let counted = [&(data.len() as u32).to_be_bytes(), data].concat();
     let Ok(([], oracle)) = parse_field_table(counted.as_slice()) else {
-        panic!("accepted what amq-protocol refuses");
+        panic!("amq-protocol rejects accepted input");
     };
     let ours = Table::from(FieldTable::from(table));
     assert_eq!(ours.to_bytes(), Table::from(oracle).to_bytes());

@@ -1,4 +1,4 @@
-//! The basic methods that run once per message, decoded in place.
+//! Decodes the per-message methods of class basic in place.
 //!
 //! Hot path.
 
@@ -13,12 +13,13 @@ pub struct Publish<'a> {
     pub exchange: &'a [u8],
     /// The routing key.
     pub routing_key: &'a [u8],
-    /// Exchange and routing key as they stand on the wire, each behind its length byte: what deliver,
-    /// get-ok and return repeat.
+    /// The encoded exchange and routing key, each with its length byte. basic.deliver, basic.get-ok
+    /// and basic.return repeat these bytes.
     pub address: &'a [u8],
     /// Whether to return the message if no queue matches.
     pub mandatory: bool,
-    /// Whether to return the message if no consumer takes it at once; RabbitMQ refuses it.
+    /// Whether to return the message if no consumer can take it at once. RabbitMQ rejects this
+    /// flag.
     pub immediate: bool,
 }
 
@@ -26,17 +27,17 @@ pub struct Publish<'a> {
 // spec: basic.deliver
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deliver<'a> {
-    /// The consumer.
+    /// The consumer tag.
     pub consumer_tag: &'a [u8],
-    /// The delivery, counted per channel from 1.
+    /// The delivery tag, counted per channel from 1.
     pub delivery_tag: u64,
     /// Whether the message may have been delivered before.
     pub redelivered: bool,
-    /// Exchange and routing key, each behind its length byte.
+    /// The encoded exchange and routing key, each with its length byte.
     pub address: &'a [u8],
 }
 
-/// The arguments of basic.publish: ticket, exchange, routing key, bits.
+/// Decodes the arguments of basic.publish: ticket, exchange, routing key and flags.
 #[inline]
 pub(crate) fn publish(arguments: &[u8]) -> Result<Publish<'_>, DecodeError> {
     let [_, _, rest @ ..] = arguments else { return Err(DecodeError::Truncated) };
@@ -50,10 +51,10 @@ pub(crate) fn publish(arguments: &[u8]) -> Result<Publish<'_>, DecodeError> {
     Ok(Publish { exchange, routing_key, address, mandatory, immediate })
 }
 
-/// An address, its exchange, its routing key, and what follows.
+/// The encoded address, its exchange, its routing key and the remaining input.
 type Address<'a> = (&'a [u8], &'a [u8], &'a [u8], &'a [u8]);
 
-/// Two short strings in a row.
+/// Reads two consecutive short strings.
 #[inline]
 fn address(bytes: &[u8]) -> Result<Address<'_>, DecodeError> {
     let mut cursor = Cursor(bytes);
@@ -63,10 +64,11 @@ fn address(bytes: &[u8]) -> Result<Address<'_>, DecodeError> {
     Ok((bytes.get(..len).unwrap_or_default(), exchange, routing_key, cursor.0))
 }
 
-/// Reads the payload of a method frame that is a basic.deliver, or says that it is another method.
+/// Decodes the payload of a basic.deliver method frame.
 ///
 /// # Errors
-/// [`DecodeError::UnknownMethod`] for another method, [`DecodeError::Truncated`], [`DecodeError::TrailingBytes`].
+/// [`DecodeError::UnknownMethod`] for any other method, [`DecodeError::Truncated`] and
+/// [`DecodeError::TrailingBytes`].
 #[inline]
 pub fn decode_deliver(payload: &[u8]) -> Result<Deliver<'_>, DecodeError> {
     let [0, 60, 0, 60, arguments @ ..] = payload else {

@@ -1,5 +1,8 @@
-//! Stands before amq-protocol's parser, which has no limit on nesting and one error for everything.
-//! Walks a method's fields, names the defect, and writes tables anew that it would not read as RabbitMQ does.
+//! Validates a method payload with nom before amq-protocol parses it.
+//!
+//! amq-protocol has no nesting limit and a single error for all malformed input. The guard enforces
+//! the limit, returns a specific error, and normalises tables that amq-protocol would read
+//! differently from RabbitMQ.
 
 use nom::Parser;
 use nom::bytes::complete::take;
@@ -21,8 +24,8 @@ enum Piece<'a> {
     Table(TableView<'a>),
 }
 
-/// The fields of a method in order, one letter each: `o` an octet or up to eight bits, `w` 16 bits,
-/// `l` 32 bits, `q` 64 bits, `s` short string, `S` long string, `t` table.
+/// Returns the fields of a method in order, one letter each: `o` an octet or up to eight bits, `w`
+/// 16 bits, `l` 32 bits, `q` 64 bits, `s` short string, `S` long string, `t` table.
 // spec: 1.2 - 1.8 the classes; rabbitmq: extensions
 fn layout(class: u16, method: u16) -> Option<&'static [u8]> {
     let layout: &[u8] = match (class, method) {
@@ -123,7 +126,7 @@ fn table(input: &[u8]) -> ParseResult<'_, TableView<'_>> {
     long_bytes.map_res(|bytes| check_table(bytes).map(|()| TableView::new(bytes))).parse(input)
 }
 
-/// Whether a key is there twice or is not UTF-8, at any depth.
+/// Returns whether a validated table has a duplicate or non-UTF-8 key at any depth.
 pub(crate) fn has_irregular_keys(table: TableView<'_>) -> Result<bool, DecodeError> {
     let mut keys = Vec::new();
     let mut found = false;
@@ -150,8 +153,8 @@ fn value_has_irregular_keys(value: ValueView<'_>) -> Result<bool, DecodeError> {
     }
 }
 
-/// The payload without the second and later fields of a key, and with every key as text, at every depth.
-/// The catalogue's tables let the last one win and take no other bytes; RabbitMQ looks up the first.
+/// Returns the payload with later duplicates of a key removed and non-UTF-8 keys escaped, at every
+/// depth. amq-protocol keeps the last duplicate and rejects such keys; RabbitMQ uses the first.
 // rabbitmq: field tables
 pub(super) fn normalise_keys(payload: &[u8]) -> Result<Vec<u8>, DecodeError> {
     let mut out = Vec::with_capacity(payload.len());

@@ -1,4 +1,4 @@
-//! Methods: hot decoding, the guard, and what amq-protocol would do without it.
+//! Tests the in-place method decoders and the guard.
 
 use amq_protocol::protocol::{AMQPClass, basic, queue};
 use amq_protocol::types::{AMQPValue, FieldTable};
@@ -51,7 +51,7 @@ fn unknown_method_and_short_payload_are_rejected() {
     assert_eq!(method_id(b"\x00\x0A\x00"), None);
 }
 
-/// queue.declare of `q` with the bytes of an argument table.
+/// Encodes a queue.declare of `q` with the given encoded arguments.
 fn declare(arguments: &[u8]) -> Vec<u8> {
     let mut payload = b"\x00\x32\x00\x0A\x00\x00\x01q\x02".to_vec();
     payload.extend((arguments.len() as u32).to_be_bytes());

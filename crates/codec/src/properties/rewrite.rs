@@ -1,19 +1,19 @@
-//! Changes a few properties and keeps every other byte.
+//! Changes selected properties and preserves all other bytes.
 
 use crate::cursor::Cursor;
 use crate::properties::{flag, skip};
 use crate::{DecodeError, SHORT_STRING_MAX};
 
-/// What happens to one property.
+/// The change to one property.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Change<'a> {
-    /// Stays as it is, or absent.
+    /// Leaves the property unchanged, present or absent.
     #[default]
     Keep,
-    /// Goes, if it is there.
+    /// Removes the property if present.
     Remove,
-    /// Gets this value, whether or not it was there: the text of a short string, the bytes of a table
-    /// without their length, or an octet.
+    /// Sets the property to this value, without a length prefix: a short string, an encoded table
+    /// or an octet.
     Set(&'a [u8]),
 }
 
@@ -23,11 +23,11 @@ pub enum Change<'a> {
 pub struct PropertyChanges<'a> {
     /// The headers table.
     pub headers: Change<'a>,
-    /// Whether the message is persistent.
+    /// The delivery mode.
     pub delivery_mode: Change<'a>,
     /// The per-message TTL.
     pub expiration: Change<'a>,
-    /// Where replies go.
+    /// The address for replies.
     pub reply_to: Change<'a>,
 }
 
@@ -43,12 +43,12 @@ impl<'a> PropertyChanges<'a> {
     }
 }
 
-/// Appends `original` with `changes` applied to `out`. What is not changed, unused flag bits included,
-/// stays byte for byte. After an error `out` is as long as before.
+/// Appends `original` to `out` with `changes` applied. All other bytes, including unused flag bits,
+/// are preserved. On error `out` is unchanged.
 ///
 /// # Errors
-/// [`DecodeError::Truncated`] and [`DecodeError::TrailingBytes`] for damaged originals,
-/// [`DecodeError::StringTooLong`] for a new text of more than 255 bytes.
+/// [`DecodeError::Truncated`] or [`DecodeError::TrailingBytes`] if `original` is malformed, and
+/// [`DecodeError::StringTooLong`] if a new string exceeds 255 bytes.
 pub fn rewrite(
     original: &[u8],
     changes: &PropertyChanges<'_>,
@@ -98,7 +98,7 @@ fn append(
     cursor.finish()
 }
 
-/// An octet, or the length and bytes of a table or short string.
+/// Appends an octet, or a table or short string with its length prefix.
 pub(super) fn put_value(property: u16, value: &[u8], out: &mut Vec<u8>) -> Result<(), DecodeError> {
     match property {
         flag::DELIVERY_MODE => {}

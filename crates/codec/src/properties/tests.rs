@@ -1,4 +1,4 @@
-//! Properties: each alone, all together, none; damage; rewriting.
+//! Tests reading, validating and rewriting properties.
 
 use super::*;
 use crate::{Change, PropertiesWriter, PropertyChanges, rewrite};

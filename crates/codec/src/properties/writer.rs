@@ -1,47 +1,47 @@
-//! Property bytes from scratch, for messages that no client sent.
+//! Encodes properties for messages that the broker or its tools create.
 
 use crate::DecodeError;
 use crate::properties::flag;
 use crate::properties::rewrite::put_value;
 
-/// Properties to be written; what is `None` is absent.
+/// The properties to encode. `None` fields are omitted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PropertiesWriter<'a> {
     /// MIME type of the body.
     pub content_type: Option<&'a [u8]>,
     /// MIME encoding of the body.
     pub content_encoding: Option<&'a [u8]>,
-    /// The bytes of the headers table without their length.
+    /// The encoded headers table without its length prefix.
     pub headers: Option<&'a [u8]>,
-    /// 2 is persistent.
+    /// The delivery mode; 2 means persistent.
     pub delivery_mode: Option<u8>,
     /// The priority.
     pub priority: Option<u8>,
-    /// What a reply refers to.
+    /// The id that relates a reply to its request.
     pub correlation_id: Option<&'a [u8]>,
-    /// Where replies go.
+    /// The address for replies.
     pub reply_to: Option<&'a [u8]>,
-    /// Milliseconds in decimal, as text.
+    /// The per-message TTL in milliseconds, as decimal text.
     pub expiration: Option<&'a [u8]>,
-    /// The application's name for the message.
+    /// The message id chosen by the application.
     pub message_id: Option<&'a [u8]>,
-    /// Seconds since 1970.
+    /// The timestamp, in seconds since the Unix epoch.
     pub timestamp: Option<u64>,
-    /// The application's type of the message.
+    /// The message type chosen by the application.
     pub type_: Option<&'a [u8]>,
     /// The user that the publisher claims to be.
     pub user_id: Option<&'a [u8]>,
-    /// The application.
+    /// The id of the publishing application.
     pub app_id: Option<&'a [u8]>,
-    /// Deprecated.
+    /// The cluster id, which AMQP deprecates.
     pub cluster_id: Option<&'a [u8]>,
 }
 
 impl PropertiesWriter<'_> {
-    /// Appends flags and values to `out`. After an error `out` is as long as before.
+    /// Appends the flags and values to `out`. On error `out` is unchanged.
     ///
     /// # Errors
-    /// [`DecodeError::StringTooLong`] for a text of more than 255 bytes.
+    /// [`DecodeError::StringTooLong`] if a string exceeds 255 bytes.
     pub fn write(&self, out: &mut Vec<u8>) -> Result<(), DecodeError> {
         let start = out.len();
         out.extend_from_slice(&[0; 2]);
@@ -59,10 +59,10 @@ impl PropertiesWriter<'_> {
         }
     }
 
-    /// Flags and values in bytes of their own.
+    /// Encodes the flags and values into a new vector.
     ///
     /// # Errors
-    /// [`DecodeError::StringTooLong`] for a text of more than 255 bytes.
+    /// [`DecodeError::StringTooLong`] if a string exceeds 255 bytes.
     pub fn to_bytes(&self) -> Result<Vec<u8>, DecodeError> {
         let mut out = Vec::new();
         self.write(&mut out)?;

@@ -1,4 +1,4 @@
-//! Splitting: limits, end octet, and every prefix of a frame.
+//! Tests size limits, the end octet and partial frames.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn bytes_after_a_frame_are_not_consumed() {
     assert_eq!((found.kind, found.payload, used), (FrameKind::HEARTBEAT, &b""[..], 8));
 }
 
-// rabbitmq: a payload of frame_max is taken, one more byte is not
+// rabbitmq: a payload of frame_max bytes is accepted, one more byte is not
 #[test]
 fn oversized_frame_is_rejected_from_its_header() {
     let splitter = Splitter::new(8192);

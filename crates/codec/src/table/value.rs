@@ -1,5 +1,5 @@
-//! Tables that own their fields: declare arguments, client properties, what the HTTP API shows. Not for
-//! messages, whose headers are forwarded byte for byte.
+//! Owned tables, for declare arguments, client properties and the HTTP API. Message headers do not
+//! use them: those are forwarded byte for byte.
 
 mod convert;
 mod parse;
@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use crate::table::writer::{ArrayWriter, TableWriter};
 use crate::{DecodeError, SHORT_STRING_MAX, TABLE_DEPTH_MAX, ValueKind, ValueView};
 
-/// A table in its order, duplicates included; lookups find the first.
+/// A table that preserves field order and duplicate keys. Lookups return the first match.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Table(pub Vec<(String, Value)>);
 
-/// A value that keeps the type it came with.
+/// An owned field value that preserves its wire type.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Value {
     /// `t`.
@@ -33,7 +33,7 @@ pub enum Value {
     UnsignedInt(u32),
     /// `l`.
     Long(i64),
-    /// `L`: the same as `l` but for the letter.
+    /// `L`, which differs from `l` only in its tag.
     LongUpper(i64),
     /// `f`.
     Float(#[serde(with = "serial::float")] f32),
@@ -43,14 +43,14 @@ pub enum Value {
     Decimal {
         /// Decimal places.
         scale: u8,
-        /// The digits.
+        /// The unscaled value.
         value: u32,
     },
     /// `S`; any bytes, mostly text.
     LongString(#[serde(with = "serial::text")] Vec<u8>),
     /// `A`.
     Array(Vec<Self>),
-    /// `T`: seconds since 1970.
+    /// `T`: seconds since the Unix epoch.
     Timestamp(u64),
     /// `F`.
     Table(Table),
@@ -61,20 +61,20 @@ pub enum Value {
 }
 
 impl Table {
-    /// An empty table.
+    /// Creates an empty table.
     #[must_use]
     pub const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// The value of the first field with this key.
+    /// Returns the value of the first field with this key.
     // rabbitmq: field tables
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&Value> {
         self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value)
     }
 
-    /// Whether there is a field with this key.
+    /// Returns whether a field has this key.
     #[must_use]
     pub fn contains_key(&self, key: &str) -> bool {
         self.get(key).is_some()
@@ -94,27 +94,28 @@ impl Table {
         self.0.retain(|(name, _)| name != key);
     }
 
-    /// Keys and values in order.
+    /// Iterates over keys and values in order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Value)> {
         self.0.iter().map(|(key, value)| (key.as_str(), value))
     }
 
-    /// The number of fields.
+    /// Returns the number of fields.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are no fields.
+    /// Returns whether the table has no fields.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether the table can be written and read back: keys of at most 255 bytes, depth within the limit.
+    /// Checks that the table can be encoded and decoded again: keys of at most 255 bytes, and depth
+    /// within the limit.
     ///
     /// # Errors
-    /// [`DecodeError::StringTooLong`], [`DecodeError::TableTooDeep`].
+    /// [`DecodeError::StringTooLong`] and [`DecodeError::TableTooDeep`].
     pub fn check(&self) -> Result<(), DecodeError> {
         self.check_levels(TABLE_DEPTH_MAX)
     }
@@ -130,7 +131,7 @@ impl Table {
         Ok(())
     }
 
-    /// The bytes of the table without their length.
+    /// Encodes the table without its length prefix.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -160,7 +161,7 @@ fn write_array(values: &[Value], out: &mut ArrayWriter<'_>) {
     }
 }
 
-/// A value as the writer takes it: nested ones have no bytes yet.
+/// A value prepared for the writer: a plain view, or a nested value that is not encoded yet.
 enum Shallow<'a> {
     Plain(ValueView<'a>),
     Array(&'a [Value]),
@@ -202,7 +203,7 @@ impl Value {
         }
     }
 
-    /// The type.
+    /// Returns the wire type.
     #[must_use]
     pub fn kind(&self) -> ValueKind {
         match self.shallow() {
@@ -212,31 +213,31 @@ impl Value {
         }
     }
 
-    /// The number, for every integer type.
+    /// Returns the value of any integer type.
     #[must_use]
     pub fn as_i64(&self) -> Option<i64> {
         if let Shallow::Plain(view) = self.shallow() { view.as_i64() } else { None }
     }
 
-    /// The text of a long string that is UTF-8.
+    /// Returns a long string as text if it is valid UTF-8.
     #[must_use]
     pub fn as_str(&self) -> Option<&str> {
         if let Self::LongString(bytes) = self { str::from_utf8(bytes).ok() } else { None }
     }
 
-    /// The bytes of a long string.
+    /// Returns the bytes of a long string.
     #[must_use]
     pub fn as_bytes(&self) -> Option<&[u8]> {
         if let Self::LongString(bytes) = self { Some(bytes) } else { None }
     }
 
-    /// The truth value.
+    /// Returns the value of a boolean.
     #[must_use]
     pub fn as_bool(&self) -> Option<bool> {
         if let Self::Bool(value) = self { Some(*value) } else { None }
     }
 
-    /// The table.
+    /// Returns a nested table.
     #[must_use]
     pub fn as_table(&self) -> Option<&Table> {
         if let Self::Table(table) = self { Some(table) } else { None }

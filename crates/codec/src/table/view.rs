@@ -1,14 +1,16 @@
-//! Tables and arrays read in place: order, duplicates and type letters stay, nothing is copied.
+//! Zero-copy views of tables and arrays that preserve order, duplicate keys and type tags.
+//!
+//! Routing reads message headers through these views, so they use the cursor rather than nom.
 
 use crate::cursor::Cursor;
 use crate::table::{check_table, skip_value};
 use crate::{DecodeError, ValueKind};
 
-/// The bytes of a table without their length.
+/// A view of an encoded table without its length prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableView<'a>(&'a [u8]);
 
-/// The bytes of an array without their length.
+/// A view of an encoded array without its length prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArrayView<'a>(&'a [u8]);
 
@@ -19,11 +21,11 @@ pub struct Field<'a> {
     pub key: &'a [u8],
     /// The value.
     pub value: ValueView<'a>,
-    /// The whole field as it stands in the table, to be copied byte for byte.
+    /// The whole encoded field, for copying it verbatim.
     pub raw: &'a [u8],
 }
 
-/// A value, with its type.
+/// A borrowed field value with its wire type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ValueView<'a> {
     /// `t`.
@@ -42,7 +44,7 @@ pub enum ValueView<'a> {
     UnsignedInt(u32),
     /// `l`.
     Long(i64),
-    /// `L`: the same as `l` but for the letter.
+    /// `L`, which differs from `l` only in its tag.
     LongUpper(i64),
     /// `f`.
     Float(f32),
@@ -52,14 +54,14 @@ pub enum ValueView<'a> {
     Decimal {
         /// Decimal places.
         scale: u8,
-        /// The digits.
+        /// The unscaled value.
         value: u32,
     },
     /// `S`; any bytes, mostly text.
     LongString(&'a [u8]),
     /// `A`.
     Array(ArrayView<'a>),
-    /// `T`: seconds since 1970.
+    /// `T`: seconds since the Unix epoch.
     Timestamp(u64),
     /// `F`.
     Table(TableView<'a>),
@@ -70,52 +72,53 @@ pub enum ValueView<'a> {
 }
 
 impl<'a> TableView<'a> {
-    /// A view of `bytes`, which are not checked: the iterators report what is wrong where they meet it.
+    /// Creates a view of `bytes` without validating them. The iterators report malformed fields.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// The bytes of the table without their length.
+    /// Returns the encoded table without its length prefix.
     #[must_use]
     pub const fn as_bytes(self) -> &'a [u8] {
         self.0
     }
 
-    /// Whether there are no fields.
+    /// Returns whether the table has no fields.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0.is_empty()
     }
 
-    /// Walks the whole table, nested ones included.
+    /// Validates the whole table, including nested tables and arrays.
     ///
     /// # Errors
-    /// [`DecodeError::Truncated`], [`DecodeError::BadTableType`], [`DecodeError::TableTooDeep`].
+    /// [`DecodeError::Truncated`], [`DecodeError::BadTableType`] and [`DecodeError::TableTooDeep`].
     pub fn check(self) -> Result<(), DecodeError> {
         check_table(self.0)
     }
 
-    /// The fields in order; ends after the first error.
+    /// Iterates over the fields in order, ending after the first error.
     pub fn fields(self) -> impl Iterator<Item = Result<Field<'a>, DecodeError>> + Clone {
         Items { cursor: Cursor(self.0), read: read_field }
     }
 
-    /// Keys and values in order; ends after the first error.
+    /// Iterates over keys and values in order, ending after the first error.
     pub fn iter(
         self,
     ) -> impl Iterator<Item = Result<(&'a [u8], ValueView<'a>), DecodeError>> + Clone {
         self.fields().map(|field| field.map(|field| (field.key, field.value)))
     }
 
-    /// The value of the first field with this key; `None` too where the bytes before it are damaged.
+    /// Returns the value of the first field with this key, or `None` if the key is absent or the
+    /// bytes up to its value are malformed.
     // rabbitmq: field tables
     #[must_use]
     pub fn get(self, key: impl AsRef<[u8]>) -> Option<ValueView<'a>> {
         self.find(key.as_ref()).ok().flatten()
     }
 
-    /// Looks into no value but the one that is wanted.
+    /// Decodes only the matching value and skips the others.
     fn find(self, key: &[u8]) -> Result<Option<ValueView<'a>>, DecodeError> {
         let mut cursor = Cursor(self.0);
         while !cursor.0.is_empty() {
@@ -129,32 +132,32 @@ impl<'a> TableView<'a> {
 }
 
 impl<'a> ArrayView<'a> {
-    /// A view of `bytes`, which are not checked: the iterator reports what is wrong where it meets it.
+    /// Creates a view of `bytes` without validating them. The iterator reports malformed values.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// The bytes of the array without their length.
+    /// Returns the encoded array without its length prefix.
     #[must_use]
     pub const fn as_bytes(self) -> &'a [u8] {
         self.0
     }
 
-    /// Whether there are no values.
+    /// Returns whether the array has no values.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0.is_empty()
     }
 
-    /// The values in order; ends after the first error.
+    /// Iterates over the values in order, ending after the first error.
     pub fn iter(self) -> impl Iterator<Item = Result<ValueView<'a>, DecodeError>> + Clone {
         Items { cursor: Cursor(self.0), read: read_value }
     }
 }
 
 impl<'a> ValueView<'a> {
-    /// The type.
+    /// Returns the wire type.
     #[must_use]
     pub fn kind(self) -> ValueKind {
         match self {
@@ -179,7 +182,7 @@ impl<'a> ValueView<'a> {
         }
     }
 
-    /// The number, for every integer type.
+    /// Returns the value of any integer type.
     #[must_use]
     pub fn as_i64(self) -> Option<i64> {
         match self {
@@ -194,20 +197,20 @@ impl<'a> ValueView<'a> {
         }
     }
 
-    /// The bytes of a long string.
+    /// Returns the bytes of a long string.
     #[must_use]
     pub fn as_bytes(self) -> Option<&'a [u8]> {
         if let Self::LongString(bytes) = self { Some(bytes) } else { None }
     }
 
-    /// The text of a long string that is UTF-8.
+    /// Returns a long string as text if it is valid UTF-8.
     #[must_use]
     pub fn as_str(self) -> Option<&'a str> {
         self.as_bytes().and_then(|bytes| str::from_utf8(bytes).ok())
     }
 }
 
-/// Reads one item after the other and stops at the first error.
+/// An iterator over encoded items that ends after the first error.
 #[derive(Clone)]
 struct Items<'a, T> {
     cursor: Cursor<'a>,

@@ -1,23 +1,23 @@
-//! Appends typed fields to table or array bytes. A key longer than 255 bytes is cut there; check keys
-//! that come from outside with [`Table::check`](crate::Table::check) first.
+//! Encodes tables and arrays. Keys are truncated to 255 bytes, so validate untrusted keys with
+//! [`Table::check`](crate::Table::check) first.
 
 use crate::string::clamp;
 use crate::{Field, ValueKind, ValueView};
 
-/// Appends fields to the bytes of a table, which carry no length of their own.
+/// Appends fields to an encoded table. The caller writes any length prefix.
 #[derive(Debug)]
 pub struct TableWriter<'a> {
     out: &'a mut Vec<u8>,
 }
 
-/// Appends values to the bytes of an array, which carry no length of their own.
+/// Appends values to an encoded array. The caller writes any length prefix.
 #[derive(Debug)]
 pub struct ArrayWriter<'a> {
     out: &'a mut Vec<u8>,
 }
 
 impl<'a> TableWriter<'a> {
-    /// Appends to `out`.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>) -> Self {
         Self { out }
     }
@@ -28,33 +28,33 @@ impl<'a> TableWriter<'a> {
         self.out.extend_from_slice(key);
     }
 
-    /// A field of any type; nested tables and arrays are copied byte for byte.
+    /// Appends a field of any type. Nested tables and arrays are copied verbatim.
     pub fn value(&mut self, key: impl AsRef<[u8]>, value: ValueView<'_>) {
         self.key(key.as_ref());
         put_value(self.out, value);
     }
 
-    /// A field of another table, byte for byte.
+    /// Copies a field of another table verbatim.
     pub fn copy(&mut self, field: &Field<'_>) {
         self.out.extend_from_slice(field.raw);
     }
 
-    /// A long string.
+    /// Appends a long string.
     pub fn string(&mut self, key: impl AsRef<[u8]>, text: impl AsRef<[u8]>) {
         self.value(key, ValueView::LongString(text.as_ref()));
     }
 
-    /// A number as RabbitMQ writes its own: 64 bits.
+    /// Appends a 64-bit integer, the type that RabbitMQ uses for its own numbers.
     pub fn long(&mut self, key: impl AsRef<[u8]>, number: i64) {
         self.value(key, ValueView::Long(number));
     }
 
-    /// A truth value.
+    /// Appends a boolean.
     pub fn bool(&mut self, key: impl AsRef<[u8]>, value: bool) {
         self.value(key, ValueView::Bool(value));
     }
 
-    /// A table that `fill` writes.
+    /// Appends a nested table written by `fill`.
     pub fn table<T>(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -65,7 +65,7 @@ impl<'a> TableWriter<'a> {
         with_length(self.out, |out| fill(&mut TableWriter { out }))
     }
 
-    /// An array that `fill` writes.
+    /// Appends a nested array written by `fill`.
     pub fn array<T>(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -78,35 +78,35 @@ impl<'a> TableWriter<'a> {
 }
 
 impl<'a> ArrayWriter<'a> {
-    /// Appends to `out`.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>) -> Self {
         Self { out }
     }
 
-    /// A value of any type; nested tables and arrays are copied byte for byte.
+    /// Appends a value of any type. Nested tables and arrays are copied verbatim.
     pub fn value(&mut self, value: ValueView<'_>) {
         put_value(self.out, value);
     }
 
-    /// A long string.
+    /// Appends a long string.
     pub fn string(&mut self, text: impl AsRef<[u8]>) {
         self.value(ValueView::LongString(text.as_ref()));
     }
 
-    /// A table that `fill` writes.
+    /// Appends a nested table written by `fill`.
     pub fn table<T>(&mut self, fill: impl FnOnce(&mut TableWriter<'_>) -> T) -> T {
         self.out.push(ValueKind::Table.letter());
         with_length(self.out, |out| fill(&mut TableWriter { out }))
     }
 
-    /// An array that `fill` writes.
+    /// Appends a nested array written by `fill`.
     pub fn array<T>(&mut self, fill: impl FnOnce(&mut ArrayWriter<'_>) -> T) -> T {
         self.out.push(ValueKind::Array.letter());
         with_length(self.out, |out| fill(&mut ArrayWriter { out }))
     }
 }
 
-/// Writes a length of 32 bits in front of what `fill` appends.
+/// Prefixes the bytes that `fill` appends with their 32-bit length.
 fn with_length<T>(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -123,7 +123,7 @@ fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Type letter and value.
+/// Appends a type tag and a value.
 fn put_value(out: &mut Vec<u8>, value: ValueView<'_>) {
     out.push(value.kind().letter());
     match value {

@@ -1,4 +1,4 @@
-//! Golden streams: what clients and RabbitMQ 4.3 really sent, as hex beside their decoded form.
+//! Loads the golden streams: hex captures of traffic between real clients and RabbitMQ 4.3.
 
 #![expect(clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -6,22 +6,22 @@ use std::path::PathBuf;
 
 /// One direction of one connection.
 pub(crate) struct Golden {
-    /// The file name without its ending: client or suite, and the side that sent.
+    /// The file stem: the client or suite, and the sending side.
     pub(crate) name: String,
     /// The bytes, protocol header included.
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Where the golden files are.
+/// Returns the directory of the golden files.
 pub(crate) fn directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-/// Every golden stream, by name.
+/// Loads all golden streams, sorted by name.
 pub(crate) fn load() -> Vec<Golden> {
     let mut all: Vec<_> = std::fs::read_dir(directory())
-        .expect("the golden folder is beside the tests")
-        .map(|entry| entry.expect("a readable folder").path())
+        .expect("read the golden directory")
+        .map(|entry| entry.expect("read a directory entry").path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "hex"))
         .map(|path| Golden {
             name: path.file_stem().expect("a file name").to_string_lossy().into_owned(),

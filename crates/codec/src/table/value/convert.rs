@@ -49,7 +49,7 @@ impl From<&AMQPValue> for Value {
 }
 
 impl From<&Table> for FieldTable {
-    /// Sorted by key; of a key that occurs twice the first value is kept.
+    /// Sorts the fields by key. For a duplicate key the first value wins.
     fn from(table: &Table) -> Self {
         let mut fields = Self::default();
         for (key, value) in table.0.iter().rev() {

@@ -1,7 +1,7 @@
-//! How values are serialised where serde's own way would lose something: bytes that are mostly text, and
-//! floating point numbers that JSON cannot hold.
+//! Serde adapters for values that the default representation handles badly: bytes that are usually
+//! text, and floats that JSON cannot represent.
 
-/// Bytes: text where the format is for people and the bytes are UTF-8, bytes otherwise.
+/// Serialises bytes as a string if the format is human-readable and they are UTF-8, else as bytes.
 pub(super) mod text {
     use std::fmt;
 
@@ -54,11 +54,11 @@ pub(super) mod text {
     }
 }
 
-/// A 32-bit float as its bits.
+/// Serialises an `f32` as its bits.
 pub(super) mod float {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
     pub(crate) fn serialize<S: Serializer>(value: &f32, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u32(value.to_bits())
     }
@@ -68,7 +68,7 @@ pub(super) mod float {
     }
 }
 
-/// A 64-bit float as its bits.
+/// Serialises an `f64` as its bits.
 pub(super) mod double {
     use serde::{Deserialize, Deserializer, Serializer};
 

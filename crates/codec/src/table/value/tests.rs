@@ -1,11 +1,11 @@
-//! Tables: every type, order and duplicates, depth, conversions, serialisation.
+//! Tests tables: value types, order, duplicates, depth, conversions and serialisation.
 
 use amq_protocol::types::{AMQPValue, FieldTable};
 
 use super::*;
 use crate::{TableView, ValueView};
 
-/// One field of every type.
+/// Returns a table with one field of every type.
 fn every_type() -> Table {
     let nested = Table(vec![("k".into(), Value::Void), ("k".into(), true.into())]);
     let fields = vec![
