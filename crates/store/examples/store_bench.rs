@@ -1,14 +1,14 @@
-//! What the store costs, beside a raw log on the same disk in the same run:
-//! `cargo run --release --example store_bench -p leveret-store [FOLDER]`.
+//! Compares the store with a raw append-and-fsync log on the same disk: `cargo run --release
+//! --example store_bench -p leveret-store [DIRECTORY]`.
 //!
-//! Each group is written and synced, and when there are 16 MiB the older half is retired, as a node does with messages that
-//! are consumed soon. Wall time is what one writer waits; CPU time is user and system time of the whole process,
-//! RocksDB's threads included.
+//! Each group is written and synced. Above 16 MiB the older half of the records is retired, as a
+//! node does when messages are consumed quickly. Wall time is the latency seen by one writer; CPU
+//! time is the user and system time of the whole process, including RocksDB's threads.
 #![allow(
     clippy::print_stdout,
     clippy::expect_used,
     clippy::disallowed_methods,
-    reason = "a measurement"
+    reason = "a benchmark"
 )]
 
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ use leveret_store::{
     Batch, Gcn, LATENCY_BOUNDS_MICROS, MessageStore, RocksOptions, RocksStore, StoreId,
 };
 
-/// What a message costs in a record besides its body: op, positions, properties, routing key.
+/// Bytes per message in a record apart from the body: op, positions, properties and routing key.
 const OVERHEAD: usize = 60;
 const WINDOW_BYTES: usize = 16 << 20;
 const TIME: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ const TIME: Duration = Duration::from_secs(2);
 fn main() {
     let base = std::env::args().nth(1).map_or_else(std::env::temp_dir, PathBuf::from);
     let directory = base.join(format!("leveret-store-bench-{}", std::process::id()));
-    std::fs::create_dir_all(&directory).expect("a folder");
+    std::fs::create_dir_all(&directory).expect("access directory");
     println!(
         "{:>6} {:>6} | {:>9} {:>10} {:>9} {:>8} {:>8} | {:>9} {:>10} | {:>5}",
         "body",
@@ -47,7 +47,7 @@ fn main() {
             line(&directory, body, group);
         }
     }
-    std::fs::remove_dir_all(&directory).expect("it is there");
+    std::fs::remove_dir_all(&directory).expect("file exists");
 }
 
 fn line(directory: &Path, body: usize, group: usize) {
@@ -56,7 +56,7 @@ fn line(directory: &Path, body: usize, group: usize) {
     let appends = u32::try_from(measured.groups.clamp(100, 20_000)).expect("bounded");
     let (time, every) = (Duration::MAX, Duration::ZERO);
     let load = Load { append_bytes: bytes, appends, time, every };
-    let raw = raw_log::run(&directory.join("raw"), load).expect("the disk works");
+    let raw = raw_log::run(&directory.join("raw"), load).expect("disk IO succeeds");
     let per_second = measured.groups as f64 / measured.took.as_secs_f64();
     let raw_per_second = f64::from(appends) / raw.took.as_secs_f64();
     let messages = (measured.groups * group as u64) as f64;
@@ -80,7 +80,7 @@ struct Measured {
 }
 
 fn store(path: &Path, bytes: usize) -> Measured {
-    let store = RocksStore::open(path, &RocksOptions::new(StoreId(1))).expect("a new store");
+    let store = RocksStore::open(path, &RocksOptions::new(StoreId(1))).expect("create store");
     let mut window: VecDeque<Gcn> = VecDeque::new();
     let (cpu, start) = (cpu(), Instant::now());
     let mut groups = 0;
@@ -88,12 +88,12 @@ fn store(path: &Path, bytes: usize) -> Measured {
         let is_full = window.len() * bytes > WINDOW_BYTES;
         let retire_upto =
             if is_full { window.drain(..=window.len() / 2).next_back() } else { None };
-        // The capacity leaves room for the checksum, as a node's does.
+        // Reserve room for the checksum, as a node does.
         let mut record = Vec::with_capacity(bytes + 8);
         record.resize(bytes, groups as u8);
         let batch = Batch { record, retire_upto, ..Batch::default() };
-        window.push_back(store.write(batch).expect("the disk works"));
-        store.sync().expect("the disk works");
+        window.push_back(store.write(batch).expect("disk IO succeeds"));
+        store.sync().expect("disk IO succeeds");
         groups += 1;
     }
     let (took, cpu) = (start.elapsed(), self::cpu() - cpu);
@@ -102,7 +102,7 @@ fn store(path: &Path, bytes: usize) -> Measured {
     Measured { groups, took, cpu, p50: quantile(0.5), p99: quantile(0.99) }
 }
 
-/// User and system time of this process, from `/proc` in ticks of 10 ms.
+/// Returns the user and system time of this process, read from `/proc` in ticks of 10 ms.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
     let fields: Vec<&str> = stat.rsplit(") ").next().expect("fields").split(' ').collect();

@@ -1,62 +1,61 @@
-//! The values that pass between the store and its callers: identifiers, chunks and batches. No
-//! layout on disk here; that is `keys` and `frame`.
+//! The types of the store's API: identifiers, chunks and batches. `keys` and `frame` define their
+//! on-disk encoding.
 
 use std::fmt;
 use std::ops::Range;
 
 pub(crate) mod check;
 
-/// The data of one queue replica. Handed out by the store and never used again, so that a queue
-/// that is dropped and synced again cannot meet old keys.
+/// Identifies the data of one queue replica. The store never reuses a slot, so a replica that is
+/// dropped and synced again cannot see stale keys.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Slot(pub u64);
 
-/// The number of a group commit: 1, 2, 3 and so on. What was durable is never numbered again, over
-/// restarts and repairs too.
+/// A group commit number (GCN), counted from 1. A number that was durable is never reused, even
+/// after a restart or repair.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Gcn(pub u64);
 
 impl Gcn {
-    /// The group commit after this one.
+    /// Returns the next group commit number.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// The name of a body that several queues share. The caller chooses it and never uses one twice.
+/// Identifies a message body shared by several queues. The caller chooses it and never reuses it.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct BodyId(pub [u8; 16]);
 
-/// The name of one store folder, for comparison over restarts; a restored or repaired store is
-/// told apart from the one it came from.
+/// Identifies a store across restarts. A restored or repaired store gets a new id.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct StoreId(pub u128);
 
-/// The name of a chunk. It holds the group commit that wrote it, so each key is written once, also
-/// when leftovers are written again at the same positions.
+/// Identifies a chunk. The key includes the group commit that wrote the chunk, so it is unique even
+/// if remaining messages are rewritten at the same positions.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct ChunkKey {
-    /// Whose messages.
+    /// The slot that owns the messages.
     pub slot: Slot,
-    /// The priority level they are in.
+    /// The priority level of the messages.
     pub priority: u8,
-    /// The position of the first.
+    /// The position of the first message.
     pub first_seq: u64,
-    /// The group commit that wrote it.
+    /// The group commit that wrote the chunk.
     pub gcn: Gcn,
 }
 
-/// What a queue knows of a chunk without reading it.
+/// The metadata of a chunk, available without reading its data.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct ChunkIndex {
-    /// Messages in it.
+    /// The number of messages.
     pub n: u32,
-    /// The position after the last.
+    /// The position after the last message.
     pub end_seq: u64,
-    /// Bytes as the queue counts them (not the size of the data).
+    /// The size of the messages as the queue counts it, which is not the size of the data.
     pub bytes: u64,
-    /// The earliest expiry, in the caller's unit; the caller decides what stands for none.
+    /// The earliest expiry, in the caller's unit. The caller chooses a value for "none".
     pub min_expiry: u64,
     /// The time of the first message, in the caller's unit.
     pub first_at: u64,
@@ -67,31 +66,31 @@ pub struct ChunkIndex {
 /// A chunk to be written.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ChunkPut {
-    /// Whose messages.
+    /// The slot that owns the messages.
     pub slot: Slot,
-    /// The priority level they are in.
+    /// The priority level of the messages.
     pub priority: u8,
-    /// The position of the first.
+    /// The position of the first message.
     pub first_seq: u64,
-    /// What is kept in the index.
+    /// The chunk's index entry.
     pub index: ChunkIndex,
-    /// The messages, opaque here. 64 to 256 KiB is the size that pays.
+    /// The messages, opaque to the store. 64 to 256 KiB is the most efficient size.
     pub data: ChunkData,
 }
 
-/// The messages of a chunk that is to be written.
+/// The data of a chunk to be written.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ChunkData {
-    /// These bytes.
+    /// The data itself.
     Bytes(Vec<u8>),
-    /// What a record has already, which the store need not write again.
+    /// A range of an existing record, which the store need not write again.
     InRecord(RecordPart),
-    /// The same in two parts of one record, one after the other. The second may belong to other chunks, too.
+    /// The concatenation of two ranges of one record. Other chunks may share the second range.
     Joined(RecordPart, RecordPart),
 }
 
 impl ChunkData {
-    /// Bytes, wherever they are.
+    /// Returns the size of the data in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -101,13 +100,13 @@ impl ChunkData {
         }
     }
 
-    /// Whether there are none.
+    /// Returns whether the data is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Takes the bytes out; none if a record has them.
+    /// Takes the owned bytes. Returns an empty vector if the data is in a record.
     pub(crate) fn take_bytes(&mut self) -> Vec<u8> {
         match self {
             Self::Bytes(bytes) => std::mem::take(bytes),
@@ -115,7 +114,7 @@ impl ChunkData {
         }
     }
 
-    /// The group commit whose record has them, if one does.
+    /// Returns the group commit whose record holds the data, if any.
     pub(crate) fn record(&self) -> Option<Gcn> {
         match self {
             Self::Bytes(_) => None,
@@ -123,7 +122,7 @@ impl ChunkData {
         }
     }
 
-    /// A copy of the bytes that this record has; none if it is shorter.
+    /// Copies the data out of `record`. Returns `None` if a range is out of bounds.
     pub(crate) fn copy_from(&self, record: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Bytes(_) => None,
@@ -139,26 +138,27 @@ impl From<Vec<u8>> for ChunkData {
     }
 }
 
-/// Some bytes of a record. It must not be retired yet; the batch that names them may do that.
+/// A byte range of a record. The record must not be retired yet, but the batch that refers to the
+/// range may retire it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RecordPart {
-    /// The record.
+    /// The group commit of the record.
     pub gcn: Gcn,
-    /// Where in its content they begin.
+    /// The offset in the record's content.
     pub at: u32,
-    /// How many they are.
+    /// The length in bytes.
     pub len: u32,
 }
 
 impl RecordPart {
-    /// The part of a record's content; none if it is shorter.
+    /// Returns this range of `record`, or `None` if it is out of bounds.
     pub(crate) fn of(self, record: &[u8]) -> Option<&[u8]> {
         record.get(self.at as usize..)?.get(..self.len as usize)
     }
 }
 
 impl ChunkPut {
-    /// Its name once `gcn` has written it.
+    /// Returns the key that the chunk has when group commit `gcn` writes it.
     #[must_use]
     pub fn key(&self, gcn: Gcn) -> ChunkKey {
         ChunkKey { slot: self.slot, priority: self.priority, first_seq: self.first_seq, gcn }
@@ -168,56 +168,55 @@ impl ChunkPut {
 /// A shared body to be written.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BodyPut {
-    /// Its name.
+    /// The id of the body.
     pub id: BodyId,
     /// The body.
     pub data: Vec<u8>,
 }
 
-/// One queue's hold on a shared body.
+/// One queue's reference to a shared body.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct BodyRef {
     /// The body.
     pub id: BodyId,
-    /// The queue that needs it.
+    /// The slot that holds the reference.
     pub slot: Slot,
 }
 
-/// What one group commit writes, all of it or nothing. The order of the fields is the order in
-/// which they take effect.
+/// The atomic write of one group commit. The fields take effect in declaration order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Batch {
-    /// Ops of all queues of this group, opaque here; empty when there are none.
+    /// The commit record: the ops of all queues in this group, opaque to the store. May be empty.
     pub record: Vec<u8>,
-    /// Where the record has what may become a chunk as it is. [`ChunkData::InRecord`] then costs no look at it; without this it
-    /// works as well.
+    /// Ranges of the record that may later become chunks unchanged. An optional hint that lets
+    /// [`ChunkData::InRecord`] avoid reading the record back.
     pub record_parts: Vec<Range<usize>>,
-    /// New chunks, each slot, priority and position at most once.
+    /// New chunks, at most one per slot, priority and position.
     pub chunks: Vec<ChunkPut>,
-    /// Chunks with nothing left alive. Each was written by an earlier batch and is dropped once.
+    /// Chunks without live messages. Each must come from an earlier batch and be dropped only once.
     pub dropped_chunks: Vec<ChunkKey>,
-    /// New checkpoints; the last one of a slot counts.
+    /// New checkpoints. The last one for a slot wins.
     pub checkpoints: Vec<(Slot, Vec<u8>)>,
     /// New shared bodies, each with at least one reference in the same batch.
     pub bodies: Vec<BodyPut>,
     /// New references to bodies of this or an earlier batch.
     pub body_refs: Vec<BodyRef>,
-    /// References that are no longer needed; a body goes with its last one.
+    /// References to release. A body is deleted with its last reference.
     pub released_refs: Vec<BodyRef>,
-    /// Queues that are gone: their checkpoint, chunks and references go.
+    /// Slots to delete, with their checkpoint, chunks and references.
     pub dropped_slots: Vec<Slot>,
-    /// Records up to this one are no longer needed.
+    /// Retires all records up to and including this one.
     pub retire_upto: Option<Gcn>,
 }
 
 impl Batch {
-    /// Whether there is nothing to write.
+    /// Returns whether the batch has nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.record.is_empty() && self.is_record_only()
     }
 
-    /// Takes the record out, as a batch of its own.
+    /// Moves the record into a batch of its own.
     #[must_use]
     pub fn take_record(&mut self) -> Self {
         let (record, record_parts) =
@@ -225,7 +224,7 @@ impl Batch {
         Self { record, record_parts, ..Self::default() }
     }
 
-    /// Whether there is nothing but a record.
+    /// Returns whether the batch contains nothing but a record.
     #[must_use]
     pub fn is_record_only(&self) -> bool {
         self.chunks.is_empty()
@@ -238,7 +237,7 @@ impl Batch {
             && self.retire_upto.is_none()
     }
 
-    /// Bytes of content that are to be written, keys and framing apart.
+    /// Returns the payload bytes to be written, excluding keys and framing.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let written = |chunk: &ChunkPut| match &chunk.data {

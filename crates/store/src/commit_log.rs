@@ -1,4 +1,4 @@
-//! The commit log: records of group commits that are not retired, in segments.
+//! The commit log: the unretired commit records that are stored in segments.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::segments::{Kind, OnCorruption, Part, Segments, Span};
 use crate::{Gcn, ReadError, RecordPart, StoreError, StoredItem};
 
-/// The records that are not retired, oldest first.
+/// The unretired records, oldest first.
 #[derive(Debug)]
 pub(crate) struct CommitLog {
     pub(crate) segments: Segments,
@@ -20,17 +20,17 @@ pub(crate) struct CommitLog {
     bytes: u64,
 }
 
-/// Where a record is.
+/// The location of a record.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
     pub(crate) gcn: Gcn,
     pub(crate) span: Span,
-    /// What of it may become a chunk, as far as that was known when it was written.
+    /// The ranges that may become chunks, as announced when the record was written.
     parts: Box<[Part]>,
 }
 
 impl CommitLog {
-    /// The log in `folder`, with the records after `retired`.
+    /// Opens the log in `directory` and loads the records after `retired`.
     pub(crate) fn open(
         directory: &Path,
         segment_bytes: u64,
@@ -49,7 +49,8 @@ impl CommitLog {
         read().map_err(|error| StoreError::from_io("reading the commit log", &error))
     }
 
-    /// Appends a record that the segments take, and notes `parts` of it. What is returned has to be synced for it to be durable.
+    /// Appends a record, which must fit in a segment, and remembers its `parts`. The record is
+    /// durable once the returned file is synced.
     pub(crate) fn append(
         &mut self,
         gcn: Gcn,
@@ -66,7 +67,7 @@ impl CommitLog {
         self.segments.last_file().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Forgets the records up to `upto`.
+    /// Forgets the records up to and including `upto`.
     pub(crate) fn retire(&mut self, upto: Gcn) {
         self.segments.retire(upto);
         while let Some(record) = self.records.pop_front_if(|record| record.gcn <= upto) {
@@ -74,7 +75,7 @@ impl CommitLog {
         }
     }
 
-    /// Forgets the records from the `n`th on.
+    /// Keeps only the first `n` records.
     pub(crate) fn truncate(&mut self, n: usize) {
         let gone = self.records.drain(n.min(self.records.len())..);
         self.bytes -= gone.map(|record| record.span.bytes()).sum::<u64>();
@@ -89,30 +90,30 @@ impl CommitLog {
         self.records.get(at)
     }
 
-    /// The number of the first segment with a record that is not retired, and how large each is.
+    /// Returns the number of the first segment with an unretired record, and the segment size.
     pub(crate) fn first_in_use_and_size(&self) -> (u64, u64) {
         let (last, bytes) = self.segments.last_number_and_size();
         (self.records.front().map_or(last, |record| record.span.number()), bytes)
     }
 
-    /// The last record that is not retired.
+    /// Returns the newest unretired record's group commit.
     pub(crate) fn last(&self) -> Option<Gcn> {
         self.records.back().map(|record| record.gcn)
     }
 
-    /// Bytes of content.
+    /// Returns the total size of the records' content.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
 impl Record {
-    /// A part of it, if that was noted when it was written.
+    /// Returns the part if it was announced when the record was written.
     pub(crate) fn part(&self, of: RecordPart) -> Option<Part> {
         self.parts.iter().find(|part| part.is_at(&self.span, of.at, of.len)).cloned()
     }
 
-    /// The content.
+    /// Reads and verifies the record's content.
     pub(crate) fn read(&self) -> Result<Bytes, ReadError> {
         let place = StoredItem::Record(self.gcn);
         let read = self.span.read();
@@ -121,7 +122,7 @@ impl Record {
         if gcn == self.gcn {
             return Ok(content);
         }
-        let detail = format!("the one of group commit {gcn} is in its place");
+        let detail = format!("found the record of group commit {gcn} instead");
         Err(ReadError::Damaged { place, detail })
     }
 }

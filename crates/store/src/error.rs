@@ -1,71 +1,68 @@
-//! What can go wrong, by whose fault it is: the disk's, the machine's, the caller's. One function per
-//! foreign error type turns it into these.
+//! The errors of the message store, classified by cause: the disk, the environment or the caller.
 
 use std::path::PathBuf;
 
 use crate::{BodyId, ChunkKey, Gcn, Slot};
 
-/// Why the store refused or failed. After `DiskFull` and `Io` of a write or sync the store answers
-/// `Stopped` to every later write: a page the kernel dropped is never written by trying again.
+/// An error of the store as a whole. After a write or sync fails with `DiskFull` or `Io`, every
+/// later write returns `Stopped`, because a retry never writes the pages that the kernel dropped.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum StoreError {
-    /// No room for what was to be written. Nothing of it is there after a restart.
+    /// The disk has no space for the write. None of the write is present after a restart.
     #[error("the disk is full ({doing}): {detail}")]
     DiskFull {
-        /// What the store was doing, for a person.
+        /// The operation that failed, for display.
         doing: &'static str,
-        /// The system's words.
+        /// The operating system's error message.
         detail: String,
     },
     /// The disk or the file system failed.
     #[error("the disk failed ({doing}): {detail}")]
     Io {
-        /// What the store was doing, for a person.
+        /// The operation that failed, for display.
         doing: &'static str,
-        /// The system's words.
+        /// The operating system's error message.
         detail: String,
     },
-    /// What was synced is not there any more as it was written, and it is not one chunk or body that
-    /// could be isolated.
+    /// Synced data is corrupt or missing, and the loss is not confined to one chunk or body.
     #[error(
-        "{what} is damaged: {detail}; the store does not start with it, since messages could be lost \
-         without a word. Restore a backup, or run `leveret repair`, which keeps what can be read and \
-         says what is lost"
+        "{what} is corrupt: {detail}; starting could silently lose messages. Restore a backup, or \
+         run `leveret repair`, which keeps the readable data and reports the losses"
     )]
     Damaged {
-        /// What is damaged, for a person.
+        /// The corrupt object, for display.
         what: String,
-        /// What was expected and what was found.
+        /// A description of the mismatch.
         detail: String,
     },
-    /// The folder was written by another version of the format.
+    /// The directory has an unsupported format version.
     #[error(
         "{path} has store format {found}, and this version reads formats up to {}: use the version of leveret \
          that wrote it",
         crate::FORMAT
     )]
     OtherFormat {
-        /// The folder.
+        /// The store's directory.
         path: PathBuf,
-        /// What its format file says.
+        /// The version in its format file.
         found: String,
     },
-    /// Another process has the folder open.
+    /// Another process has the directory open.
     #[error("{path} is in use by another process{}", pid_suffix(*.pid))]
     Locked {
-        /// The folder.
+        /// The store's directory.
         path: PathBuf,
-        /// Which process, where it could be read.
+        /// The id of that process, if known.
         pid: Option<u32>,
     },
-    /// An earlier write or sync failed; nothing is written after that until the process restarts.
-    #[error("nothing is written any more, since an earlier write failed: {first}")]
+    /// An earlier write or sync failed. The store accepts no writes until the process restarts.
+    #[error("writes are disabled after an earlier failure: {first}")]
     Stopped {
         /// The earlier failure.
         first: String,
     },
     /// The caller broke the contract; nothing was written.
-    #[error("wrong use of the store: {0}")]
+    #[error("invalid use of the store: {0}")]
     Misuse(&'static str),
 }
 
@@ -73,7 +70,7 @@ fn pid_suffix(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (process {pid})"))
 }
 
-/// Where something is in the store, for errors and reports.
+/// Identifies an item in the store, for errors and reports.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum StoredItem {
     /// The record of a group commit.
@@ -100,30 +97,31 @@ impl std::fmt::Display for StoredItem {
     }
 }
 
-/// Why something could not be read. `Damaged` concerns this one thing; `Store` concerns the disk.
+/// The error of reading one item. `Damaged` and `Missing` concern that item only; `Store` concerns
+/// the disk.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ReadError {
-    /// It is there and it is not what was written.
-    #[error("{place} is damaged: {detail}")]
+    /// The item is corrupt.
+    #[error("{place} is corrupt: {detail}")]
     Damaged {
-        /// What is damaged; a chunk names slot, priority and first position.
+        /// The corrupt item.
         place: StoredItem,
-        /// What was expected and what was found.
+        /// A description of the mismatch.
         detail: String,
     },
-    /// It was never written, or it was dropped.
+    /// The item was never written or has been dropped.
     #[error("{place} is not in the store")]
     Missing {
-        /// What was asked for.
+        /// The requested item.
         place: StoredItem,
     },
-    /// The disk failed; it says nothing about the data.
+    /// The disk failed. The data may be intact.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl StoreError {
-    /// The error of a system call on a file of ours.
+    /// Converts the error of a system call.
     pub(crate) fn from_io(doing: &'static str, error: &std::io::Error) -> Self {
         let detail = error.to_string();
         match error.kind() {
@@ -134,7 +132,7 @@ impl StoreError {
         }
     }
 
-    /// The damage of something that cannot be isolated.
+    /// Creates the error for corruption that affects the whole store.
     pub(crate) fn corrupt(what: impl std::fmt::Display, detail: impl Into<String>) -> Self {
         Self::Damaged { what: what.to_string(), detail: detail.into() }
     }

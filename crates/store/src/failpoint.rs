@@ -1,16 +1,16 @@
-//! Named places where a test ends the process as `kill -9` would, and settings that only a test needs. Compiled into
-//! builds with debug assertions only: what users run has none of it. It must not be used for anything but tests.
+//! Failpoints: named points at which a test aborts the process like `kill -9`, and test-only
+//! settings. They are active only in builds with debug assertions and must be used only by tests.
 //!
-//! `LEVERET_FAILPOINT=after-write:17,window:1048576` aborts the process at the 17th passing of `after-write` and sets
-//! `window`.
+//! `LEVERET_FAILPOINT=after-write:17,window:1048576` aborts the process the 17th time it passes
+//! `after-write`, and sets `window`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where the plan is read.
+/// The environment variable that holds the plan.
 const VARIABLE: &str = "LEVERET_FAILPOINT";
 
-/// Passes the place `name`, and ends the process if a test planned that.
+/// Passes the failpoint `name` and aborts the process if the plan says so.
 #[inline]
 pub fn pass(name: &str) {
     if cfg!(debug_assertions)
@@ -21,7 +21,7 @@ pub fn pass(name: &str) {
     }
 }
 
-/// What a test set `name` to.
+/// Returns the value that the plan gives to `name`.
 #[must_use]
 #[inline]
 pub fn setting(name: &str) -> Option<u64> {
@@ -38,7 +38,7 @@ fn planned(name: &str) -> Option<&'static AtomicU64> {
     plan.iter().find(|(planned, _)| planned == name).map(|(_, value)| value)
 }
 
-/// What has no number is left out.
+/// Parses a plan, ignoring entries without a number.
 fn parse(text: &str) -> Vec<(String, AtomicU64)> {
     let one = |part: &str| {
         let (name, value) = part.split_once(':')?;

@@ -1,6 +1,6 @@
-//! What stands around a value on disk: the bytes, then a crc32c over key and bytes. It is at the
-//! end, so that framing appends and never moves what is there. A value that landed under another
-//! key fails as surely as one with a flipped bit.
+//! The on-disk framing of values. A sealed value is its bytes followed by a CRC-32C of key and
+//! bytes. The checksum comes last so that sealing only appends. It covers the key so that a value
+//! stored under the wrong key fails verification too.
 
 #[cfg(feature = "rocksdb")]
 use crate::keys::CHUNK_KEY;
@@ -11,37 +11,37 @@ const INDEX: usize = 37;
 const SPAN: usize = 20;
 const PART: usize = SPAN + CRC;
 
-/// What [`name_chunk`] adds.
+/// The size of the trailer that [`append_chunk_trailer`] adds.
 #[cfg(feature = "rocksdb")]
 pub(crate) const TRAILER: usize = INDEX + CHUNK_KEY;
 
-/// Where the data of a chunk is that lies in a segment.
+/// The persistent address of a byte range in a segment.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct SpanAddress {
-    /// Of the segment.
+    /// The segment number.
     pub(crate) number: u64,
     pub(crate) at: u64,
     pub(crate) bytes: u32,
 }
 
-/// Where the data of a chunk is that a record in the commit log has.
+/// The persistent address of chunk data inside a record of the commit log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct PartAddress {
-    /// The place of the bytes themselves.
+    /// The address of the data.
     pub(crate) span: SpanAddress,
     pub(crate) crc: u32,
-    /// Place and checksum of those that come after them, if they are elsewhere in the record.
+    /// The address and checksum of a second range of the record that continues the data.
     pub(crate) second: Option<(SpanAddress, u32)>,
 }
 
-/// Where the data of a chunk is.
+/// The persistent address of a chunk's data.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ChunkAddress {
-    /// In the database, under the name of the chunk.
+    /// In the database, under the chunk's key.
     Database,
-    /// An entry of a segment for chunks.
+    /// In an entry of a chunk segment.
     Segment(SpanAddress),
-    /// A part of a record.
+    /// In a range of a record.
     Record(PartAddress),
 }
 
@@ -51,10 +51,10 @@ pub(crate) fn seal(key: &[u8], value: &mut Vec<u8>) {
     value.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The length of what is inside, once its checksum is right.
+/// Verifies the checksum of a sealed value and returns the length of its content.
 pub(crate) fn verify(place: StoredItem, key: &[u8], value: &[u8]) -> Result<usize, ReadError> {
     let Some((inside, crc)) = value.split_last_chunk::<CRC>() else {
-        let detail = format!("{} bytes are too few for a checksum", value.len());
+        let detail = format!("{} bytes is too short for a checksum", value.len());
         return Err(ReadError::Damaged { place, detail });
     };
     let (expected, found) = (u32::from_le_bytes(*crc), checksum(key, inside));
@@ -65,14 +65,14 @@ pub(crate) fn verify(place: StoredItem, key: &[u8], value: &[u8]) -> Result<usiz
     Ok(inside.len())
 }
 
-/// A chunk's value: data, index, checksum. The index is in the index column family as well, where
-/// a scan does not touch data; here it lets a repair make that one anew.
+/// Seals a chunk's value: data, index, checksum. The index is also in the index column family,
+/// which can be scanned without touching data; this duplicate lets a repair rebuild it.
 pub(crate) fn seal_chunk(key: &[u8], index: &ChunkIndex, data: &mut Vec<u8>) {
     data.extend_from_slice(&encode_index(index));
     seal(key, data);
 }
 
-/// The length of a chunk's data and its index, once the checksum is right.
+/// Verifies a chunk's value and returns the length of its data and its index.
 pub(crate) fn verify_chunk(
     place: StoredItem,
     key: &[u8],
@@ -81,21 +81,21 @@ pub(crate) fn verify_chunk(
     let inside = verify(place, key, value)?;
     let index = value[..inside].split_last_chunk::<INDEX>();
     let Some((data, index)) = index else {
-        let detail = format!("{inside} bytes are too few for an index");
+        let detail = format!("{inside} bytes is too short for an index");
         return Err(ReadError::Damaged { place, detail });
     };
     Ok((data.len(), decode_index(index)))
 }
 
-/// A chunk as it is in a segment, which has a checksum of its own: data, index, key. The last two let a repair make the
-/// index anew.
+/// Appends index and key to the data of a chunk that goes to a segment, so that a repair can
+/// rebuild the index. The segment entry supplies the checksum.
 #[cfg(feature = "rocksdb")]
 pub(crate) fn append_chunk_trailer(key: &[u8], index: &ChunkIndex, data: &mut Vec<u8>) {
     data.extend_from_slice(&encode_index(index));
     data.extend_from_slice(key);
 }
 
-/// Key, index and length of the data of a chunk in a segment.
+/// Returns the key, index and data length of a chunk read from a segment.
 #[cfg(feature = "rocksdb")]
 pub(crate) fn parse_chunk_trailer(content: &[u8]) -> Option<(&[u8; CHUNK_KEY], ChunkIndex, usize)> {
     let (rest, key) = content.split_last_chunk::<CHUNK_KEY>()?;
@@ -103,7 +103,7 @@ pub(crate) fn parse_chunk_trailer(content: &[u8]) -> Option<(&[u8; CHUNK_KEY], C
     Some((key, decode_index(index), data.len()))
 }
 
-/// An index entry's value, sealed.
+/// Encodes and seals an index entry.
 pub(crate) fn seal_index(key: &[u8], index: &ChunkIndex, data: ChunkAddress) -> Vec<u8> {
     let mut value = Vec::with_capacity(INDEX + PART + CRC);
     value.extend_from_slice(&encode_index(index));
@@ -121,7 +121,7 @@ pub(crate) fn seal_index(key: &[u8], index: &ChunkIndex, data: ChunkAddress) -> 
     value
 }
 
-/// The index entry in a sealed value.
+/// Verifies and decodes an index entry.
 pub(crate) fn verify_index(
     place: StoredItem,
     key: &[u8],
@@ -131,7 +131,7 @@ pub(crate) fn verify_index(
     let split = value[..inside].split_first_chunk::<INDEX>();
     let opened = split.and_then(|(index, data)| Some((decode_index(index), decode_address(data)?)));
     opened.ok_or_else(|| {
-        let detail = format!("no index entry has {inside} bytes");
+        let detail = format!("invalid index entry length {inside}");
         ReadError::Damaged { place, detail }
     })
 }
@@ -192,7 +192,7 @@ fn decode_span(bytes: &[u8; SPAN]) -> SpanAddress {
     SpanAddress { number: word(bytes, 0), at: word(bytes, 8), bytes: len }
 }
 
-/// The number in the eight bytes from `at` on, which are there.
+/// Reads a little-endian `u64` at offset `at`, which must be in bounds.
 pub(crate) fn word(bytes: &[u8], at: usize) -> u64 {
     let mut word = [0; 8];
     word.copy_from_slice(&bytes[at..at + 8]);
@@ -229,7 +229,7 @@ mod tests {
     fn truncated_value_is_corrupt_at_every_length() {
         let mut value = vec![7; 100];
         seal_chunk(b"key", &ChunkIndex { n: 3, ..ChunkIndex::default() }, &mut value);
-        let (data, index) = verify_chunk(PLACE, b"key", &value).expect("whole");
+        let (data, index) = verify_chunk(PLACE, b"key", &value).expect("data is intact");
         assert_eq!((data, index.n), (100, 3));
         for len in 0..value.len() {
             assert!(verify_chunk(PLACE, b"key", &value[..len]).is_err(), "{len} bytes");

@@ -1,15 +1,15 @@
-//! Counters in fixed buckets: no lock and no allocation.
+//! Fixed-bucket histograms that need no lock and no allocation.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Upper bounds of the buckets of a latency, in microseconds: 50 µs (a disk with a capacitor) to 10 s (a
-/// disk that is about to fail). Each bound is included in its bucket.
+/// Inclusive upper bounds of the latency buckets, in microseconds: from 50 µs (a disk with
+/// power-loss protection) to 10 s (a failing disk).
 pub const LATENCY_BOUNDS_MICROS: [u64; BUCKETS - 1] = [
     50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 500_000, 1_000_000,
     10_000_000,
 ];
 
-/// Upper bounds of the buckets of a group's size in bytes: 64 B to 64 MiB.
+/// Inclusive upper bounds of the group size buckets, in bytes: from 64 B to 64 MiB.
 pub const GROUP_BOUNDS_BYTES: [u64; BUCKETS - 1] = [
     64,
     256,
@@ -27,33 +27,30 @@ pub const GROUP_BOUNDS_BYTES: [u64; BUCKETS - 1] = [
     64 << 20,
 ];
 
-/// How many buckets a histogram has.
+/// The number of buckets in a histogram.
 pub const BUCKETS: usize = 15;
 
-/// Counts at one moment.
+/// A snapshot of a [`Recorder`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Histogram {
-    /// How many fell in each bucket (not summed up); the last has no upper bound.
+    /// The count per bucket, not cumulative. The last bucket has no upper bound.
     pub counts: [u64; BUCKETS],
     /// The sum of all values.
     pub sum: u64,
 }
 
 impl Histogram {
-    /// How many values there were.
+    /// Returns the number of values.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// The upper bound of the bucket that holds the value at `fraction` (0 to 1) of all values; `None` when
-    /// there are none or it is beyond the last bound.
+    /// Returns the upper bound of the bucket that holds the quantile `fraction` (0 to 1), or `None`
+    /// if the histogram is empty or the quantile is above the last bound.
     #[must_use]
     pub fn quantile(&self, bounds: &[u64; BUCKETS - 1], fraction: f64) -> Option<u64> {
-        #[expect(
-            clippy::cast_precision_loss,
-            reason = "a quantile of a histogram is rough by nature"
-        )]
+        #[expect(clippy::cast_precision_loss, reason = "histogram quantiles are approximate")]
         let rank = fraction * self.count() as f64;
         let mut below = 0;
         for (count, bound) in self.counts.iter().zip(bounds) {
@@ -67,7 +64,7 @@ impl Histogram {
     }
 }
 
-/// Where values are counted. Any thread may add and read.
+/// A histogram that any thread may update and read.
 #[derive(Debug)]
 pub struct Recorder {
     bounds: &'static [u64; BUCKETS - 1],
@@ -76,7 +73,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// With nothing counted.
+    /// Creates an empty histogram with these bucket bounds.
     #[must_use]
     pub const fn new(bounds: &'static [u64; BUCKETS - 1]) -> Self {
         Self { bounds, counts: [const { AtomicU64::new(0) }; BUCKETS], sum: AtomicU64::new(0) }
@@ -86,14 +83,14 @@ impl Recorder {
         self.add_many(value, 1);
     }
 
-    /// Counts the same value `n` times.
+    /// Records `value` `n` times.
     pub fn add_many(&self, value: u64, n: u64) {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         self.counts[bucket].fetch_add(n, Relaxed);
         self.sum.fetch_add(value.saturating_mul(n), Relaxed);
     }
 
-    /// The counts as they are now.
+    /// Returns a snapshot of the counts.
     #[must_use]
     pub fn get(&self) -> Histogram {
         Histogram {

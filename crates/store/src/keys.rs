@@ -1,5 +1,5 @@
-//! Keys as bytes. Big-endian, so that the order of the bytes is the order that is meant: slots
-//! together, high priorities first, then by position. Both implementations use them.
+//! Key encodings shared by both stores. Keys are big-endian, so chunks sort by slot, then by
+//! descending priority, then by position.
 
 use crate::{ChunkKey, Gcn, Slot};
 
@@ -24,7 +24,7 @@ pub(crate) fn parse_chunk(bytes: &[u8]) -> Option<ChunkKey> {
     })
 }
 
-/// A number of eight bytes; `None` for any other length.
+/// Decodes a big-endian `u64`. Returns `None` unless there are exactly eight bytes.
 pub(crate) fn number(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.try_into().ok()?))
 }

@@ -1,18 +1,21 @@
-//! leveret-store: what survives a restart.
+//! Persistent storage for messages and for the Raft log.
 //!
-//! One trait with a written contract, [`MessageStore`], and two implementations that pass one suite: `RocksStore`
-//! on disk and [`MemoryStore`], the twin for tests and the simulator. The store sees slots (the data of one
-//! queue replica) and opaque bytes.
+//! [`MessageStore`] defines the contract of the message store. `RocksStore` implements it on disk
+//! and [`MemoryStore`] in memory, for tests and simulations; both pass the same conformance suite.
+//! The store sees only opaque bytes and slots, each of which identifies one queue replica.
 //!
-//! Three kinds of data, from the youngest to the oldest:
+//! It holds three kinds of data, from newest to oldest:
 //!
-//! - a **record** per group commit holds the ops of all queues, in order: one value however many messages
-//!   there are;
-//! - a **chunk** holds messages of one queue that outlived their records, with a small index beside it;
-//! - a **checkpoint** per slot says what a queue was when the records before it were retired.
+//! - A **record** holds the ops of all queues in one group commit, in order, as a single value.
+//! - A **chunk** holds messages of one queue that outlived their records, and has a small index
+//!   entry.
+//! - A **checkpoint** holds the state of a slot's queue, which replaces its ops in retired records.
 //!
-//! Who retires what and when is decided above; the store makes it cheap. Large bodies may be kept once for
-//! several queues, with a reference per queue.
+//! The caller decides when to retire records. A large body can be stored once for several queues,
+//! with one reference per queue.
+//!
+//! [`MetaStore`] holds the Raft log, vote and snapshot. `docs/internals/storage.md` describes the
+//! formats and recovery.
 //!
 //! *Invariant:* this crate does not know AMQP.
 #![forbid(unsafe_code)]
@@ -60,18 +63,22 @@ pub use stats::StoreStats;
 
 use std::time::Duration;
 
-/// The version of the layout on disk. Folders of earlier versions become this one when they are opened, those of later ones
-/// are refused. 1: everything in RocksDB; 2: records and large chunks in segments beside it; 3: chunks may be parts of
-/// records.
+/// The version of the on-disk format. Opening a store upgrades an older format and rejects a newer
+/// one.
+///
+/// - 1: everything is in RocksDB.
+/// - 2: records and large chunks are in segments.
+/// - 3: chunks may be ranges of records.
 pub const FORMAT: u32 = 3;
 
-/// Slots are reserved on disk in steps of this many, so that declaring a queue rarely waits for the disk. What
-/// a restart leaves of a step is not used: 2^64 slots last for 2^54 restarts.
+/// Slots are reserved on disk in steps of this size, so that allocating one rarely waits for an
+/// fsync. A restart skips the rest of the step; 2^64 slots last for 2^54 restarts.
 pub const SLOT_STEP: u64 = 1024;
 
-/// How far the durable marker may lag on the disk behind what was synced while the store is busy. It bounds what a damaged
-/// end of the log could hide after power loss: the marker costs one more write to disk each time.
+/// The maximum time by which the fsynced durable marker lags the log while the store is busy. It
+/// bounds the data that a corrupt log tail can lose undetected after power loss. Each marker update
+/// costs one more disk write.
 pub const MARKER_EVERY: Duration = Duration::from_millis(100);
 
-/// A write that takes this long was held up: it is a copy to the page cache otherwise.
+/// A write that takes this long counts as stalled; normally it only copies to the page cache.
 pub const SLOW_WRITE: Duration = Duration::from_millis(100);

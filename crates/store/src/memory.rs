@@ -1,6 +1,8 @@
-//! The store in memory: the twin that tests and the simulator use. It keeps what is durable apart
-//! from what is only written, so a crash can be asked for, and it seals and checks values as the one on disk
-//! does. No disk, no clock; it holds everything in memory, so it is not for data of any size.
+//! The in-memory message store, for tests and simulations.
+//!
+//! It tracks durable and unsynced state separately, so that it can simulate a crash, and it
+//! checksums values like the on-disk store. It uses no disk or clock and is not meant for large
+//! data.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -21,7 +23,7 @@ mod tests;
 
 use state::{Sealed, State};
 
-/// A store that ends with its last reference, and can crash before.
+/// An in-memory [`MessageStore`] that can simulate crashes and corruption.
 #[derive(Debug)]
 pub struct MemoryStore {
     id: StoreId,
@@ -34,32 +36,32 @@ pub struct MemoryStore {
 
 #[derive(Clone, Debug, Default)]
 struct Inner {
-    /// What reads see.
+    /// The state that reads see.
     current: State,
-    /// What survives.
+    /// The state that survives a crash.
     durable: State,
-    /// Written and not synced, oldest first.
+    /// Unsynced batches, oldest first.
     pending: Vec<Sealed>,
     next_slot: u64,
-    /// Slots below this may have been handed out; survives a crash.
+    /// Slots below this may have been allocated. Survives a crash.
     slot_mark: u64,
 }
 
 impl MemoryStore {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new(id: StoreId) -> Self {
         Self::with_state(id, Inner::default())
     }
 
-    /// Batches that were written and are not durable.
+    /// Returns the number of unsynced batches.
     #[must_use]
     pub fn unsynced(&self) -> usize {
         self.inner.lock().pending.len()
     }
 
-    /// What a restart finds after a crash now in which the disk kept the first `kept` of the batches that
-    /// were not durable (all, when there are fewer). This store is not changed.
+    /// Returns the store that a restart would find after a crash in which at most the first `kept`
+    /// unsynced batches reached the disk. `self` is unchanged.
     #[must_use]
     pub fn crash(&self, kept: usize) -> Self {
         let mut inner = self.inner.lock().clone();
@@ -71,7 +73,8 @@ impl MemoryStore {
         Self::with_state(self.id, inner)
     }
 
-    /// Flips one bit of what is kept at `place`, so that reading it fails; whether there was anything.
+    /// Flips one bit of the item at `place`, so that reading it fails. Returns whether the item
+    /// exists.
     pub fn corrupt(&self, place: StoredItem) -> bool {
         let mut inner = self.inner.lock();
         inner.durable.corrupt(place);
@@ -115,7 +118,7 @@ impl MessageStore for MemoryStore {
         }
         check(&batch, inner.current.gcn)?;
         inner.current.check(&batch)?;
-        // Before parts of records are copied: a disk has them already.
+        // Measure before ranges of records are copied: the on-disk store does not write them again.
         let bytes = batch.bytes();
         inner.current.copy_parts(&mut batch.chunks)?;
         let gcn = inner.current.gcn.next();
@@ -230,11 +233,11 @@ impl MessageStore for MemoryStore {
     }
 }
 
-/// Damage that cannot be isolated.
+/// Escalates the error of one item to an error of the whole store.
 fn into_store_error(error: ReadError) -> StoreError {
     match error {
         ReadError::Damaged { place, detail } => StoreError::corrupt(place, detail),
-        ReadError::Missing { place } => StoreError::corrupt(place, "it is missing"),
+        ReadError::Missing { place } => StoreError::corrupt(place, "not found"),
         ReadError::Store(error) => error,
     }
 }

@@ -1,5 +1,5 @@
-//! The contract of the message store. Whoever implements it passes `suite`; whoever uses it relies
-//! on what is written here and on nothing else.
+//! The contract of the message store. Implementations must pass `testing::conformance`; callers may
+//! rely only on the guarantees documented here.
 
 use bytes::Bytes;
 
@@ -7,102 +7,103 @@ use crate::{
     Batch, BodyId, ChunkIndex, ChunkKey, Gcn, ReadError, Slot, StoreError, StoreId, StoreStats,
 };
 
-/// A passive object: every call does its work in the caller's thread and returns when it is done.
+/// A synchronous message store: every call does its work on the caller's thread.
 ///
-/// **Atomic and ordered.** A batch takes effect as a whole. After a crash the store holds a prefix of what was
-/// written: all batches up to some group commit and nothing of those after it.
+/// **Atomic and ordered.** A batch takes effect entirely or not at all. After a crash the store
+/// holds a prefix of the written batches.
 ///
-/// **Durable.** That prefix contains everything up to the last number that [`sync`](Self::sync)
-/// returned. What was written later may be there or not.
+/// **Durable.** That prefix includes every group commit up to the last number that
+/// [`sync`](Self::sync) returned. Later ones may or may not survive.
 ///
-/// **Visible.** What [`write`](Self::write) returned for is what reads answer, durable or not.
+/// **Visible.** Reads see a batch as soon as [`write`](Self::write) returns, before it is durable.
 ///
-/// **Numbered.** Group commits count up by one. A number that was durable never comes back with
-/// other content, also after a crash, a restore or a repair.
+/// **Numbered.** Group commit numbers increase by one. A number that was durable is never reused
+/// for other content, even after a crash, restore or repair.
 ///
-/// **Checked.** Every record, chunk, checkpoint and body carries a checksum that is verified each time it
-/// is read. Damaged bytes are never returned.
+/// **Checked.** Every record, chunk, checkpoint and body has a checksum that is verified on each
+/// read. Corrupt bytes are never returned.
 ///
-/// **Failing.** The first write or sync that fails is the last: all later ones answer
-/// [`StoreError::Stopped`]. The process should end; the state to go on from is what the next start reads.
+/// **Fail-stop.** After a write or sync fails, all later ones return [`StoreError::Stopped`]. The
+/// process should exit and recover from the disk at the next start.
 ///
-/// Calls may come from any number of threads. `write` calls exclude each other; a `sync` and any
-/// number of reads go on meanwhile.
+/// Any number of threads may call the store. Writes are serialised; a sync and any number of reads
+/// may run concurrently with them.
 pub trait MessageStore: Send + Sync {
-    /// The name of this store.
+    /// Returns the id of this store.
     fn id(&self) -> StoreId;
 
-    /// A slot that was never handed out before by this store, also not before a crash. Touches the disk
-    /// once in [`crate::SLOT_STEP`] calls.
+    /// Allocates a slot that this store has never returned before, even before a crash. Writes to
+    /// the disk once per [`crate::SLOT_STEP`] calls.
     ///
     /// # Errors
-    /// As [`write`](Self::write).
+    /// The same as [`write`](Self::write).
     fn allocate_slot(&self) -> Result<Slot, StoreError>;
 
-    /// Writes a batch and gives its number. A batch with nothing in it is not written, and the last
-    /// number is the answer.
+    /// Writes a batch and returns its group commit number. An empty batch is skipped and returns
+    /// the previous number.
     ///
     /// # Errors
-    /// `Misuse` when the batch breaks the contract of [`Batch`]; nothing is written and the store goes on.
-    /// Otherwise the disk's: see *Failing* above.
+    /// `Misuse` if the batch breaks the contract of [`Batch`]; nothing is written and the store
+    /// stays usable. Disk errors stop the store; see *Fail-stop* above.
     fn write(&self, batch: Batch) -> Result<Gcn, StoreError>;
 
-    /// Waits until everything written before the call is on disk, and gives the number up to which that
-    /// holds. Without anything new it is cheap. Call it once more when all is quiet: it then
-    /// brings the durable marker up to date, which lags by up to [`crate::MARKER_EVERY`].
+    /// Fsyncs all earlier writes and returns the last durable group commit. The call is cheap if
+    /// nothing is unsynced. Call it once more when the store is idle, to fsync the durable marker,
+    /// which otherwise lags by up to [`crate::MARKER_EVERY`].
     ///
     /// # Errors
-    /// The disk's: see *Failing* above.
+    /// Disk errors, which stop the store; see *Fail-stop* above.
     fn sync(&self) -> Result<Gcn, StoreError>;
 
-    /// The data of a chunk.
+    /// Reads the data of a chunk.
     ///
     /// # Errors
-    /// `Damaged` and `Missing` concern this chunk alone.
+    /// `Damaged` and `Missing` concern only this chunk.
     fn read_chunk(&self, key: &ChunkKey) -> Result<Bytes, ReadError>;
 
-    /// The content of a record; none when it is retired, when it was never written or when its batch had
-    /// none.
+    /// Reads the content of a record. Returns `None` if the record is retired, empty or was never
+    /// written.
     ///
     /// # Errors
-    /// `Damaged` concerns the log as a whole: a store does not start with it.
+    /// `Damaged` concerns the whole log: a store with a corrupt record does not open.
     fn read_record(&self, gcn: Gcn) -> Result<Option<Bytes>, ReadError>;
 
-    /// A shared body.
+    /// Reads a shared body.
     ///
     /// # Errors
-    /// `Damaged` and `Missing` concern this body alone.
+    /// `Damaged` and `Missing` concern only this body.
     fn read_body(&self, id: &BodyId) -> Result<Bytes, ReadError>;
 
-    /// Shows the newest checkpoint of every slot, by slot. Memory is bounded by the largest.
+    /// Visits the newest checkpoint of every slot, in slot order, holding one in memory at a time.
     ///
     /// # Errors
-    /// `Damaged` when one of them is; then the store as a whole has to be repaired.
+    /// `Damaged` if a checkpoint is corrupt; the store then needs a repair.
     fn checkpoints(&self, each: &mut dyn FnMut(Slot, &[u8])) -> Result<(), StoreError>;
 
-    /// Shows the chunks of a slot: highest priority first, then by position, then by group commit. The
-    /// data is not read.
+    /// Visits the index entries of a slot's chunks by descending priority, then position, then
+    /// group commit. Does not read chunk data.
     ///
     /// # Errors
-    /// `Damaged` when an index entry is; a repair makes it anew from the chunk.
+    /// `Damaged` if an index entry is corrupt; a repair rebuilds it from the chunk.
     fn chunk_indexes(
         &self,
         slot: Slot,
         each: &mut dyn FnMut(ChunkKey, ChunkIndex),
     ) -> Result<(), StoreError>;
 
-    /// Shows all records with content that are not retired, oldest first. Memory is bounded by the largest.
+    /// Visits all unretired, non-empty records, oldest first, holding one in memory at a time.
     ///
     /// # Errors
-    /// `Damaged` when one of them is; then the store as a whole has to be repaired.
+    /// `Damaged` if a record is corrupt; the store then needs a repair.
     fn records(&self, each: &mut dyn FnMut(Gcn, &[u8])) -> Result<(), StoreError>;
 
-    /// Shows the bodies that a slot refers to.
+    /// Visits the bodies that a slot refers to.
     ///
     /// # Errors
-    /// The disk's.
+    /// Disk errors.
     fn body_refs(&self, slot: Slot, each: &mut dyn FnMut(BodyId)) -> Result<(), StoreError>;
 
-    /// Counts and sizes. Costs some microseconds, or waits for the disk while something is written.
+    /// Returns the store's statistics. Takes a few microseconds, but may wait for a write in
+    /// progress.
     fn figures(&self) -> StoreStats;
 }

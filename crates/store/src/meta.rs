@@ -1,7 +1,6 @@
-//! What a node keeps besides messages: the log of what was agreed on, the values that agreement needs,
-//! and the newest snapshot of what the log has made. The bytes are opaque here.
+//! The Raft log store: the log, the vote and the newest snapshot, all as opaque bytes.
 //!
-//! Small and rarely written; it has a database of its own so that it never waits behind messages.
+//! It is small and rarely written, and has its own database so that it never waits behind messages.
 
 mod memory;
 #[cfg(feature = "rocksdb")]
@@ -13,149 +12,151 @@ pub use memory::MemoryMeta;
 #[cfg(feature = "rocksdb")]
 pub use rocks::RocksMeta;
 
-/// A value that agreement keeps besides its log.
+/// The key of a Raft value stored beside the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MetaKey {
-    /// Whom this node has voted for.
+    /// This node's vote.
     Vote,
-    /// The last entry that was removed from the front of the log.
+    /// The id of the last entry purged from the front of the log.
     Purged,
 }
 
-/// The newest snapshot.
+/// A Raft snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetaSnapshot {
-    /// What it is a snapshot of.
+    /// The snapshot's metadata.
     pub header: Vec<u8>,
-    /// The state.
+    /// The serialised state machine.
     pub data: Vec<u8>,
 }
 
-/// Why something was not kept or not found again.
+/// An error of the Raft log store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaError {
-    /// There is no room for it.
+    /// The disk is full.
     #[error("the disk of {} is full ({reason})", path.display())]
     Full {
-        /// Where.
+        /// The store's directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error message.
         reason: String,
     },
-    /// The system refuses to read or write.
+    /// A read or write failed.
     #[error("cannot read or write {}: {reason}", path.display())]
     Io {
-        /// Where.
+        /// The store's directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error message.
         reason: String,
     },
-    /// What is there is not what was written.
+    /// Stored data is corrupt.
     #[error(
-        "{} is damaged ({what}); it holds vhosts, users and queues, and starting without them would \
-         lose them. Restore a backup, or run `leveret repair`, which keeps what can be read",
+        "{} is corrupt ({what}); starting could lose vhosts, users and queues. Restore a backup, \
+         or run `leveret repair`, which keeps the readable data",
         path.display()
     )]
     Damaged {
-        /// Where.
+        /// The store's directory.
         path: PathBuf,
-        /// What does not fit.
+        /// A description of the corruption.
         what: String,
     },
-    /// It ends before what was synced.
+    /// The log ends before the last synced write.
     #[error(
-        "{} ends before what was synced to it: the vhosts, users and queues that were declared last are \
-         missing. Restore a backup, or run `leveret repair` to go on without them and the messages in them",
+        "{} has lost synced writes: the most recently declared vhosts, users and queues are \
+         missing. Restore a backup, or run `leveret repair` to continue without them and their \
+         messages",
         path.display()
     )]
     Short {
-        /// Where.
+        /// The store's directory.
         path: PathBuf,
     },
-    /// It was written by another version.
-    #[error("{} has the format {found}, and this leveret knows {known}", path.display())]
+    /// The store has an unsupported format version.
+    #[error("{} has format {found}, but this version supports only format {known}", path.display())]
     Format {
-        /// Where.
+        /// The store's directory.
         path: PathBuf,
-        /// The format it has.
+        /// The version found.
         found: u32,
-        /// The one format that is known.
+        /// The only supported version.
         known: u32,
     },
 }
 
 impl MetaError {
-    /// Whether something is damaged or missing that was there, which a repair can go on without.
+    /// Returns whether stored data is corrupt or missing, in which case a repair may help.
     #[must_use]
     pub fn is_corruption(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Short { .. })
     }
 }
 
-/// The place where agreement keeps its log, vote and snapshot.
+/// Stores the Raft log, vote and snapshot.
 ///
 /// # Contract
-/// - What `append`, `put` and `put_snapshot` were given is on the platter when they return, and what
-///   is read is what was written, or an error.
-/// - The indexes of the log are dense: `append` goes on where the log ends.
-/// - After an error of a writing method nothing more may be written: the caller ends.
-/// - Every method may block for as long as the disk takes.
+/// - `append`, `put` and `put_snapshot` fsync before they return. A read returns the written bytes
+///   or an error.
+/// - Log indexes are contiguous: `append` continues at the end of the log.
+/// - After a failed write the caller must not write again, and exits.
+/// - Every method may block on the disk.
 pub trait MetaStore: Send + Sync {
-    /// Appends entries, the first of which has index `first`.
+    /// Appends entries, starting at index `first`.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// Disk errors.
     fn append(&self, first: u64, entries: &[&[u8]]) -> Result<(), MetaError>;
 
-    /// Removes the entries from index `from` on. It is durable with the next `append`.
+    /// Removes the entries from index `from` onwards. The next `append` makes this durable.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// Disk errors.
     fn truncate(&self, from: u64) -> Result<(), MetaError>;
 
-    /// Removes the entries up to index `upto` and keeps `mark` as [`MetaKey::Purged`], both or none.
+    /// Atomically removes the entries up to and including `upto` and stores `mark` as
+    /// [`MetaKey::Purged`].
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// Disk errors.
     fn purge(&self, upto: u64, mark: &[u8]) -> Result<(), MetaError>;
 
-    /// The entries of `from..until` that there are, in order.
+    /// Returns the existing entries in `from..until`, in order.
     ///
     /// # Errors
-    /// When the disk refuses, or an entry is damaged.
+    /// Disk errors, or a corrupt entry.
     fn read(&self, from: u64, until: u64) -> Result<Vec<(u64, Vec<u8>)>, MetaError>;
 
-    /// The last entry.
+    /// Returns the last entry.
     ///
     /// # Errors
-    /// As [`MetaStore::read`].
+    /// The same as [`MetaStore::read`].
     fn last(&self) -> Result<Option<(u64, Vec<u8>)>, MetaError>;
 
-    /// Keeps a value in place of the one before.
+    /// Stores a value, replacing the previous one.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// Disk errors.
     fn put(&self, key: MetaKey, value: &[u8]) -> Result<(), MetaError>;
 
-    /// A value.
+    /// Returns a stored value.
     ///
     /// # Errors
-    /// When the disk refuses, or the value is damaged.
+    /// Disk errors, or a corrupt value.
     fn get(&self, key: MetaKey) -> Result<Option<Vec<u8>>, MetaError>;
 
-    /// Keeps a snapshot in place of the one before; until then that one stays.
+    /// Atomically replaces the snapshot.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// Disk errors.
     fn put_snapshot(&self, snapshot: &MetaSnapshot) -> Result<(), MetaError>;
 
-    /// The newest snapshot.
+    /// Returns the newest snapshot.
     ///
     /// # Errors
-    /// When the disk refuses, or the snapshot is damaged.
+    /// Disk errors, or a corrupt snapshot.
     fn snapshot(&self) -> Result<Option<MetaSnapshot>, MetaError>;
 
-    /// Which opening of the store this is, from 1 on.
+    /// Returns how many times the store has been opened, including this time.
     fn starts(&self) -> u64;
 }
 

@@ -1,5 +1,5 @@
-//! The plainest durable log: append and fdatasync, no checksum, no index, nothing to read it back.
-//! It says what the disk can do at best, so that the store's figures mean something.
+//! A minimal durable log: append and fdatasync, without checksums, index or reads. It measures the
+//! disk's best case as a baseline for the store's benchmarks.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,37 +8,38 @@ use std::time::{Duration, Instant};
 
 use crate::StoreError;
 
-/// What is appended.
+/// The workload of a run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Load {
-    /// Bytes of one append.
+    /// Bytes per append.
     pub append_bytes: usize,
-    /// Appends, each followed by a sync, at most.
+    /// The maximum number of appends, each followed by an fdatasync.
     pub appends: u32,
-    /// For how long there are more of them.
+    /// The time after which no further append starts.
     pub time: Duration,
-    /// From the beginning of one to that of the next, at least: a disk and processors that rest in between take longer.
+    /// The minimum interval between the starts of two appends. Idle disks and CPUs respond more
+    /// slowly.
     pub every: Duration,
 }
 
-/// What it took.
+/// The timings of a run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Outcome {
-    /// From before the first append to after the last sync.
+    /// The total duration.
     pub took: Duration,
-    /// Each append with its sync, shortest first.
+    /// The duration of each append with its sync, shortest first.
     pub each: Vec<Duration>,
 }
 
-/// Appends to a new file at `path`, which is removed afterwards.
+/// Runs the workload on a new file at `path` and removes the file.
 ///
 /// # Errors
-/// `Misuse` when there is a file already; `DiskFull` and `Io` as the system says.
-#[expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
+/// `Misuse` if the file exists; `DiskFull` and `Io` from the operating system.
+#[expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 pub fn run(path: &Path, load: Load) -> Result<Outcome, StoreError> {
     let doing = "appending to a raw log";
     if path.exists() {
-        return Err(StoreError::Misuse("the raw log is a file that exists"));
+        return Err(StoreError::Misuse("the raw log file already exists"));
     }
     let mut file = File::create(path).map_err(|e| StoreError::from_io(doing, &e))?;
     let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(load.append_bytes).collect();
@@ -87,7 +88,7 @@ mod tests {
         let (time, every) = (Duration::MAX, Duration::ZERO);
         let outcome = run(&path, Load { append_bytes: 1, appends: 1, time, every });
         assert!(matches!(outcome, Err(StoreError::Misuse(_))));
-        assert_eq!(std::fs::read(&path).expect("it is there"), b"keep");
-        std::fs::remove_file(&path).expect("it is there");
+        assert_eq!(std::fs::read(&path).expect("file exists"), b"keep");
+        std::fs::remove_file(&path).expect("file exists");
     }
 }

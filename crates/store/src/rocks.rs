@@ -1,12 +1,15 @@
-//! The store on disk: RocksDB in a folder of its own, with a format file, a lock and a durable marker
-//! beside it. Nothing outside this module and `meta` knows RocksDB. It has no threads but RocksDB's.
+//! The on-disk message store: a RocksDB database and segment files, with a format file, a lock and
+//! a durable marker. Only this module and `meta` use RocksDB. The store starts no threads apart
+//! from RocksDB's.
 //!
-//! A batch that is a record and nothing else, as most are, goes to the commit log. Any other goes to the database as a whole,
-//! with its record, but for the data of large chunks, which is on disk before. What is not synced is always in one of the two
-//! only: before the other is written, the one is synced. So a crash takes the end of all group commits and none from their
-//! middle.
+//! A batch with only a record, the common case, goes to the commit log. Any other batch goes to the
+//! database atomically, record included; only the data of large chunks is fsynced to segments
+//! beforehand. At most one of commit log and database has unsynced writes, because each is synced
+//! before the other is written. A crash therefore loses only the newest group commits and leaves no
+//! gaps.
 //!
-//! What of a record outlives it can stay where it is: a chunk is a part of the record then, and keeps its file.
+//! Messages that outlive their record can stay in place: the chunk is then a range of the record
+//! and retains its segment.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -70,35 +73,38 @@ use window::Window;
 mod mark {
     pub(super) const FORMAT: &[u8] = b"format";
     pub(super) const ID: &[u8] = b"id";
-    /// The last record in the commit log when a batch was written here: it was synced.
+    /// The last record in the commit log when a batch was written to the database. That record was
+    /// synced.
     pub(super) const LOGGED: &[u8] = b"logged";
     pub(super) const RETIRED: &[u8] = b"retired";
     pub(super) const SLOTS: &[u8] = b"slots";
 }
 
-/// How a store is opened.
+/// The options for opening a [`RocksStore`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RocksOptions {
-    /// The identity of the store if it is made now; it should be random.
+    /// The id to use if the store is created. It should be random.
     pub new_id: StoreId,
-    /// Size of one memory table of the records in the database in bytes; up to six are held, usually four. What is
-    /// written and retired within four of them never reaches a table.
+    /// The memtable size in bytes for records in the database. Up to six memtables are held,
+    /// usually four. A record that is retired within four memtables never reaches a table.
     pub log_buffer_bytes: usize,
-    /// Size of one file of the commit log in bytes, and a quarter of one with chunks. There are as many as are needed, and
-    /// some more. What does not fit goes to the database.
+    /// The size of a commit log segment in bytes; chunk segments are four times as large. Data that
+    /// does not fit in a segment goes to the database.
     pub segment_bytes: u64,
-    /// Chunks from this size are in files of their own; smaller ones are in the database, since each begins at a page.
+    /// Chunks of at least this size go to segments. Smaller ones go to the database, because
+    /// segment entries are page-aligned.
     pub large_chunk_bytes: usize,
-    /// Size of one memory table of chunks and one of bodies in bytes; up to three of each are held.
+    /// The memtable size in bytes for chunks and for bodies. Up to three memtables of each are
+    /// held.
     pub data_buffer_bytes: usize,
-    /// Bytes of write-ahead log. They are replayed at a start, at 100 to 200 MB/s.
+    /// The maximum size of the write-ahead log in bytes. Recovery replays it at 100 to 200 MB/s.
     pub wal_bytes: u64,
-    /// Bytes of tables kept in memory: indexes and checkpoints. Chunks do not go through it.
+    /// The size of the block cache in bytes, for indexes and checkpoints. Chunks bypass it.
     pub cache_bytes: usize,
 }
 
 impl RocksOptions {
-    /// The defaults: up to 192 MiB of commit log in memory and 512 MiB of write-ahead log.
+    /// Returns the defaults: up to 192 MiB of memtables for records and 512 MiB of write-ahead log.
     #[must_use]
     pub fn new(new_id: StoreId) -> Self {
         Self {
@@ -119,38 +125,39 @@ pub struct RocksStore {
     directory: PathBuf,
     opened: OpenReport,
     db: Db,
-    /// The data of large chunks, which are written while the writer is free for others. Held during syncs, so nobody waits for
-    /// it with the writer.
+    /// The segments of large chunks, written without holding `writer`. This lock is held during
+    /// fsyncs, so never wait for it while holding `writer`.
     data: Mutex<Segments>,
     large_chunk_bytes: usize,
     writer: Mutex<Writer>,
     marker: Mutex<Marker>,
     newest: Mutex<NewestCommit>,
     durable: AtomicU64,
-    /// Held during a sync: of several at once the system tells only one that it failed.
+    /// Serialises fsyncs, because the kernel reports a failure to only one of several concurrent
+    /// calls.
     syncing: Mutex<()>,
-    /// Why nothing is written any more.
+    /// The first write failure, which disables all further writes.
     stopped: OnceLock<String>,
     counters: Counters,
-    /// Last, so that the folder is free only when the database is closed.
+    /// Declared last, so that the directory is unlocked only after the database is closed.
     lock: directory::Lock,
 }
 
-/// The last group commit, and where it is.
+/// The last group commit and the file that holds it.
 #[derive(Clone, Debug)]
 struct NewestCommit {
     gcn: Gcn,
     target: Written,
 }
 
-/// What has to be synced for a group commit to be durable.
+/// The file to fsync to make a group commit durable.
 #[derive(Clone, Debug)]
 enum Written {
     ToDatabase,
     ToLog(Arc<File>),
 }
 
-/// What only the writing thread needs. Locked for a write, and for moments by others.
+/// The write path's state. Locked for the whole of a write, and briefly by readers.
 #[derive(Debug)]
 struct Writer {
     last: Gcn,
@@ -158,13 +165,13 @@ struct Writer {
     next_slot: u64,
     /// Slots below this are reserved on disk.
     slot_mark: u64,
-    /// The records in the database.
+    /// The unretired records in the database.
     window: Window,
-    /// The others.
+    /// The unretired records in segments.
     log: CommitLog,
     chunks: Chunks,
-    /// Whether there may be a reference to a body: most stores never have one, and looking walks
-    /// what was deleted.
+    /// Whether any body reference may exist. Most stores have none, and searching for them would
+    /// scan tombstones.
     has_refs: bool,
 }
 
@@ -180,38 +187,39 @@ struct Counters {
 }
 
 impl RocksStore {
-    /// Opens the store in `folder`, or makes it. Reads and checks the commit log and the chunk index, and
-    /// replays the write-ahead log: some seconds after a crash under full load.
+    /// Opens the store in `directory`, creating it if necessary. Verifies the commit log and the
+    /// chunk index and replays the write-ahead log, which takes a few seconds after a crash under
+    /// full load.
     ///
     /// # Errors
-    /// `Locked`, `OtherFormat`, `Damaged` (which names the repair command), and the disk's.
+    /// `Locked`, `OtherFormat`, `Damaged` (whose text names the repair command) and disk errors.
     pub fn open(directory: &Path, options: &RocksOptions) -> Result<Self, StoreError> {
         open::open(directory, options)
     }
 
-    /// What opening found.
+    /// Returns the state in which the store was found when it was opened.
     #[must_use]
     pub fn open_report(&self) -> &OpenReport {
         &self.opened
     }
 
-    /// Where the store is.
+    /// Returns the store's directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The last group commit that is on disk. Waits for nothing, unlike [`MessageStore::figures`].
+    /// Returns the last durable group commit. Never blocks, unlike [`MessageStore::figures`].
     #[must_use]
     pub fn durable(&self) -> Gcn {
         Gcn(self.durable.load(Ordering::Acquire))
     }
 
-    /// Syncs as [`MessageStore::sync`] does, and calls `then` when all is durable: whoever waits for that does not wait for
-    /// the marker, too.
+    /// Syncs like [`MessageStore::sync`], and calls `then` as soon as the data is durable, so that
+    /// publisher confirms do not wait for the marker update.
     ///
     /// # Errors
-    /// As [`MessageStore::sync`]; `then` may have been called.
+    /// The same as [`MessageStore::sync`]. `then` may have been called.
     pub fn sync_then(&self, then: impl FnOnce()) -> Result<Gcn, StoreError> {
         self.ensure_running()?;
         let before = self.durable();
@@ -224,58 +232,58 @@ impl RocksStore {
         marked.map(|()| upto).map_err(|error| self.stop(error))
     }
 
-    /// Makes everything durable and closes. Dropping does the same but can tell nobody what failed.
+    /// Syncs and closes the store. Dropping it does the same but cannot report errors.
     ///
     /// # Errors
-    /// As [`MessageStore::sync`].
+    /// The same as [`MessageStore::sync`].
     pub fn close(self) -> Result<(), StoreError> {
         self.sync().map(|_| ())
     }
 
-    /// Reads everything and checks every checksum, while the store goes on.
+    /// Verifies every checksum while the store is in use.
     ///
     /// # Errors
-    /// The disk's; what is damaged is in the report.
+    /// Disk errors. Corruption is listed in the report.
     pub fn check(&self) -> Result<CheckReport, StoreError> {
         let marked_gcn = self.durable();
         let logged = self.writer.lock().log.records().clone();
         inspect::inspect(&self.db, &self.database(), &logged, Some(marked_gcn))
     }
 
-    /// Writes old chunks again, about `bytes` of them, when more than half of what chunks take on disk is
-    /// garbage: files go only as a whole. Call it now and then; it costs next to nothing when there is nothing to
-    /// do. Writes wait for one chunk at a time.
+    /// Reclaims disk space. Files can only be deleted whole, so this rewrites about `bytes` of live
+    /// chunks out of files that are mostly garbage. Call it periodically; it is cheap when there is
+    /// nothing to do, and blocks writes for one chunk at a time.
     ///
     /// # Errors
-    /// As [`MessageStore::write`].
+    /// The same as [`MessageStore::write`].
     pub fn collect_garbage(&self, bytes: u64) -> Result<GcReport, StoreError> {
         gc::collect(self, bytes)
     }
 
-    /// Gives back what is kept on disk for chunks to come, up to 256 MiB: for a disk that is nearly full.
+    /// Deletes the spare chunk segments, up to 256 MiB, to relieve a nearly full disk.
     ///
     /// # Errors
-    /// As [`MessageStore::sync`].
+    /// The same as [`MessageStore::sync`].
     pub fn remove_spare(&self) -> Result<(), StoreError> {
         gc::remove_spare(self)
     }
 
-    /// Makes a copy of the store in `target`, which must not exist, while the store goes on. It holds a
-    /// prefix of what was written, at least all that was before the call. Files are linked where `target` is on the
-    /// same file system.
+    /// Copies the store to `target`, which must not exist, while it is in use. The backup holds a
+    /// prefix of the group commits that includes all those written before the call. Files are
+    /// hard-linked if `target` is on the same file system.
     ///
     /// # Errors
-    /// `Misuse` when `target` exists, and the disk's; then nothing is left at `target`.
+    /// `Misuse` if `target` exists, and disk errors. No partial backup is left behind.
     pub fn backup(&self, target: &Path) -> Result<BackupReport, StoreError> {
         backup::backup(self, target)
     }
 
-    /// RocksDB's folder, which has the segments, too.
+    /// Returns RocksDB's directory, which also holds the segments.
     fn database(&self) -> PathBuf {
         directory::database(&self.directory)
     }
 
-    /// Remembers the first failure, after which nothing is written.
+    /// Records the first failure and disables further writes.
     fn stop(&self, error: StoreError) -> StoreError {
         let error = cause::with_root_cause(error, &self.directory);
         self.stopped.get_or_init(|| error.to_string());
@@ -289,10 +297,11 @@ impl RocksStore {
         }
     }
 
-    /// Writes a record to the commit log.
+    /// Appends a record to the commit log.
     fn write_record(&self, writer: &mut Writer, batch: Batch) -> Result<Gcn, StoreError> {
         let Batch { record, record_parts, .. } = batch;
-        // Not only when the next segment begins: somebody may be syncing the last one meanwhile.
+        // Sync here, under the sync lock, rather than in the rollover: another thread may be
+        // syncing the last segment.
         let ends_last = writer.log.segments.needs_new_segment(record.len());
         if ends_last || matches!(self.newest.lock().target, Written::ToDatabase) {
             self.sync_newest()?;
@@ -351,7 +360,8 @@ impl RocksStore {
         }
     }
 
-    /// Syncs the commit log, if the newest group commit is there: nothing newer may be in the database before.
+    /// Syncs the commit log if it holds the newest group commit. This must precede any write to the
+    /// database.
     fn sync_log(&self) -> Result<(), StoreError> {
         if matches!(self.newest.lock().target, Written::ToLog(_)) {
             self.sync_newest()?;
@@ -359,7 +369,7 @@ impl RocksStore {
         Ok(())
     }
 
-    /// Syncs all that is written, if it is not; the last group commit of that.
+    /// Syncs any unsynced group commits and returns the last one.
     fn sync_newest(&self) -> Result<Gcn, StoreError> {
         let _alone = self.syncing.lock();
         self.ensure_running()?;
@@ -368,7 +378,7 @@ impl RocksStore {
             return Ok(gcn);
         }
         let before = now();
-        // Without the sync the tests of power loss have to find something.
+        // The power-loss tests skip the fsync to prove that they detect lost data.
         let left_out = failpoint::setting("no-sync").is_some();
         match target {
             Written::ToLog(_) if left_out => {}
@@ -379,7 +389,7 @@ impl RocksStore {
             }
             Written::ToDatabase => {
                 let synced = self.db.db.flush_wal(!left_out);
-                synced.map_err(|error| store_error("syncing the log", &error))?;
+                synced.map_err(|error| store_error("syncing the write-ahead log", &error))?;
             }
         }
         self.counters.sync_micros.add(micros(before.elapsed()));
@@ -419,7 +429,8 @@ impl MessageStore for RocksStore {
                 _ => self.stop(error),
             })?;
         if !batch.is_record_only() {
-            // As a rule there is nothing left to sync then while others wait for the writer.
+            // Sync before taking the writer lock, so that other threads rarely wait on it for an
+            // fsync.
             self.sync_log().map_err(|error| self.stop(error))?;
         }
         let mut writer = self.writer.lock();
@@ -429,7 +440,7 @@ impl MessageStore for RocksStore {
         }
         check(&batch, writer.last)?;
         if !batch.dropped_chunks.iter().all(|key| writer.chunks.contains(key)) {
-            return Err(StoreError::Misuse("a chunk is dropped that is not there"));
+            return Err(StoreError::Misuse("cannot drop a missing chunk"));
         }
         let written = if batch.is_record_only() && writer.log.segments.fits(batch.record.len()) {
             self.write_record(&mut writer, batch)
@@ -443,7 +454,7 @@ impl MessageStore for RocksStore {
         let before = self.durable();
         let upto = self.sync_then(|| ())?;
         if before == upto {
-            // Without news there is time for it.
+            // The store is idle, so there is time to fsync the marker.
             self.marker.lock().sync(upto).map_err(|error| self.stop(error))?;
         }
         Ok(upto)
@@ -462,7 +473,8 @@ impl MessageStore for RocksStore {
         if !matches!(first, Err(ReadError::Damaged { .. })) {
             return first;
         }
-        // It may have been dropped or moved, and its file used again. Not while this is held.
+        // The chunk may have been dropped or moved and its segment recycled. Retry with recycling
+        // blocked.
         let pin = self.data.lock().pin();
         let again = read();
         drop(pin);
@@ -582,14 +594,14 @@ impl MessageStore for RocksStore {
 
 impl Drop for RocksStore {
     fn drop(&mut self) {
-        // Two calls: the first makes the log durable, the second the marker. A store that stopped
-        // refuses both.
+        // The first sync makes the log durable and the second the marker. A stopped store rejects
+        // both.
         if self.sync().is_ok() && self.sync().is_err() {
             self.stopped.get_or_init(|| "the durable marker could not be written".to_owned());
         }
-        // Closing waits for a running compaction otherwise.
+        // Closing would otherwise wait for a running compaction.
         self.db.db.cancel_all_background_work(true);
-        // A failure in one of RocksDB's own threads shows in this sync.
+        // This sync reports any failure of RocksDB's background threads.
         if self.ensure_running().is_ok() && self.db.db.flush_wal(true).is_ok() {
             self.lock.note_clean_shutdown();
         }
@@ -603,7 +615,7 @@ impl std::fmt::Debug for RocksStore {
 }
 
 impl Writer {
-    /// What the batch changed, now that it is written.
+    /// Updates the in-memory state after a batch has been written.
     fn apply(&mut self, change: encode::Change) {
         self.last = change.gcn;
         self.window.push(change.gcn, change.record_bytes);
@@ -636,7 +648,7 @@ impl Counters {
     }
 }
 
-/// The value of one key, where damage concerns that key alone.
+/// Converts the result of a point read. A missing or corrupt value is an error of that item only.
 fn required_value<T>(
     place: StoredItem,
     column: Column,
@@ -652,19 +664,16 @@ fn required_value<T>(
     }
 }
 
-/// Damage that cannot be isolated.
+/// Escalates the error of one item to an error of the whole store.
 fn into_store_error(error: ReadError) -> StoreError {
     match error {
         ReadError::Damaged { place, detail } => StoreError::corrupt(place, detail),
-        ReadError::Missing { place } => StoreError::corrupt(place, "it is missing"),
+        ReadError::Missing { place } => StoreError::corrupt(place, "not found"),
         ReadError::Store(error) => error,
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "how long the disk takes is measured where it is used"
-)]
+#[expect(clippy::disallowed_methods, reason = "the store measures its own disk latency")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -1,21 +1,23 @@
-//! Files that are written over and over: for the records of group commits, and for the data of chunks. A sync then brings new
-//! data to the disk and nothing else; with a file that grows, its length and its place on the disk are written, too, which
-//! takes as long again. Knows nothing of RocksDB, in whose folder the files lie, so that all are linked, copied and set aside
-//! as one.
+//! Segments: recycled files that hold commit records and chunk data.
+//!
+//! Syncing an overwritten file writes only data. Syncing a growing file also writes its length and
+//! block allocation, which doubles the latency. Segments are in RocksDB's directory so that all
+//! files are linked, copied and moved aside together, but this module does not use RocksDB.
 //!
 //! ```text
-//! segment:  head │ entry │ entry │ ... │ what is left of an earlier use
-//! head:     magic, number, first group commit, checksum
-//! entry:    length, checksum, group commit, content, zeros up to the next block
+//! segment:  header │ entry │ entry │ ... │ stale data of an earlier use
+//! header:   magic, number, first group commit, checksum
+//! entry:    length, checksum, group commit, content, zero padding to the next block
 //! ```
 //!
-//! With each use a file gets a new number, which is its name, and which every checksum covers: nothing of an earlier use is
-//! taken for an entry.
+//! Each use of a file gets a new number. The number is the file name and is covered by every
+//! checksum, so stale data is never mistaken for an entry.
 //!
-//! A part of an entry may be needed when the rest is not any more: then it keeps the segment.
+//! A part of an entry may outlive the rest, and then retains the segment.
 //!
-//! *Invariants:* what is not synced is in the last segment. A segment is used again when nothing in memory refers to it, and
-//! only in [`Segments::append`]: before that, whatever ended the last reference must be durable.
+//! *Invariants:* only the last segment has unsynced data. A segment is recycled only when nothing
+//! in memory refers to it, and only in [`Segments::append`]. The write that released the last
+//! reference must be durable by then.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -37,26 +39,28 @@ mod tests;
 pub(crate) use part::Part;
 pub(crate) use scan::OnCorruption;
 
-/// Entries begin at multiples of this: a page that is written as a whole need not be read before.
+/// The alignment of entries. Overwriting a whole page avoids reading it first.
 const BLOCK: usize = 4096;
 
-/// A file that is new grows by this much at a time while records are small: few syncs pay for it, and none of them much.
+/// A new file grows in steps of this size while records are small, so that few syncs pay for growth
+/// and none pays much.
 const PREALLOCATE: usize = 128 << 10;
 
-/// Records from this size let a new file grow as they come, and so do chunks: what growing costs is little beside them.
+/// Records of at least this size, and all chunks, grow the file without preallocation, because the
+/// cost of growth is small relative to the write.
 const LARGE: usize = PREALLOCATE / 2;
 
-/// Files that are kept as a rule although nothing is in them.
+/// The number of free segments normally kept for reuse.
 pub(crate) const SPARE: usize = 4;
 
 static ZEROS: [u8; PREALLOCATE] = [0; PREALLOCATE];
 
-/// What a kind of segments is for, and how their names end.
+/// The purpose of a segment, which determines its file extension.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Kind {
-    /// Records of group commits.
+    /// Commit records.
     Commits,
-    /// Data of chunks.
+    /// Chunk data.
     Chunks,
 }
 
@@ -69,13 +73,13 @@ impl Kind {
     }
 }
 
-/// Whether a path names a segment.
+/// Returns whether `path` has the extension of a segment.
 pub(crate) fn is_segment(path: &Path) -> bool {
     let is = |kind: Kind| path.extension().is_some_and(|extension| extension == kind.extension());
     is(Kind::Commits) || is(Kind::Chunks)
 }
 
-/// The number in the name of a segment.
+/// Returns the number in a segment's file name.
 pub(crate) fn number_of(path: &Path) -> Option<u64> {
     path.file_stem()?.to_str()?.parse().ok()
 }
@@ -86,14 +90,14 @@ pub(crate) struct Segments {
     directory: PathBuf,
     kind: Kind,
     segment_bytes: u64,
-    /// By number. One that nobody else refers to is free.
+    /// Sorted by number. A segment is free when this is its only reference.
     all: Vec<Arc<Segment>>,
-    /// The last number that was given.
+    /// The last segment number assigned.
     number: u64,
-    /// Entries up to this group commit are not asked for any more; only parts of them may be.
+    /// Entries up to this group commit are no longer read, although parts of them may be.
     retired: Gcn,
     tail: Option<Tail>,
-    /// As long as somebody else refers to it, no file is used again or removed.
+    /// While a clone of this exists, no file is recycled or removed.
     pin: Arc<()>,
 }
 
@@ -102,11 +106,11 @@ pub(crate) struct Segments {
 pub(crate) struct Segment {
     number: u64,
     path: PathBuf,
-    /// The group commit that it begins with, if that is known.
+    /// The segment's first group commit, if its header is valid.
     first: Option<Gcn>,
 }
 
-/// Where an entry is. It keeps the segment.
+/// The location of an entry. It retains the segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
     segment: Arc<Segment>,
@@ -114,7 +118,7 @@ pub(crate) struct Span {
     bytes: u32,
 }
 
-/// Where the next entry goes.
+/// The append position.
 #[derive(Debug)]
 struct Tail {
     segment: Arc<Segment>,
@@ -125,7 +129,7 @@ struct Tail {
 }
 
 impl Segments {
-    /// The segments in `folder`.
+    /// Opens the segments of one kind in `directory`.
     pub(crate) fn open(directory: &Path, kind: Kind, segment_bytes: u64) -> io::Result<Self> {
         let mut all = Vec::new();
         for entry in std::fs::read_dir(directory)? {
@@ -143,24 +147,24 @@ impl Segments {
         Ok(Self { directory, kind, segment_bytes, all, number, retired, tail: None, pin })
     }
 
-    /// Entries up to this group commit will not be asked for any more.
+    /// Marks the entries up to and including `upto` as no longer needed.
     pub(crate) fn retire(&mut self, upto: Gcn) {
         self.retired = self.retired.max(upto);
     }
 
-    /// Whether so many bytes find room in a segment.
+    /// Returns whether an entry of this size fits in an empty segment.
     pub(crate) fn fits(&self, bytes: usize) -> bool {
         (BLOCK + padded_len(bytes)) as u64 <= self.segment_bytes
     }
 
-    /// Whether an entry of so many bytes goes to another segment than the last.
+    /// Returns whether appending an entry of this size starts a new segment.
     pub(crate) fn needs_new_segment(&self, bytes: usize) -> bool {
         let end = |tail: &Tail| tail.at + padded_len(bytes) as u64;
         self.tail.as_ref().is_none_or(|tail| end(tail) > self.segment_bytes)
     }
 
-    /// Appends an entry that [`Segments::takes`]. It is durable when [`Segments::last_file`] is synced. There may be zeros behind
-    /// the content afterwards.
+    /// Appends an entry for which [`Segments::fits`] holds. It is durable once
+    /// [`Segments::last_file`] is synced. `content` may be padded with zeros.
     pub(crate) fn append(&mut self, gcn: Gcn, content: &mut Vec<u8>) -> io::Result<Span> {
         let (len, padded_len) = (content.len(), padded_len(content.len()));
         if self.needs_new_segment(len) {
@@ -185,7 +189,8 @@ impl Segments {
         Ok(span)
     }
 
-    /// Goes on in another file from `first` on: what the segments before hold of that or later does not count.
+    /// Starts a new segment at group commit `first`. This supersedes entries from `first` onwards
+    /// in earlier segments.
     pub(crate) fn begin(&mut self, first: Gcn) -> io::Result<()> {
         self.end_last()?;
         self.number += 1;
@@ -194,7 +199,7 @@ impl Segments {
             std::fs::rename(&free.path, &path)?;
         }
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
-        // The name has to be there when the first entry is.
+        // The directory entry must be durable before the first entry is.
         File::open(&self.directory)?.sync_all()?;
         file.write_all_at(&layout::segment_header(self.number, first), 0)?;
         let end = file.metadata()?.len();
@@ -204,23 +209,25 @@ impl Segments {
         Ok(())
     }
 
-    /// Waits until all entries are on disk.
+    /// Fsyncs all entries.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.tail.as_ref().map_or(Ok(()), |tail| tail.file.sync_data())
     }
 
-    /// The file to be synced for all entries to be durable, for whoever must not hold the others up meanwhile.
+    /// Returns the file to fsync to make all entries durable, so that the caller can sync without
+    /// holding a lock.
     pub(crate) fn last_file(&self) -> Option<Arc<File>> {
         self.tail.as_ref().map(|tail| Arc::clone(&tail.file))
     }
 
-    /// Ends the use of the last segment, so that nothing more is written to its file. If others may sync [`Segments::last_file`],
-    /// it has to be synced before: of several at once the system tells only one that it failed.
+    /// Syncs and closes the last segment. If other threads may sync [`Segments::last_file`], the
+    /// caller must have synced it already: the kernel reports a failure to only one of several
+    /// concurrent fsyncs.
     pub(crate) fn end_last(&mut self) -> io::Result<()> {
         self.tail.take().map_or(Ok(()), |last| last.file.sync_data())
     }
 
-    /// Takes a file out that nobody needs, unless it has another name: then it is somebody's backup.
+    /// Takes a free segment for recycling, skipping files that are hard-linked into a backup.
     fn take_free(&mut self) -> io::Result<Option<Arc<Segment>>> {
         if self.is_pinned() {
             return Ok(None);
@@ -233,8 +240,8 @@ impl Segments {
         Ok(None)
     }
 
-    /// Whether nobody needs a segment. What one of the commit log begins with ends those before it, so it stays until all
-    /// that comes before the next one is retired.
+    /// Returns whether a segment is unused. A commit log segment's header supersedes entries in
+    /// earlier segments, so it stays until all records before the next segment are retired.
     fn is_free(&self, at: usize) -> bool {
         let ends_none = || {
             let next = self.all.get(at + 1).and_then(|next| next.first);
@@ -243,14 +250,15 @@ impl Segments {
         Arc::strong_count(&self.all[at]) == 1 && (self.kind == Kind::Chunks || ends_none())
     }
 
-    /// Takes the files out that nobody needs, but for `spare`; they are to be removed. What ended their use must be durable.
+    /// Takes all but `spare` free segments and returns their paths for deletion. The writes that
+    /// freed them must be durable.
     pub(crate) fn take_surplus(&mut self, spare: usize) -> Vec<PathBuf> {
         if self.is_pinned() {
             return Vec::new();
         }
         let free: Vec<usize> = (0..self.all.len()).filter(|at| self.is_free(*at)).collect();
         let surplus = &free[..free.len().saturating_sub(spare)];
-        // From the last on, so that the others keep their places.
+        // Remove in reverse order, so that the remaining indexes stay valid.
         surplus.iter().rev().map(|at| self.all.remove(*at).path.clone()).collect()
     }
 
@@ -258,12 +266,12 @@ impl Segments {
         Arc::strong_count(&self.pin) > 1
     }
 
-    /// As long as what is returned lives, every file keeps its name and its content.
+    /// Returns a guard that blocks recycling and removal of all segments while it lives.
     pub(crate) fn pin(&self) -> Arc<()> {
         Arc::clone(&self.pin)
     }
 
-    /// The spot of that name, which keeps its segment. Whether there is anything, reading tells.
+    /// Resolves an address to a span that retains its segment. An invalid address fails on read.
     pub(crate) fn span(&self, address: SpanAddress) -> Span {
         let known = self.all.binary_search_by_key(&address.number, |segment| segment.number);
         match known.ok().and_then(|known| self.all.get(known)) {
@@ -278,19 +286,20 @@ impl Segments {
         path_of(&self.directory, self.kind, number)
     }
 
-    /// The number of the segment that is being written, and how large each is.
+    /// Returns the number of the segment being written, and the segment size.
     pub(crate) fn last_number_and_size(&self) -> (u64, u64) {
         (self.number, self.segment_bytes)
     }
 
-    /// Bytes on disk, about.
+    /// Returns the approximate size on disk.
     pub(crate) fn bytes(&self) -> u64 {
         self.all.len() as u64 * self.segment_bytes
     }
 }
 
 impl Tail {
-    /// Lets the file grow if `room` bytes do not fit into what it has, by up to `ahead` bytes more.
+    /// Grows the file if `padded_len` more bytes do not fit, and preallocates up to `ahead` extra
+    /// bytes.
     fn grow(&mut self, padded_len: usize, ahead: usize, segment_bytes: u64) -> io::Result<()> {
         let end = self.at + padded_len as u64;
         if end <= self.end {
@@ -304,24 +313,24 @@ impl Tail {
 }
 
 impl Span {
-    /// The spot of that name; it does not keep its segment.
+    /// Resolves an address to a span that does not retain its segment.
     pub(crate) fn from_address(directory: &Path, kind: Kind, address: SpanAddress) -> Self {
         let SpanAddress { number, at, bytes } = address;
         let path = path_of(directory, kind, number);
         Self { segment: Arc::new(Segment { number, path, first: None }), at, bytes }
     }
 
-    /// The content with the group commit that it belongs to, or what is wrong with it.
+    /// Reads the entry. Returns its group commit and content, or a description of its corruption.
     ///
     /// # Errors
-    /// The disk's.
+    /// Disk errors.
     pub(crate) fn read(&self) -> io::Result<Result<(Gcn, Bytes), String>> {
         let bytes = match self.segment.read(self.at, layout::ENTRY_HEADER + self.bytes as usize)? {
             Ok(bytes) => bytes,
             Err(defect) => return Ok(Err(defect)),
         };
         let Some((gcn, len)) = layout::parse(self.segment.number, &bytes) else {
-            return Ok(Err("its checksum is wrong".into()));
+            return Ok(Err("checksum mismatch".into()));
         };
         Ok(Ok((gcn, Bytes::from(bytes).slice(layout::ENTRY_HEADER..layout::ENTRY_HEADER + len))))
     }
@@ -330,33 +339,33 @@ impl Span {
         SpanAddress { number: self.segment.number, at: self.at, bytes: self.bytes }
     }
 
-    /// The file that it is in, and where there.
+    /// Returns the path of the segment and the entry's offset.
     #[cfg(test)]
     pub(crate) fn path_and_offset(&self) -> (&Path, u64) {
         (&self.segment.path, self.at)
     }
 
-    /// The number of its segment.
+    /// Returns the segment number.
     pub(crate) fn number(&self) -> u64 {
         self.segment.number
     }
 
-    /// Bytes of content.
+    /// Returns the size of the content.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.into()
     }
 }
 
 impl Segment {
-    /// So many bytes from `at` on, or why they are not there.
+    /// Reads `len` bytes at offset `at`, or describes why they are missing.
     fn read(&self, at: u64, len: usize) -> io::Result<Result<Vec<u8>, String>> {
         let mut bytes = vec![0; len];
         match File::open(&self.path).and_then(|file| file.read_exact_at(&mut bytes, at)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Ok(Err("its file is missing".into()))
+                Ok(Err("the segment file is missing".into()))
             }
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Ok(Err("its file is too short".into()))
+                Ok(Err("the segment file is truncated".into()))
             }
             read => read.map(|()| Ok(bytes)),
         }
@@ -367,7 +376,7 @@ fn path_of(directory: &Path, kind: Kind, number: u64) -> PathBuf {
     directory.join(format!("{number}.{}", kind.extension()))
 }
 
-/// What an entry takes in a segment.
+/// Returns the size of an entry with its header and padding.
 fn padded_len(bytes: usize) -> usize {
     (layout::ENTRY_HEADER + bytes).next_multiple_of(BLOCK)
 }

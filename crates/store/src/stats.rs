@@ -1,46 +1,47 @@
-//! What the store tells about itself, for metrics and for whoever decides about retirement.
+//! Store statistics, for metrics and for deciding when to retire records.
 
 use crate::{Gcn, Histogram};
 
-/// Counts since the store was opened and sizes now.
+/// Counters since the store was opened, and current sizes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct StoreStats {
     /// The last group commit that was written.
     pub written: Gcn,
-    /// The last group commit that is on disk for certain.
+    /// The last group commit that was fsynced.
     pub durable: Gcn,
     /// The last record that was retired.
     pub retired: Gcn,
     /// Batches written.
     pub writes: u64,
-    /// Bytes of content in them.
+    /// Payload bytes written.
     pub written_bytes: u64,
-    /// Bytes of content per batch (bounds: [`crate::GROUP_BOUNDS_BYTES`]).
+    /// Payload bytes per batch (bounds: [`crate::GROUP_BOUNDS_BYTES`]).
     pub group_bytes: Histogram,
-    /// How long the disk took to sync, in microseconds (bounds: [`crate::LATENCY_BOUNDS_MICROS`]); its
-    /// count is the number of syncs that reached the disk.
+    /// Fsync latency in microseconds (bounds: [`crate::LATENCY_BOUNDS_MICROS`]). Its count is the
+    /// number of syncs that reached the disk.
     pub sync_micros: Histogram,
-    /// Records that are not retired, those without content included.
+    /// Unretired records, including empty ones.
     pub window_records: u64,
-    /// Bytes of records that are not retired, framing included.
+    /// Bytes of unretired records, including framing.
     pub window_bytes: u64,
     /// Chunks in the store.
     pub chunks: u64,
     /// Chunks read back.
     pub chunk_reads: u64,
-    /// Bytes of them.
+    /// Bytes of the chunks read back.
     pub chunk_read_bytes: u64,
-    /// Writes that took longer than [`crate::SLOW_WRITE`], which RocksDB's flow control causes or a disk that is
-    /// behind.
+    /// Writes that took at least [`crate::SLOW_WRITE`], because of RocksDB write stalls or a slow
+    /// disk.
     pub slow_writes: u64,
-    /// How long those took in all, in microseconds.
+    /// Total duration of the slow writes, in microseconds.
     pub slow_write_micros: u64,
-    /// RocksDB does not take writes at the moment.
+    /// Whether RocksDB is currently blocking writes.
     pub writes_stopped: bool,
-    /// RocksDB slows writes down at the moment.
+    /// Whether RocksDB is currently throttling writes.
     pub writes_delayed: bool,
-    /// Bytes of memory tables.
+    /// Bytes in memtables.
     pub memory_bytes: u64,
-    /// Bytes of live table and blob files; the write-ahead log comes on top.
+    /// Bytes of live tables, blob files and chunk segments. Excludes the write-ahead log and the
+    /// commit log.
     pub disk_bytes: u64,
 }

@@ -1,6 +1,6 @@
-//! For tests: the suite that every implementation of the store passes, and a store that fails on demand.
+//! Test support: the conformance suite for message stores, and a fault-injecting store.
 
-#![allow(clippy::expect_used, reason = "tests may stop at the first surprise")]
+#![allow(clippy::expect_used, reason = "tests fail by panicking")]
 
 mod failing;
 mod model;
@@ -14,27 +14,28 @@ pub use model::Model;
 pub use script::{Step, run};
 pub use suite::conformance;
 
-/// A store under test, with the power to end its process or its machine.
+/// A store under test that can be restarted and crashed.
 pub trait Subject {
-    /// The store as it is open now.
+    /// Returns the currently open store.
     fn store(&self) -> &dyn MessageStore;
 
-    /// Syncs; the way for tests to do so, since a crash has to know what was synced.
+    /// Syncs the store. Tests must sync through this method, because a simulated crash needs to
+    /// know the synced state.
     ///
     /// # Panics
-    /// When the store fails.
+    /// If the store fails.
     fn sync(&mut self) -> Gcn;
 
-    /// A new slot; the way for tests to get one, since the store may sync for it.
+    /// Allocates a slot. Tests must use this method, because allocation may sync.
     ///
     /// # Panics
-    /// When the store fails.
+    /// If the store fails.
     fn allocate_slot(&mut self) -> Slot;
 
-    /// Closes the store as a good process does, and opens it again.
+    /// Closes the store cleanly and reopens it.
     fn restart(&mut self);
 
-    /// Loses power and opens the store again. Of what was not synced about `kept_percent` has reached the disk,
-    /// from the oldest on.
+    /// Simulates power loss and reopens the store. About the oldest `kept_percent` of the unsynced
+    /// data survives.
     fn crash(&mut self, kept_percent: u8);
 }

@@ -1,7 +1,7 @@
-//! Stores that older versions wrote can be read. The folders in `fixtures` are made by the example
-//! `store_fixture`, once per format.
+//! Tests that stores written by older versions are readable. The `store_fixture` example creates
+//! the directories in `fixtures`, once per format.
 #![cfg(feature = "rocksdb")]
-#![allow(clippy::expect_used, reason = "tests may stop at the first surprise")]
+#![allow(clippy::expect_used, reason = "tests fail by panicking")]
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use leveret_store::{
     StoreId, check_directory,
 };
 
-/// A copy that the test may write to.
+/// A writable copy of a fixture.
 struct FixtureCopy(PathBuf);
 
 impl FixtureCopy {
@@ -29,14 +29,14 @@ impl Drop for FixtureCopy {
 }
 
 fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a folder");
+    std::fs::create_dir_all(to).expect("access directory");
     for entry in std::fs::read_dir(from).expect("the fixture") {
-        let path = entry.expect("an entry").path();
-        let target = to.join(path.file_name().expect("a name"));
+        let path = entry.expect("read directory entry").path();
+        let target = to.join(path.file_name().expect("path has a file name"));
         if path.is_dir() {
             copy(&path, &target);
         } else {
-            std::fs::copy(&path, &target).expect("it can be copied");
+            std::fs::copy(&path, &target).expect("copy succeeds");
         }
     }
 }
@@ -48,8 +48,8 @@ fn format_1_store_is_readable_and_writable() {
     let record = |n: u8| Batch { record: vec![n; 20], ..Batch::default() };
     assert_eq!(store.write(record(6)), Ok(Gcn(8)));
     drop(store);
-    let store = RocksStore::open(&directory.0, &RocksOptions::new(StoreId(0))).expect("it opens");
-    assert_eq!(store.read_record(Gcn(8)).expect("whole").as_deref(), Some(&[6; 20][..]));
+    let store = RocksStore::open(&directory.0, &RocksOptions::new(StoreId(0))).expect("open store");
+    assert_eq!(store.read_record(Gcn(8)).expect("data is intact").as_deref(), Some(&[6; 20][..]));
 }
 
 #[test]
@@ -57,30 +57,34 @@ fn format_2_store_is_readable() {
     let directory = FixtureCopy::of("format-2");
     let store = open(&directory, Gcn(9));
     let key = ChunkKey { slot: Slot(0), priority: 6, first_seq: 6, gcn: Gcn(8) };
-    assert_eq!(store.read_chunk(&key).expect("whole"), vec![6; 20_000]);
-    assert_eq!(store.read_record(Gcn(9)).expect("whole").as_deref(), Some(&[7; 20][..]));
+    assert_eq!(store.read_chunk(&key).expect("data is intact"), vec![6; 20_000]);
+    assert_eq!(store.read_record(Gcn(9)).expect("data is intact").as_deref(), Some(&[7; 20][..]));
 }
 
-/// Opens a store that ends with `last` and looks for what all of them hold.
+/// Opens a store that ends at `last` and verifies the content common to all fixtures.
 fn open(directory: &FixtureCopy, last: Gcn) -> RocksStore {
-    let report = check_directory(&directory.0).expect("it can be walked");
+    let report = check_directory(&directory.0).expect("check succeeds");
     assert!(report.is_intact(), "{report}");
-    let store = RocksStore::open(&directory.0, &RocksOptions::new(StoreId(0))).expect("it opens");
+    let store = RocksStore::open(&directory.0, &RocksOptions::new(StoreId(0))).expect("open store");
     assert_eq!(store.id(), StoreId(0x1e7e_4e70));
     assert_eq!(store.open_report().last, last);
     let mut records = Vec::new();
-    store.records(&mut |gcn, record| records.push((gcn, record.to_vec()))).expect("whole");
+    store.records(&mut |gcn, record| records.push((gcn, record.to_vec()))).expect("data is intact");
     assert_eq!(records[..4], [2u8, 3, 4, 5].map(|n| (Gcn(u64::from(n) + 1), vec![n; 20])));
     let mut checkpoints = Vec::new();
-    store.checkpoints(&mut |slot, state| checkpoints.push((slot, state.to_vec()))).expect("whole");
+    store
+        .checkpoints(&mut |slot, state| checkpoints.push((slot, state.to_vec())))
+        .expect("data is intact");
     assert_eq!(checkpoints[1], (Slot(1), vec![5; 5]));
     for n in 0..6u8 {
         let slot = Slot(u64::from(n % 2));
         let key = ChunkKey { slot, priority: n, first_seq: n.into(), gcn: Gcn(u64::from(n) + 1) };
-        assert_eq!(store.read_chunk(&key).expect("whole"), vec![n; 5000]);
-        assert_eq!(store.read_body(&BodyId([n; 16])).expect("whole"), vec![n; 4500]);
+        assert_eq!(store.read_chunk(&key).expect("data is intact"), vec![n; 5000]);
+        assert_eq!(store.read_body(&BodyId([n; 16])).expect("data is intact"), vec![n; 4500]);
         let mut found = Vec::new();
-        store.chunk_indexes(slot, &mut |at, index| found.push((at, index))).expect("whole");
+        store
+            .chunk_indexes(slot, &mut |at, index| found.push((at, index)))
+            .expect("data is intact");
         let index = ChunkIndex {
             n: u32::from(n),
             end_seq: 10,
@@ -91,9 +95,9 @@ fn open(directory: &FixtureCopy, last: Gcn) -> RocksStore {
         };
         assert!(found.contains(&(key, index)), "{found:?}");
         let mut held = Vec::new();
-        store.body_refs(slot, &mut |id| held.push(id)).expect("whole");
+        store.body_refs(slot, &mut |id| held.push(id)).expect("data is intact");
         assert!(held.contains(&BodyId([n; 16])) && held.len() == 3);
     }
-    assert!(store.allocate_slot().expect("a slot") > Slot(1));
+    assert!(store.allocate_slot().expect("allocate slot") > Slot(1));
     store
 }

@@ -5,7 +5,8 @@
 use crate::DecodeError;
 use crate::cursor::Cursor;
 
-/// basic.publish, borrowed from its frame. The names are bytes: RabbitMQ does not check them for UTF-8.
+/// basic.publish, borrowed from its frame. The names are bytes, because RabbitMQ does not check
+/// them for UTF-8.
 // spec: basic.publish
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Publish<'a> {

@@ -1,25 +1,25 @@
-//! Whether a batch keeps its contract. Both implementations ask before they write anything.
+//! Validates a batch against the contract of [`Batch`]. Both stores do so before writing.
 
 use crate::{Batch, ChunkData, ChunkPut, Gcn, StoreError};
 
-/// A chunk's data is said to be where it is not.
+/// The error for a chunk that refers to a range that its record does not contain.
 pub(crate) const NOT_IN_RECORD: StoreError =
-    StoreError::Misuse("a chunk is in a record that does not have it");
+    StoreError::Misuse("chunk refers to a range outside its record");
 
-/// Bytes that a record may have, checksum and framing left aside. RocksDB leaves a larger value out of its batch, and its C
-/// interface says nothing of that.
+/// The maximum size of a record, excluding checksum and framing. RocksDB omits a larger value from
+/// its write batch, and its C API reports no error.
 const RECORD_BYTES_MAX: usize = u32::MAX as usize - 1024;
 
-/// Refuses a batch that breaks the contract; `last` is the number of the batch before it.
+/// Rejects a batch that breaks the contract. `last` is the previous group commit.
 pub(crate) fn check(batch: &Batch, last: Gcn) -> Result<(), StoreError> {
     if batch.record.len() > RECORD_BYTES_MAX {
-        return Err(StoreError::Misuse("a group commit has more than 4 GiB"));
+        return Err(StoreError::Misuse("group commit exceeds 4 GiB"));
     }
     if batch.retire_upto.is_some_and(|upto| upto > last) {
-        return Err(StoreError::Misuse("a record is retired that was not written yet"));
+        return Err(StoreError::Misuse("cannot retire an unwritten record"));
     }
     if batch.dropped_chunks.iter().any(|key| key.gcn > last) {
-        return Err(StoreError::Misuse("a chunk is dropped that was not written yet"));
+        return Err(StoreError::Misuse("cannot drop an unwritten chunk"));
     }
     let written = |chunk: &ChunkPut| match chunk.data {
         ChunkData::InRecord(part) => part.gcn <= last,
@@ -30,20 +30,20 @@ pub(crate) fn check(batch: &Batch, last: Gcn) -> Result<(), StoreError> {
         return Err(NOT_IN_RECORD);
     }
     if has_duplicates(batch.chunks.iter().map(|chunk| chunk.key(Gcn(0)))) {
-        return Err(StoreError::Misuse("two chunks of a batch begin at the same position"));
+        return Err(StoreError::Misuse("two chunks in a batch start at the same position"));
     }
     if has_duplicates(batch.dropped_chunks.iter().copied()) {
-        return Err(StoreError::Misuse("a chunk is dropped twice"));
+        return Err(StoreError::Misuse("chunk is dropped twice"));
     }
     if has_duplicates(batch.body_refs.iter().copied()) {
-        return Err(StoreError::Misuse("a slot refers twice to one body"));
+        return Err(StoreError::Misuse("duplicate reference from a slot to a body"));
     }
     if has_duplicates(batch.released_refs.iter().copied()) {
-        return Err(StoreError::Misuse("a reference is released twice"));
+        return Err(StoreError::Misuse("reference is released twice"));
     }
     let referred = |id| batch.body_refs.iter().any(|body_ref| body_ref.id == id);
     if !batch.bodies.iter().all(|body| referred(body.id)) {
-        return Err(StoreError::Misuse("a body comes without a reference"));
+        return Err(StoreError::Misuse("new body has no reference"));
     }
     Ok(())
 }

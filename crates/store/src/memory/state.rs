@@ -1,4 +1,4 @@
-//! What a memory store holds at one moment, and how a batch changes it.
+//! The content of an in-memory store, and how a batch changes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::{Batch, BodyId, BodyRef, ChunkKey, ChunkPut, Gcn, Slot, StoreError, S
 
 type ChunkName = [u8; CHUNK_KEY];
 
-/// Values are sealed, as they are on disk.
+/// The content of a store. Values are sealed with checksums, as on disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     pub(super) gcn: Gcn,
@@ -25,7 +25,7 @@ pub(super) struct State {
     by_slot: BTreeSet<(Slot, BodyId)>,
 }
 
-/// A batch as it is applied, first to what is seen and later to what is durable.
+/// A sealed batch, applied to the visible state on write and to the durable state on sync.
 #[derive(Clone, Debug)]
 pub(super) struct Sealed {
     gcn: Gcn,
@@ -92,28 +92,32 @@ impl Sealed {
 }
 
 impl State {
-    /// Refuses what only this implementation can see cheaply: dropping or releasing what is not there,
-    /// or referring twice.
+    /// Rejects contract violations that only this store can detect cheaply: dropping, releasing or
+    /// referring to a missing item, and duplicate references.
     pub(super) fn check(&self, batch: &Batch) -> Result<(), StoreError> {
         if !batch.dropped_chunks.iter().all(|key| self.chunks.contains_key(&keys::chunk(key))) {
-            return Err(StoreError::Misuse("a chunk is dropped that is not there"));
+            return Err(StoreError::Misuse("cannot drop a missing chunk"));
         }
-        if batch.body_refs.iter().any(|held| self.by_body.contains(&(held.id, held.slot))) {
-            return Err(StoreError::Misuse("a slot refers twice to one body"));
+        if batch
+            .body_refs
+            .iter()
+            .any(|reference| self.by_body.contains(&(reference.id, reference.slot)))
+        {
+            return Err(StoreError::Misuse("duplicate reference from a slot to a body"));
         }
-        let held =
+        let exists =
             |r: &BodyRef| self.by_body.contains(&(r.id, r.slot)) || batch.body_refs.contains(r);
-        if !batch.released_refs.iter().all(held) {
-            return Err(StoreError::Misuse("a reference is released that is not there"));
+        if !batch.released_refs.iter().all(exists) {
+            return Err(StoreError::Misuse("cannot release a missing reference"));
         }
         let known = |id| self.bodies.contains_key(&id) || batch.bodies.iter().any(|b| b.id == id);
         if !batch.body_refs.iter().all(|body_ref| known(body_ref.id)) {
-            return Err(StoreError::Misuse("a slot refers to a body that is not there"));
+            return Err(StoreError::Misuse("slot refers to a missing body"));
         }
         Ok(())
     }
 
-    /// Copies the data of chunks that records have.
+    /// Replaces each chunk's reference to a record with the bytes that it refers to.
     pub(super) fn copy_parts(&self, chunks: &mut [ChunkPut]) -> Result<(), StoreError> {
         for chunk in chunks {
             let Some(gcn) = chunk.data.record() else { continue };
@@ -137,9 +141,9 @@ impl State {
         }
         self.checkpoints.extend(batch.checkpoints.iter().cloned());
         self.bodies.extend(batch.bodies.iter().cloned());
-        for held in &batch.body_refs {
-            self.by_body.insert((held.id, held.slot));
-            self.by_slot.insert((held.slot, held.id));
+        for reference in &batch.body_refs {
+            self.by_body.insert((reference.id, reference.slot));
+            self.by_slot.insert((reference.slot, reference.id));
         }
         for released in &batch.released_refs {
             self.release(*released);

@@ -1,4 +1,5 @@
-//! The twin passes the suite, and every prefix of what was not synced is a state a crash can leave.
+//! Runs the conformance suite on the in-memory store, and tests its crash and corruption
+//! simulation.
 
 use proptest::prelude::*;
 
@@ -17,11 +18,11 @@ impl Subject for InMemory {
     }
 
     fn sync(&mut self) -> Gcn {
-        self.0.sync().expect("memory does not fail")
+        self.0.sync().expect("the in-memory store cannot fail")
     }
 
     fn allocate_slot(&mut self) -> Slot {
-        self.0.allocate_slot().expect("memory does not fail")
+        self.0.allocate_slot().expect("the in-memory store cannot fail")
     }
 
     fn restart(&mut self) {
@@ -62,7 +63,7 @@ proptest! {
 #[test]
 fn crash_can_keep_any_prefix_of_unsynced_batches() {
     let store = MemoryStore::new(StoreId(1));
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     let mut models = vec![Model::default()];
     for n in 0..30u64 {
         let chunk = ChunkPut {
@@ -79,12 +80,12 @@ fn crash_can_keep_any_prefix_of_unsynced_batches() {
             retire_upto: (n % 5 == 4).then(|| Gcn(n - 2)),
             ..Batch::default()
         };
-        let mut model = models.last().expect("one").clone();
+        let mut model = models.last().expect("a model exists").clone();
         model.apply(&batch);
         models.push(model);
-        store.write(batch).expect("written");
+        store.write(batch).expect("write succeeds");
         if n == 9 {
-            store.sync().expect("synced");
+            store.sync().expect("sync succeeds");
         }
     }
     for kept in 0..=store.unsynced() {
@@ -96,7 +97,7 @@ fn crash_can_keep_any_prefix_of_unsynced_batches() {
 #[test]
 fn corruption_is_reported_and_survives_a_crash() {
     let store = MemoryStore::new(StoreId(1));
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     let chunk = ChunkPut {
         slot,
         priority: 3,
@@ -111,7 +112,7 @@ fn corruption_is_reported_and_survives_a_crash() {
         checkpoints: vec![(slot, b"state".to_vec())],
         ..Batch::default()
     };
-    store.write(batch).expect("written");
+    store.write(batch).expect("write succeeds");
     for place in [
         StoredItem::Record(Gcn(1)),
         StoredItem::Chunk(key),

@@ -1,17 +1,17 @@
-//! The same contract without a disk, for tests and simulations: what was kept lasts as long as the value.
+//! The in-memory Raft log store, for tests and simulations.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use super::{MetaError, MetaKey, MetaSnapshot, MetaStore};
 
-/// A store in memory.
+/// An in-memory [`MetaStore`].
 #[derive(Debug, Default)]
 pub struct MemoryMeta {
     inner: Mutex<Inner>,
 }
 
-/// A copy is what a disk held at that moment.
+/// A clone is a snapshot of the simulated disk.
 impl Clone for MemoryMeta {
     fn clone(&self) -> Self {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -28,7 +28,7 @@ struct Inner {
 
 impl MemoryMeta {
     fn with<R>(&self, work: impl FnOnce(&mut Inner) -> R) -> Result<R, MetaError> {
-        // A panic in between leaves every map as it was before or after one call.
+        // Poisoning is harmless: a panic leaves each map as it was before or after one call.
         Ok(work(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 }

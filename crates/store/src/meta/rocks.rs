@@ -1,15 +1,15 @@
-//! The store on disk: a small RocksDB with a column family for each kind of thing.
+//! The on-disk Raft log store: a small RocksDB database with these column families.
 //!
 //! | family | key | value |
 //! |---|---|---|
 //! | `log` | index, 8 bytes big endian | checksum, entry |
 //! | `state` | a name | checksum, value |
-//! | `snapshot` | number of the snapshot and of the part, 8 + 4 bytes big endian | checksum, part |
+//! | `snapshot` | snapshot number and part number, 8 + 4 bytes big endian | checksum, part |
 //! | `default` | `format` | 4 bytes little endian |
 //!
-//! RocksDB has checksums of its own; ours also cover the way from there to the reader, and the key.
-//! A marker beside it says how far it was synced, so that a log that ends where power failed is told from
-//! one that lost what was answered.
+//! Unlike RocksDB's own checksums, these are end to end and cover the key. A durable marker records
+//! the last synced write, which distinguishes a tail torn by power loss from lost acknowledged
+//! writes.
 
 mod repair;
 
@@ -27,7 +27,7 @@ use crate::rocks::directory::sync_directory;
 use crate::rocks::marker::Marker;
 use crate::{Gcn, StoreError, failpoint};
 
-/// The format of this file's tables.
+/// The format version of this database.
 const FORMAT: u32 = 1;
 
 const LOG: &str = "log";
@@ -38,25 +38,24 @@ const FORMAT_KEY: &[u8] = b"format";
 const STARTS_KEY: &[u8] = b"starts";
 const SNAPSHOT_KEY: &[u8] = b"snapshot";
 
-/// Bytes of one part of a snapshot: large enough to cost little, small enough for a block of RocksDB.
+/// The size of one snapshot part: large enough to be cheap, small enough for a RocksDB block.
 const PART_BYTES: usize = 256 << 10;
 
-/// Bytes that a column family gathers in memory before it writes a table. The whole log is little more
-/// than this between two snapshots.
+/// The memtable size per column family. The log grows little beyond this between two snapshots.
 const MEMTABLE_BYTES: usize = 2 << 20;
 
-/// Bytes of write-ahead log; beyond it families that are rarely written are flushed, so that old log
-/// files can go.
+/// The write-ahead log size above which rarely written column families are flushed, so that old log
+/// files can be deleted.
 const WAL_BYTES_MAX: u64 = 16 << 20;
 
-/// Synced writes after which it is waited for the marker to be on disk, too, which is one more write there: after power loss as
-/// many at the very end of the log could be missing unnoticed.
+/// The marker is fsynced once per this many synced writes, which costs one more disk write. After
+/// power loss, this many writes at the end of the log could be missing undetected.
 const MARK_EVERY: u32 = 16;
 
-/// Bytes of checksum before every value.
+/// The size of the checksum that precedes every value.
 const CHECKSUM_BYTES: usize = 4;
 
-/// A store in a directory.
+/// A [`MetaStore`] on RocksDB.
 pub struct RocksMeta {
     db: DB,
     path: PathBuf,
@@ -64,18 +63,18 @@ pub struct RocksMeta {
     mark: Mutex<MarkerState>,
 }
 
-/// How far the store was synced, as numbers that RocksDB gives to writes.
+/// The durable marker, which here holds RocksDB sequence numbers.
 struct MarkerState {
     marker: Marker,
-    /// Synced writes that the marker may not know of after power loss.
+    /// Synced writes since the marker was last fsynced.
     unsynced_marks: u32,
 }
 
 impl RocksMeta {
-    /// Opens the store in `path`, or makes it.
+    /// Opens the store in `path`, creating it if necessary.
     ///
     /// # Errors
-    /// When the directory cannot be used, its content is damaged or of another format.
+    /// The directory is unusable, or its content is corrupt or has another format.
     pub fn open(path: &Path) -> Result<Self, MetaError> {
         let mut meta = Self::open_database(path)?;
         meta.check_format()?;
@@ -83,19 +82,19 @@ impl RocksMeta {
         Ok(meta)
     }
 
-    /// Opens the database if it has all that was synced.
+    /// Opens the database and checks that it has every synced write.
     fn open_database(path: &Path) -> Result<Self, MetaError> {
         let options = database_options();
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         std::fs::create_dir_all(path).map_err(|error| io(path, &error))?;
         let marked_gcn = Marker::read(path).map_err(|error| from_store_error(path, &error))?;
         if marked_gcn.is_none() {
-            // The directory is new, and its name has to be as durable as its content.
+            // The directory is new, so its entry in the parent must be made durable too.
             sync_directory(&path.join("..")).map_err(|error| from_store_error(path, &error))?;
         }
         let db = DB::open_cf_descriptors(&options, path, families)
             .map_err(|error| translate(path, &error))?;
-        // What is read again has been written to tables by now, and those are synced.
+        // Recovery has flushed the replayed log to tables and synced them.
         let reached = Gcn(db.latest_sequence_number());
         if marked_gcn.is_some_and(|marked_gcn| reached < marked_gcn) {
             return Err(MetaError::Short { path: path.to_owned() });
@@ -105,13 +104,13 @@ impl RocksMeta {
         Ok(Self { db, path: path.to_owned(), starts: 0, mark })
     }
 
-    /// Makes a copy in `target`, which must not exist, of what is here now, while others read and write. A
-    /// store is opened from the copy as from any folder.
+    /// Copies the store to `target`, which must not exist, while it is in use. The backup can be
+    /// opened like any store.
     ///
     /// # Errors
-    /// When the disk refuses. What was begun is then left for the caller to remove.
+    /// Disk errors. The caller must then remove the partial backup.
     pub fn backup(&self, target: &Path) -> Result<(), MetaError> {
-        // Nothing is synced meanwhile, so the copy has at least what the marker says.
+        // The lock blocks syncs, so the backup has at least the writes that its marker claims.
         let _mark = self.mark.lock().unwrap_or_else(PoisonError::into_inner);
         let reached = Gcn(self.db.latest_sequence_number());
         let copied = Checkpoint::new(&self.db).and_then(|c| c.create_checkpoint(target));
@@ -120,18 +119,18 @@ impl RocksMeta {
         Ok(())
     }
 
-    /// Reads all that is in `path`, which must not be open, and verifies every checksum. Changes nothing.
+    /// Verifies every checksum of the store in `path`, which must not be open. Changes nothing.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The first problem found.
     pub fn check(path: &Path) -> Result<(), MetaError> {
-        // Opening would make the folder.
+        // Fail early if the directory is missing, because opening would create it.
         std::fs::read_dir(path).map_err(|error| io(path, &error))?;
         let marked_gcn = Marker::read(path).map_err(|error| from_store_error(path, &error))?;
         let mut options = database_options();
         options.create_if_missing(false);
         let families = FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options()));
-        // The log is not an error: it is what makes the database complete.
+        // `false`: write-ahead log files are expected, and hold the newest writes.
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
             .map_err(|error| translate(path, &error))?;
         if marked_gcn.is_some_and(|marked_gcn| Gcn(db.latest_sequence_number()) < marked_gcn) {
@@ -157,7 +156,7 @@ impl RocksMeta {
             }
             Some(bytes) => {
                 let found = bytes.try_into().map(u32::from_le_bytes);
-                let found = found.map_err(|_| self.corrupt("the format is no number"))?;
+                let found = found.map_err(|_| self.corrupt("invalid format version"))?;
                 if found == FORMAT {
                     return Ok(());
                 }
@@ -176,7 +175,7 @@ impl RocksMeta {
             None => 0,
             Some(bytes) => {
                 let number = bytes.try_into().map(u64::from_le_bytes);
-                number.map_err(|_| self.corrupt("the number of starts is none"))?
+                number.map_err(|_| self.corrupt("invalid start count"))?
             }
         };
         self.write_state(STARTS_KEY, &(before + 1).to_le_bytes())?;
@@ -198,13 +197,14 @@ impl RocksMeta {
         self.write_synced(batch)
     }
 
-    /// Writes what the next synced write makes durable. Not during one: the marker would take it for synced.
+    /// Writes without syncing; the next synced write makes the batch durable. The lock keeps this
+    /// write out of a concurrent synced one, whose marker would count it as synced.
     fn write(&self, batch: WriteBatch) -> Result<(), MetaError> {
         let _mark = self.mark.lock().unwrap_or_else(PoisonError::into_inner);
         self.translated(self.db.write_opt(batch, &WriteOptions::default()))
     }
 
-    /// Writes, and waits until it and everything before it is on the platter.
+    /// Writes the batch and fsyncs it with all earlier writes.
     fn write_synced(&self, batch: WriteBatch) -> Result<(), MetaError> {
         let mut mark = self.mark.lock().unwrap_or_else(PoisonError::into_inner);
         let mut options = WriteOptions::default();
@@ -221,7 +221,7 @@ impl RocksMeta {
         marked.map_err(|error| from_store_error(&self.path, &error))
     }
 
-    /// The value behind its checksum.
+    /// Verifies and strips the checksum of a value.
     fn checked(&self, key: &[u8], mut value: Vec<u8>) -> Result<Vec<u8>, MetaError> {
         if !checksum_matches(key, &value) {
             return Err(checksum_error(&self.path, key));
@@ -238,14 +238,14 @@ impl RocksMeta {
         result.map_err(|error| translate(&self.path, &error))
     }
 
-    /// The number of the newest snapshot, of its parts, and its header.
+    /// Returns the number, part count and header of the newest snapshot.
     fn snapshot_entry(&self) -> Result<Option<(u64, u32, Vec<u8>)>, MetaError> {
         let Some(bytes) = self.read_state(SNAPSHOT_KEY)? else { return Ok(None) };
         let split = bytes.split_first_chunk::<8>().and_then(|(number, rest)| {
             let (parts, header) = rest.split_first_chunk::<4>()?;
             Some((u64::from_le_bytes(*number), u32::from_le_bytes(*parts), header.to_vec()))
         });
-        split.map(Some).ok_or_else(|| self.corrupt("the entry of the snapshot is too short"))
+        split.map(Some).ok_or_else(|| self.corrupt("the snapshot entry is too short"))
     }
 }
 
@@ -311,7 +311,7 @@ impl MetaStore for RocksMeta {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.family(STATE)?, SNAPSHOT_KEY, with_checksum(SNAPSHOT_KEY, &entry));
         batch.delete_range_cf(family, part_key(0, 0), part_key(number, 0));
-        // The write-ahead log is one: what is synced here has the parts before it.
+        // All column families share one write-ahead log, so this sync covers the parts too.
         self.write_synced(batch)
     }
 
@@ -345,7 +345,7 @@ impl Drop for RocksMeta {
         let mark = self.mark.get_mut().unwrap_or_else(PoisonError::into_inner);
         let reached = Gcn(self.db.latest_sequence_number());
         if self.db.flush_wal(true).is_ok() {
-            // The marker may lag; that is what it is for.
+            // Ignore a failure: the marker is allowed to lag.
             let _ = mark.marker.sync(reached);
         }
     }
@@ -375,14 +375,14 @@ fn checksum(key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(key), value)
 }
 
-/// Whether a value is behind its checksum.
+/// Returns whether a value matches the checksum in front of it.
 fn checksum_matches(key: &[u8], value: &[u8]) -> bool {
     let split = value.split_first_chunk();
     split.is_some_and(|(sum, bytes)| u32::from_le_bytes(*sum) == checksum(key, bytes))
 }
 
 fn checksum_error(path: &Path, key: &[u8]) -> MetaError {
-    let what = format!("the checksum of {} is wrong", key.escape_ascii());
+    let what = format!("checksum mismatch for key {}", key.escape_ascii());
     MetaError::Damaged { path: path.to_owned(), what }
 }
 
@@ -398,16 +398,16 @@ fn database_options() -> Options {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_total_wal_size(WAL_BYTES_MAX);
-    // What is read is a prefix: the disk may have written the pages of an unsynced end in any order.
-    // Whether the prefix is long enough, the marker says.
+    // Recover a prefix, because the pages of an unsynced tail may reach the disk in any order. The
+    // marker decides whether the prefix is long enough.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_track_and_verify_wals_in_manifest(true);
-    // A start copies the write-ahead log to new tables, so it never builds on pages that a failed fsync left in the page
-    // cache only. That is RocksDB's default, and `avoid_flush_during_recovery` must stay off.
-    // A flush is all there ever is to do.
+    // Recovery flushes the write-ahead log to new tables, so it never relies on pages that a failed
+    // fsync left only in the page cache. That is RocksDB's default; `avoid_flush_during_recovery`
+    // must stay off. One background job suffices, since the work is almost all flushes.
     options.set_max_background_jobs(1);
     options.set_paranoid_checks(true);
-    // RocksDB's own notes: little of it, and none of its periodic figures.
+    // Keep RocksDB's info log small and free of periodic statistics.
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options.set_stats_dump_period_sec(0);
@@ -419,7 +419,7 @@ fn family_options() -> Options {
     let mut options = Options::default();
     options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_max_write_buffer_number(2);
-    // Names and commands are text; the figures are small either way.
+    // The data is too small for compression to matter.
     options.set_compression_type(rocksdb::DBCompressionType::None);
     options
 }
@@ -436,7 +436,7 @@ fn from_store_error(path: &Path, error: &StoreError) -> MetaError {
     }
 }
 
-/// Whose fault it is, from what RocksDB says.
+/// Classifies a RocksDB error.
 fn translate(path: &Path, error: &rocksdb::Error) -> MetaError {
     let (path, text) = (path.to_owned(), error.to_string());
     match error.kind() {

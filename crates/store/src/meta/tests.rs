@@ -1,13 +1,13 @@
-//! The contract, on both stores; and what only the one on disk can do: come back.
+//! Tests the [`MetaStore`] contract on both stores, and recovery and repair on disk.
 
-#![allow(clippy::unwrap_used, reason = "tests may stop at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::*;
 
-/// A directory that goes with the test.
+/// A temporary directory that is removed on drop.
 struct TempDir(PathBuf);
 
 impl TempDir {
@@ -116,7 +116,7 @@ fn state_survives_reopening() {
     assert_eq!(store.snapshot().unwrap(), Some(snapshot(b"new", 600_000)));
 }
 
-/// Copies the files of a store that is open: what a process that is killed leaves behind.
+/// Copies the files of an open store, as a killed process would leave them.
 fn copy_as_if_killed(of: &TempDir) -> TempDir {
     let copy = TempDir::new();
     for entry in std::fs::read_dir(&of.0).unwrap() {
@@ -139,7 +139,7 @@ fn truncated_unsynced_write_is_discarded() {
     let store = temp.open();
     store.append(0, &[b"answered"]).unwrap();
     let before = std::fs::metadata(newest_wal(&temp)).unwrap().len();
-    // Is not synced before the next append.
+    // A purge is not synced until the next append.
     store.purge(0, &[7; 1000]).unwrap();
     let after = std::fs::metadata(newest_wal(&temp)).unwrap().len();
     assert!(after > before + 1000);
@@ -163,19 +163,19 @@ fn corrupt_synced_entry_prevents_opening() {
     bytes[at] ^= 1;
     std::fs::write(newest_wal(&copy), bytes).unwrap();
     assert_eq!(RocksMeta::check(&copy.0), Err(MetaError::Short { path: copy.0.clone() }));
-    // Again and again, not only the first time.
+    // A failed open must not make the next one succeed.
     for _ in 0..2 {
         let error = RocksMeta::open(&copy.0).unwrap_err();
         assert_eq!(error, MetaError::Short { path: copy.0.clone() });
     }
-    // Whoever has no backup can go on with what is left.
+    // A repair makes the remaining entries usable.
     let corrupt = RocksMeta::repair(&copy.0).unwrap();
     assert_eq!(log_of(&copy.open()), entries(&[(0, b"one")]));
-    assert!(RocksMeta::open(&corrupt).is_err(), "it is as it was");
+    assert!(RocksMeta::open(&corrupt).is_err(), "the corrupt database is unchanged");
     std::fs::remove_dir_all(corrupt).unwrap();
 }
 
-/// Changes the first byte of `content`, which has to be in a table.
+/// Corrupts the first byte of `content`, which must be in an SST file.
 fn corrupt_table(of: &Path, content: &[u8]) {
     for entry in std::fs::read_dir(of).unwrap() {
         let path = entry.unwrap().path();
@@ -186,7 +186,7 @@ fn corrupt_table(of: &Path, content: &[u8]) {
             return std::fs::write(&path, bytes).unwrap();
         }
     }
-    panic!("it is in no table");
+    panic!("content not found in any table");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn repair_keeps_consistent_remainder() {
     store.put(MetaKey::Vote, b"vote").unwrap();
     store.append(7, &[b"the seventh", b"the eighth"]).unwrap();
     drop(store);
-    // A start writes to tables what it reads.
+    // Opening flushes the replayed log to tables.
     drop(RocksMeta::open(&path).unwrap());
     corrupt_table(&path, b"the eighth");
     assert!(RocksMeta::check(&path).unwrap_err().is_corruption());
@@ -212,7 +212,7 @@ fn repair_keeps_consistent_remainder() {
     assert_eq!(log_of(&store), [], "both are in one block");
     drop(store);
     corrupt_table(&path, b"header");
-    assert!(RocksMeta::repair(&path).unwrap_err().is_corruption(), "nothing is left to go on with");
+    assert!(RocksMeta::repair(&path).unwrap_err().is_corruption(), "no usable data is left");
     assert!(path.exists());
 }
 
@@ -223,7 +223,7 @@ fn corrupt_unsynced_tail_is_ignored() {
     store.append(0, &[b"answered"]).unwrap();
     let before = std::fs::metadata(newest_wal(&temp)).unwrap().len() as usize;
     store.purge(0, &[7; 9000]).unwrap();
-    // The pages of the last write reached the disk in another order, but for the first.
+    // Simulate out-of-order writeback, in which only some pages of the last write reached the disk.
     for offset in [before + 10, before + 4096, before + 8000] {
         let copy = copy_as_if_killed(&temp);
         let mut bytes = std::fs::read(newest_wal(&copy)).unwrap();
@@ -252,7 +252,7 @@ fn online_backup_holds_state_at_backup_time() {
     let target = copies.0.join("copy");
     store.backup(&target).unwrap();
     store.append(2, &[b"later"]).unwrap();
-    assert!(store.backup(&target).is_err(), "a copy is never written over another");
+    assert!(store.backup(&target).is_err(), "a backup must not overwrite a directory");
     let copy = RocksMeta::open(&target).unwrap();
     assert_eq!(log_of(&copy), entries(&[(0, b"a"), (1, b"b")]));
     assert_eq!(copy.snapshot().unwrap(), Some(snapshot(b"header", 600_000)));

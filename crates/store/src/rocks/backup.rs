@@ -1,4 +1,4 @@
-//! A copy of a running store, and a store from such a copy.
+//! Online backup of the message store, and restore from a backup.
 
 use std::fs::File;
 use std::path::Path;
@@ -16,14 +16,15 @@ use super::{CheckReport, RocksOptions, RocksStore, directory, inspect, mark};
 use crate::segments::{Kind, is_segment, number_of};
 use crate::{Gcn, MessageStore, StoreError, StoreId};
 
-const OPERATION: &str = "making a backup";
+const OPERATION: &str = "creating a backup";
 
-/// A backup that was made.
+/// The result of a backup.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BackupReport {
-    /// It holds at least everything up to this group commit.
+    /// The backup includes at least the group commits up to this one.
     pub at_least: Gcn,
-    /// Bytes of its files; those linked take no room of their own until the store drops them.
+    /// The total size of its files. Hard links use no extra space until the store deletes the
+    /// originals.
     pub bytes: u64,
 }
 
@@ -32,8 +33,8 @@ pub(super) fn backup(store: &RocksStore, target: &Path) -> Result<BackupReport, 
     store.sync()?;
     let (_pins, last) = pin(store)?;
     let marked_gcn = store.durable();
-    // Memory tables are flushed: with a limit for the log this version of RocksDB would copy the
-    // log only.
+    // Let the checkpoint flush the memtables: with a log size limit, this RocksDB version would
+    // copy only the log.
     Checkpoint::new(&store.db.db)
         .and_then(|checkpoint| checkpoint.create_checkpoint(directory::database(staging.path())))
         .map_err(|error| store_error(OPERATION, &error))?;
@@ -46,8 +47,8 @@ pub(super) fn backup(store: &RocksStore, target: &Path) -> Result<BackupReport, 
     Ok(BackupReport { at_least: marked_gcn, bytes })
 }
 
-/// Keeps all segments as they are, as long as what is returned lives, and for as long as they have a second name. Nothing more
-/// is written to those there are; of the commit log these are the ones up to the number that is returned.
+/// Closes the open segments and blocks recycling while the returned guards live; after that, hard
+/// links block it. Also returns the number of the last closed commit log segment.
 fn pin(store: &RocksStore) -> Result<([Arc<()>; 2], u64), StoreError> {
     let failed = |error: std::io::Error| StoreError::from_io(OPERATION, &error);
     let (log, (last, _)) = {
@@ -61,8 +62,8 @@ fn pin(store: &RocksStore) -> Result<([Arc<()>; 2], u64), StoreError> {
     Ok(([log, data.pin()], last))
 }
 
-/// Links the segments, and copies those of the commit log after `last`, which are being written. They may hold more than the
-/// database: what does not follow on anything in there does not count at a start.
+/// Hard-links the segments, except commit log segments after `last`, which are still being written
+/// and are copied. Those may be ahead of the database; recovery ignores records after a gap.
 fn copy_segments(from: &Path, to: &Path, last: u64) -> Result<(), StoreError> {
     let copied = || -> std::io::Result<()> {
         for entry in std::fs::read_dir(from)? {
@@ -72,7 +73,7 @@ fn copy_segments(from: &Path, to: &Path, last: u64) -> Result<(), StoreError> {
                 && number_of(&path).is_none_or(|number| number > last);
             if is_written || std::fs::hard_link(&path, to.join(name)).is_err() {
                 match std::fs::copy(&path, to.join(name)) {
-                    // Nobody needed it any more when the backup began.
+                    // The segment was already free when the backup began.
                     Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                     copied => copied?,
                 };
@@ -85,20 +86,20 @@ fn copy_segments(from: &Path, to: &Path, last: u64) -> Result<(), StoreError> {
     directory::sync_directory(to)
 }
 
-/// Makes the store `target`, which must not exist, from a backup, with an identity of its own, and checks
-/// everything in it. The backup is left as it is.
+/// Creates the store `target`, which must not exist, from a backup, gives it the id `id` and
+/// verifies it. The backup is unchanged.
 ///
 /// # Errors
-/// `Misuse` when `target` exists; `Locked`, `OtherFormat` and `Damaged` for the backup; the disk's.
-/// Then nothing is left at `target`.
+/// `Misuse` if `target` exists; `Locked`, `OtherFormat` or `Damaged` for the backup; disk errors.
+/// No partial store is left behind.
 pub fn restore(backup: &Path, target: &Path, id: StoreId) -> Result<CheckReport, StoreError> {
     let staging = StagingDir::create(target)?;
     if !backup.exists() {
-        return Err(StoreError::Misuse("there is no such backup"));
+        return Err(StoreError::Misuse("the backup does not exist"));
     }
     let _lock = directory::lock_to_read(backup)?;
     if directory::identity(backup)?.is_none() {
-        return Err(StoreError::Misuse("there is no backup of a store in this folder"));
+        return Err(StoreError::Misuse("the directory holds no store backup"));
     }
     let marked_gcn = Marker::read(backup)?;
     directory::copy(&directory::database(backup), &directory::database(staging.path()))?;
@@ -109,7 +110,7 @@ pub fn restore(backup: &Path, target: &Path, id: StoreId) -> Result<CheckReport,
     inspect::check(target)
 }
 
-/// Gives the database in `folder` another identity.
+/// Changes the store id in the database in `directory`.
 fn rename_store(directory: &Path, id: StoreId) -> Result<(), StoreError> {
     let options = RocksOptions::new(id);
     let database = directory::database(directory);

@@ -1,5 +1,5 @@
-//! The cause of a failure. When RocksDB's own threads meet it first, whoever writes next hears only that there was one;
-//! RocksDB's notes have the system's words.
+//! Finds the root cause of a write failure. If a RocksDB background thread fails first, the next
+//! write reports only "previous error"; RocksDB's info log has the operating system's message.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -8,19 +8,19 @@ use std::path::Path;
 use super::directory::database;
 use crate::StoreError;
 
-/// How RocksDB says that something failed before.
+/// The text with which RocksDB refers to an earlier failure.
 const REPEATED: &str = "previous error";
 
-/// How every failure of the disk begins in its notes.
+/// The prefix of disk errors in the info log.
 const CAUSE: &str = "IO error: ";
 
-/// Bytes of the notes that are looked at, from their end.
+/// The number of bytes to search at the end of the info log.
 const LOG_TAIL_BYTES: u64 = 64 * 1024;
 
-/// The error with its cause, where RocksDB did not say it and its notes do.
+/// Adds the root cause to `error` if RocksDB omitted it and its info log has it.
 pub(super) fn with_root_cause(error: StoreError, directory: &Path) -> StoreError {
     let extend = |detail: String| match detail.contains(REPEATED).then(|| logged_cause(directory)) {
-        Some(Some(cause)) => format!("{detail} The first was: {cause}"),
+        Some(Some(cause)) => format!("{detail} Root cause: {cause}"),
         _ => detail,
     };
     match error {
@@ -29,7 +29,8 @@ pub(super) fn with_root_cause(error: StoreError, directory: &Path) -> StoreError
     }
 }
 
-/// The newest failure of the disk in RocksDB's notes. That they cannot be read changes nothing.
+/// Returns the newest disk error in the info log, or `None` if there is none or the log is
+/// unreadable.
 fn logged_cause(directory: &Path) -> Option<String> {
     let mut file = File::open(database(directory).join("LOG")).ok()?;
     let from = file.metadata().ok()?.len().saturating_sub(LOG_TAIL_BYTES);
@@ -53,7 +54,7 @@ mod tests {
         let log = "2026 [db/x] fine\n\
              2026 [ERROR] Background IO error IO error: While fdatasync: 000008.log: Input/output error, reason 2\n\
              2026 [ERROR] IO error: Writer has previous error.\n";
-        let cause = newest(log).expect("there is one");
+        let cause = newest(log).expect("a cause is found");
         assert!(cause.starts_with("IO error: While fdatasync: 000008.log: Input/output error"));
         assert_eq!(newest("nothing of the kind"), None);
     }

@@ -1,6 +1,8 @@
-//! The data of chunks. Small ones are values in the database. Large ones lie in segments, where they are written once and not
-//! again by RocksDB's log and its flushes. What a record in the commit log has stays there, and is written no second time.
-//! The index names the place.
+//! Stores and reads the data of chunks. The index entry records which of three locations holds it.
+//!
+//! Small chunks are values in the database. Large chunks go to segments, which avoids writing them
+//! to RocksDB's write-ahead log and again in a flush. Data that is already in a record of the
+//! commit log stays there.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +22,7 @@ use crate::{
     StoreError, StoredItem,
 };
 
-/// Where the data of a chunk is.
+/// The location of a chunk's data. It retains the segment that it points into.
 #[derive(Clone, Debug)]
 pub(super) enum ChunkLocation {
     Database,
@@ -37,7 +39,7 @@ impl ChunkLocation {
         }
     }
 
-    /// The place in a segment of that kind, if it is in one.
+    /// Returns the span if the data is in a segment of this kind.
     pub(super) fn span_in(&self, kind: Kind) -> Option<&Span> {
         match (self, kind) {
             (Self::Segment(span), Kind::Chunks) => Some(span),
@@ -47,7 +49,7 @@ impl ChunkLocation {
     }
 }
 
-/// Finds a place for the data of each chunk, and takes it out of `chunks` where that is not the database.
+/// Chooses a location for each chunk, and stores the data of those that do not go to the database.
 pub(super) fn locate(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
@@ -58,8 +60,8 @@ pub(super) fn locate(
     Ok(locations)
 }
 
-/// Data that a record has stays in the commit log if most of the record does, since it keeps the whole file. The rest is
-/// copied out of it.
+/// Leaves chunk data in the commit log if the chunks use at least half of the record, since they
+/// retain its whole segment. Otherwise copies the data out of the record.
 fn reference_in_records(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
@@ -72,10 +74,10 @@ fn reference_in_records(
         }
     }
     for (gcn, chunks) in by_record {
-        let needed: usize = chunks.iter().map(|(data, _)| data.len()).sum();
+        let live_bytes: usize = chunks.iter().map(|(data, _)| data.len()).sum();
         let logged = store.writer.lock().log.get(gcn).cloned();
-        let stays = logged.filter(|record| needed as u64 >= record.span.bytes() / 2);
-        // Read only if one of them needs it.
+        let stays = logged.filter(|record| live_bytes as u64 >= record.span.bytes() / 2);
+        // The record is read only if a chunk needs its bytes.
         let mut record = None;
         for (data, location) in chunks {
             if let (Some(logged), ChunkData::InRecord(part)) = (&stays, &*data)
@@ -103,7 +105,7 @@ fn reference_in_records(
     Ok(())
 }
 
-/// Where the data of a chunk is in the record at `spot`.
+/// Returns the part that holds `data` in the record at `span`.
 fn part_for(data: &ChunkData, span: &Span, record: &[u8]) -> Option<Part> {
     let part = |part: &RecordPart| Some(span.part(part.at, part.of(record)?));
     match data {
@@ -113,8 +115,8 @@ fn part_for(data: &ChunkData, span: &Span, record: &[u8]) -> Option<Part> {
     }
 }
 
-/// Writes the data of large chunks. It is durable before a batch names it: the database's log may reach the disk before it is
-/// synced.
+/// Writes large chunks to segments and fsyncs them. They must be durable before a batch refers to
+/// them, because the write-ahead log may reach the disk before it is synced.
 fn write_large(
     store: &RocksStore,
     chunks: &mut [ChunkPut],
@@ -127,7 +129,7 @@ fn write_large(
     if large.peek().is_none() {
         return Ok(());
     }
-    // The group commit that names them comes later; here it is only told where they belong, for a repair.
+    // The real group commit is not assigned yet. This estimate serves only a repair.
     let gcn = store.newest.lock().gcn.next();
     let mut segments = store.data.lock();
     let write = || -> std::io::Result<()> {
@@ -143,8 +145,8 @@ fn write_large(
     write().map_err(|error| StoreError::from_io("writing chunks", &error))
 }
 
-/// What the database has of a chunk in place of its data, if a record has that: the index entry once more. So a repair finds
-/// it without the index.
+/// Encodes the value of the chunk column family for a chunk that is in a record: a duplicate of the
+/// index entry, so that a repair can find the chunk without the index.
 pub(super) fn seal_pointer(
     name: &[u8; CHUNK_KEY],
     index: &ChunkIndex,
@@ -153,7 +155,7 @@ pub(super) fn seal_pointer(
     frame::seal_index(&pointer_key(name), index, data)
 }
 
-/// Index and data of the chunk that a value of [`seal_pointer`] stands for.
+/// Reads the data and index of the chunk that a [`seal_pointer`] value points to.
 pub(super) fn follow_pointer(
     database: &Path,
     key: &ChunkKey,
@@ -162,11 +164,15 @@ pub(super) fn follow_pointer(
     let place = StoredItem::Chunk(*key);
     match frame::verify_index(place, &pointer_key(&keys::chunk(key)), value)? {
         (index, ChunkAddress::Record(part)) => Ok((part_of_record(place, database, part)?, index)),
-        _ => Err(ReadError::Damaged { place, detail: "it names no record".into() }),
+        _ => Err(ReadError::Damaged {
+            place,
+            detail: "the pointer does not refer to a record".into(),
+        }),
     }
 }
 
-/// Other than that of a value with data, so that neither is taken for the other.
+/// Returns the key for a pointer's checksum. It differs from the chunk's key, so that a pointer and
+/// chunk data cannot be confused.
 fn pointer_key(name: &[u8; CHUNK_KEY]) -> Vec<u8> {
     [name.as_slice(), b"in a record"].concat()
 }
@@ -181,7 +187,7 @@ fn part_of_record(
     read.map_err(|detail| ReadError::Damaged { place, detail })
 }
 
-/// Reads the data of a chunk and what its index says.
+/// Reads the data and index of a chunk.
 pub(super) fn read(
     db: &Db,
     database: &Path,
@@ -203,14 +209,16 @@ pub(super) fn read(
     let content = content.map_err(|error| StoreError::from_io("reading a chunk", &error))?;
     let (_, content) = content.map_err(|detail| ReadError::Damaged { place, detail })?;
     match frame::parse_chunk_trailer(&content) {
-        // All but the group commit.
+        // Compare the keys without the group commit.
         Some((found, index, len)) if found[..17] == name[..17] => Ok((content.slice(..len), index)),
-        _ => Err(ReadError::Damaged { place, detail: "another one is in its place".into() }),
+        _ => {
+            Err(ReadError::Damaged { place, detail: "found another chunk at its location".into() })
+        }
     }
 }
 
-/// Writes a chunk again that is in a segment, so that this needs one less; none if it is dropped meanwhile. The caller holds
-/// the segment.
+/// Moves a chunk to the current chunk segment, so that its old segment can be freed. Returns the
+/// bytes written, or `None` if the chunk has been dropped. The caller must retain the old segment.
 pub(super) fn rewrite(store: &RocksStore, key: &ChunkKey) -> Result<Option<u64>, ReadError> {
     let name = keys::chunk(key);
     let (data, index) = match read(&store.db, &store.database(), key) {
@@ -238,7 +246,7 @@ pub(super) fn rewrite(store: &RocksStore, key: &ChunkKey) -> Result<Option<u64>,
     }
     let entry = frame::seal_index(&name, &index, ChunkAddress::Segment(span.address()));
     ops.put_cf(store.db.handle(Column::ChunkIndex), name, entry);
-    // The spot before is free from now on.
+    // Sync now, because the old location may be recycled after this.
     let written = store.db.db.write(ops).and_then(|()| store.db.db.flush_wal(true));
     written.map_err(|error| store.stop(store_error(doing, &error)))?;
     writer.chunks.add(key, ChunkLocation::Segment(span));

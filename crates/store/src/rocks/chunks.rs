@@ -1,5 +1,5 @@
-//! Which chunks there are, by slot and priority level. With it a scan begins at the head and ends at the
-//! last, a slot is dropped without looking, and a chunk that is not there is not dropped.
+//! The in-memory directory of chunks, by slot and priority. It bounds scans to live keys, lets a
+//! slot be dropped without a scan, and detects attempts to drop a missing chunk.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -9,22 +9,22 @@ use crate::segments::{Kind, Span};
 use crate::{ChunkKey, Gcn, Slot};
 
 type Name = [u8; CHUNK_KEY];
-/// Slot and inverted priority: the order of the keys.
+/// A slot and an inverted priority, which sorts like the keys.
 type Level = (Slot, u8);
 
-/// About sixty bytes per chunk: 10 MB for 40 GB in chunks of 256 KiB.
+/// All live chunks, at about 60 bytes each: 10 MB for 40 GB of 256 KiB chunks.
 #[derive(Debug, Default)]
 pub(super) struct Chunks {
     levels: BTreeMap<Level, BTreeMap<(u64, Gcn), ChunkLocation>>,
     count: u64,
-    /// How many have a value in the database: their data, or what says where that is.
+    /// The number of chunks with a value (data or pointer) in the chunk column family.
     in_database: u64,
-    /// Places that nothing here refers to any more, and perhaps what is on disk.
-    gone: Vec<ChunkLocation>,
+    /// The locations of dropped chunks. They retain their segments until the drop is durable.
+    dropped: Vec<ChunkLocation>,
 }
 
 impl Chunks {
-    /// Adds a chunk, or says that its data is elsewhere now.
+    /// Adds a chunk or updates its location.
     pub(super) fn add(&mut self, key: &ChunkKey, location: ChunkLocation) {
         self.count_in(&location);
         let level = self.levels.entry(level(key)).or_default();
@@ -35,18 +35,18 @@ impl Chunks {
 
     pub(super) fn remove(&mut self, key: &ChunkKey) {
         let Some(chunks) = self.levels.get_mut(&level(key)) else { return };
-        let gone = chunks.remove(&(key.first_seq, key.gcn));
+        let dropped = chunks.remove(&(key.first_seq, key.gcn));
         if chunks.is_empty() {
             self.levels.remove(&level(key));
         }
-        gone.into_iter().for_each(|location| self.count_out(location));
+        dropped.into_iter().for_each(|location| self.count_out(location));
     }
 
     pub(super) fn remove_slot(&mut self, slot: Slot) {
         let levels: Vec<Level> = self.of(slot).map(|(level, _)| *level).collect();
         for level in levels {
-            let gone = self.levels.remove(&level).unwrap_or_default();
-            gone.into_values().for_each(|location| self.count_out(location));
+            let dropped = self.levels.remove(&level).unwrap_or_default();
+            dropped.into_values().for_each(|location| self.count_out(location));
         }
     }
 
@@ -59,16 +59,16 @@ impl Chunks {
         self.count -= 1;
         self.in_database -= u64::from(has_value(&location));
         if !matches!(location, ChunkLocation::Database) {
-            self.gone.push(location);
+            self.dropped.push(location);
         }
     }
 
-    /// Lets the files be used again that had chunks which are gone: that they are is on disk.
+    /// Allows the segments of dropped chunks to be recycled. The drops must be durable.
     pub(super) fn release_dropped(&mut self) {
-        self.gone.clear();
+        self.dropped.clear();
     }
 
-    /// Where the data of a chunk is; none if there is no such chunk.
+    /// Returns the location of a chunk's data, or `None` if the chunk does not exist.
     pub(super) fn location(&self, key: &ChunkKey) -> Option<&ChunkLocation> {
         self.levels.get(&level(key))?.get(&(key.first_seq, key.gcn))
     }
@@ -85,8 +85,9 @@ impl Chunks {
         self.in_database
     }
 
-    /// The chunks in segments of a kind and of `segment_bytes` before the `last` of which less than half is needed, if `from`
-    /// bytes and a third of all are garbage at least.
+    /// Returns the chunks in segments of `kind` that are numbered below `last` and less than half
+    /// live. Returns none unless garbage is at least `from` bytes and a third of those segments'
+    /// total size.
     pub(super) fn in_sparse_segments(
         &self,
         kind: Kind,
@@ -99,7 +100,7 @@ impl Chunks {
             *needed.entry(span.number()).or_default() += span.bytes();
         }
         let all = needed.len() as u64 * segment_bytes;
-        // What many chunks have together is counted for each: one file can need more than it has.
+        // A shared range counts once per chunk, so cap each segment's live bytes at its size.
         let garbage = all - needed.values().map(|needed| segment_bytes.min(*needed)).sum::<u64>();
         if garbage < from || garbage < all / 3 {
             return Vec::new();
@@ -117,19 +118,19 @@ impl Chunks {
         })
     }
 
-    /// How many a slot has.
+    /// Returns the number of chunks in a slot.
     pub(super) fn count_of(&self, slot: Slot) -> u64 {
         self.of(slot).map(|(_, chunks)| chunks.len() as u64).sum()
     }
 
-    /// The chunks of a slot in the order of their keys.
+    /// Iterates over a slot's chunks in key order.
     pub(super) fn keys_of(&self, slot: Slot) -> impl Iterator<Item = ChunkKey> {
         self.of(slot).flat_map(|(level, chunks)| {
             chunks.keys().map(|(first_seq, gcn)| key(*level, *first_seq, *gcn))
         })
     }
 
-    /// First and last key of each level of a slot, highest priority first.
+    /// Returns the first and last key of each priority level of a slot, highest priority first.
     pub(super) fn ranges_of(&self, slot: Slot) -> Vec<(Name, Name)> {
         let ends = |(level, chunks): (&Level, &BTreeMap<(u64, Gcn), ChunkLocation>)| {
             let name = |(first_seq, gcn): &(u64, Gcn)| keys::chunk(&key(*level, *first_seq, *gcn));
@@ -138,7 +139,7 @@ impl Chunks {
         self.of(slot).filter_map(ends).collect()
     }
 
-    /// Up to `n` of the chunks that were written first, of those in the database.
+    /// Returns the `n` oldest chunks whose data is in the database.
     pub(super) fn oldest(&self, n: usize) -> Vec<ChunkKey> {
         let all = self.levels.iter().flat_map(|(level, chunks)| {
             let here =
@@ -159,7 +160,7 @@ impl Chunks {
     }
 }
 
-/// Whether the database has a value under the chunk's name.
+/// Returns whether the chunk column family has a value for the chunk.
 fn has_value(location: &ChunkLocation) -> bool {
     matches!(location, ChunkLocation::Database | ChunkLocation::Record(_))
 }

@@ -1,5 +1,5 @@
-//! RocksDB's column families and options. Every option that differs from RocksDB's default has its reason
-//! beside it, and so have some that do not and must stay.
+//! The column families and options of RocksDB. Comments give the reason for each option that
+//! differs from the default, and for defaults that must not change.
 
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, Options,
@@ -10,7 +10,7 @@ use super::RocksOptions;
 /// The fixed column families.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Column {
-    /// Format, identity and marks.
+    /// The format version, the store id and the high-water marks.
     Default,
     /// Group commit number → sealed record.
     Log,
@@ -22,7 +22,7 @@ pub(super) enum Column {
     Checkpoint,
     /// Body id → sealed body, in blob files.
     Body,
-    /// Body and slot, and slot and body → nothing.
+    /// (Body, slot) and (slot, body) → empty.
     BodyRef,
 }
 
@@ -38,15 +38,15 @@ pub(super) const COLUMNS: [Column; 7] = [
 
 const MIB: u64 = 1 << 20;
 
-/// Memory tables of what is small and overwritten.
+/// The memtable size for column families with small, often overwritten values.
 const SMALL_BUFFER: usize = 8 << 20;
 
-/// Values from this size go to blob files: a chunk of any useful size does, and compaction then moves
-/// keys only.
+/// Values of at least this size go to blob files. That includes every chunk of a useful size, so
+/// compaction moves only keys.
 const BLOB_BYTES_MIN: u64 = 4 << 10;
 
-/// A blob file goes when nothing in it is alive: not so large that one long-lived chunk holds much, not so
-/// small that a long queue has thousands of files.
+/// The size of a blob file, which is deleted only when all of it is dead. A compromise between the
+/// space that one long-lived chunk retains and the number of files in a long queue.
 const BLOB_FILE: u64 = 64 * MIB;
 
 impl Column {
@@ -63,46 +63,46 @@ impl Column {
     }
 }
 
-/// Options of the database as a whole.
+/// Returns the database-wide options.
 ///
 /// # Errors
-/// When RocksDB does not know an option that has no function of its own: another version of it.
+/// The linked RocksDB version does not know an option that is set by name.
 pub(super) fn database(options: &RocksOptions) -> Result<Options, rocksdb::Error> {
-    // Neither start nor stop waits for tables: the log has what they would hold.
+    // Do not flush on open or close: the write-ahead log has the data.
     let mut db = Options::default().get_options_from_string(
         "avoid_flush_during_recovery=true;avoid_flush_during_shutdown=true",
     )?;
-    // What is read is a prefix, over all log files: the disk may have written pages of the unsynced end in
-    // any order. Whether the prefix is long enough, the marker says.
+    // Recover a prefix across all log files, because the pages of an unsynced tail may reach the
+    // disk in any order. The marker decides whether the prefix is long enough.
     db.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    // A log file that is missing or shorter than it was when it was closed is found at the start.
+    // Detect missing or truncated closed log files on open.
     db.set_track_and_verify_wals_in_manifest(true);
     db.set_paranoid_checks(true);
-    // Bounds the start (100 to 200 MB/s are replayed) and makes the columns that fill slowly flush, so
-    // that old log files can go. More than the memory tables of the log column together.
+    // Bounds recovery time (replay runs at 100 to 200 MB/s) and flushes slowly filling column
+    // families so that old log files can be deleted. Must exceed the log column's memtables.
     db.set_max_total_wal_size(options.wal_bytes);
     // Syncing parts of the log early can leave a hole after power loss.
     db.set_wal_bytes_per_sync(0);
-    // A log file that is used again ends in records of its last use, which look like damage.
+    // A recycled log file ends in stale records, which look like corruption.
     db.set_recycle_log_file_num(0);
-    // What was written survives the process, only power loss needs the sync.
+    // Writes go straight to the kernel, so they survive a process crash without a sync.
     db.set_manual_wal_flush(false);
-    // fdatasync: RocksDB syncs the length with the data.
+    // fdatasync suffices: it also syncs the file length.
     db.set_use_fsync(false);
-    // One writer: neither helps and both have cost others stalls.
+    // These options do not help a single writer and are known to cause stalls.
     db.set_enable_pipelined_write(false);
     db.set_unordered_write(false);
     db.set_allow_concurrent_memtable_write(false);
-    // All tables stay open: a table that has to be opened costs more than its descriptor.
+    // Keep all tables open: reopening one costs more than its file descriptor.
     db.set_max_open_files(-1);
-    // One flush and one compaction, so that a small machine has cores left for messages.
+    // One flush and one compaction at a time, which leaves cores for messages on small machines.
     db.set_max_background_jobs(2);
     db.set_max_subcompactions(1);
-    // Tables and blobs are synced as they are written: the log's sync does not wait behind them.
+    // Sync tables and blobs incrementally, so that a log sync does not queue behind them.
     db.set_bytes_per_sync(MIB);
-    // Deleting files happens in the background, not in a read or write.
+    // Delete files in the background rather than during a read or write.
     db.set_avoid_unnecessary_blocking_io(true);
-    // RocksDB's own log: some megabytes, and no statistics that nobody reads.
+    // Limit RocksDB's info log to a few megabytes, without periodic statistics.
     db.set_max_log_file_size(4 << 20);
     db.set_keep_log_file_num(4);
     db.set_stats_dump_period_sec(0);
@@ -110,7 +110,7 @@ pub(super) fn database(options: &RocksOptions) -> Result<Options, rocksdb::Error
     Ok(db)
 }
 
-/// The column families with their options; the block cache is shared.
+/// Returns the column families with their options. They share one block cache.
 pub(super) fn descriptors(options: &RocksOptions) -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(options.cache_bytes);
     let with_options = |column: Column| {
@@ -125,38 +125,38 @@ pub(super) fn descriptors(options: &RocksOptions) -> Vec<ColumnFamilyDescriptor>
     COLUMNS.into_iter().map(with_options).collect()
 }
 
-/// Records live for moments. Put and SingleDelete meet in a memory table or when several are merged into
-/// one flush, and leave nothing: of what is written about
-/// (bytes between Put and SingleDelete) / (buffer × merge) reaches a table.
+/// Returns the options for records, which are short-lived. A Put and its SingleDelete cancel out
+/// within a memtable or a merged flush. The share of writes that reaches a table is about (bytes
+/// between Put and SingleDelete) / (buffer × merge).
 fn log(options: &RocksOptions) -> Options {
     let mut log = Options::default();
     log.set_write_buffer_size(options.log_buffer_bytes);
     log.set_max_write_buffer_number(6);
     log.set_min_write_buffer_number_to_merge(4);
-    // What reaches a table is gone soon: compressing it is work for nothing.
+    // Flushed records are deleted soon, so compression is wasted work.
     log.set_compression_type(DBCompressionType::None);
-    // Pairs that missed each other meet in the first compaction.
+    // Pairs that were flushed separately cancel out in the first compaction.
     log.set_level_zero_file_num_compaction_trigger(8);
     never_stall(&mut log);
     log
 }
 
-/// Chunks and bodies: large values, read once, dropped roughly in the order they came.
+/// Returns the options for chunks and bodies: large values, read once and dropped roughly in order.
 fn data(options: &RocksOptions) -> Options {
     let mut data = Options::default();
-    // Some hundred chunks by default, so that a flush makes a file worth having.
+    // The default holds a few hundred chunks, so that a flush creates a file of a useful size.
     data.set_write_buffer_size(options.data_buffer_bytes);
     data.set_max_write_buffer_number(3);
     data.set_enable_blob_files(true);
     data.set_min_blob_size(BLOB_BYTES_MIN);
     data.set_blob_file_size(BLOB_FILE);
-    // Texts shrink to a half or a third for little time; what does not shrink is stored as it is.
+    // LZ4 cheaply shrinks text to a half or a third. Incompressible values are stored unchanged.
     data.set_blob_compression_type(DBCompressionType::Lz4);
     data.set_compression_type(DBCompressionType::None);
-    // RocksDB's collection would read what nobody asked for, and stop all writes at the first blob that is
-    // damaged; `collect` does it one chunk at a time and steps over damage.
+    // RocksDB's blob garbage collection reads values during compaction and stops all writes at the
+    // first corrupt blob. `gc` works one chunk at a time and skips corrupt ones.
     data.set_enable_blob_gc(false);
-    // Runs of deleted keys at the head of a queue are compacted away.
+    // Compact runs of tombstones at the head of a queue.
     data.add_compact_on_deletion_collector_factory(1000, 500, 0.5);
     never_stall(&mut data);
     data
@@ -168,13 +168,13 @@ fn small() -> Options {
     small.set_max_write_buffer_number(3);
     small.set_compression_type(DBCompressionType::Lz4);
     small.add_compact_on_deletion_collector_factory(1000, 500, 0.5);
-    // Checkpoints are overwritten all the time and keys are few: waiting for it helps nobody.
+    // Checkpoints are overwritten constantly and keys are few, so stalling would gain nothing.
     never_stall(&mut small);
     small
 }
 
-/// RocksDB's brakes stop all columns for seconds. What limits the inflow is memory, the window and disk alarms,
-/// which are decided above.
+/// Disables RocksDB's write stalls, which block all column families for seconds. The node applies
+/// backpressure instead, through the memory limit, the window and disk alarms.
 fn never_stall(options: &mut Options) {
     const NEVER: i32 = 1 << 30;
     options.set_level_zero_slowdown_writes_trigger(NEVER);
@@ -187,9 +187,9 @@ fn tables(cache: &Cache) -> BlockBasedOptions {
     let mut tables = BlockBasedOptions::default();
     tables.set_block_cache(cache);
     tables.set_block_size(16 << 10);
-    // Point reads of chunks skip tables that do not have the key.
+    // A Bloom filter lets point reads of chunks skip tables without the key.
     tables.set_bloom_filter(10.0, false);
-    // Fixed, so that a newer library does not change what an older one must read.
+    // Pinned, so that a newer RocksDB writes tables that an older one can read.
     tables.set_format_version(5);
     tables
 }

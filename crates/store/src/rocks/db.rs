@@ -1,4 +1,4 @@
-//! RocksDB as this crate uses it: opening, point reads, bounded scans, and its errors turned into ours.
+//! A thin wrapper around RocksDB: opening, point reads, bounded scans and error conversion.
 
 use std::path::Path;
 
@@ -15,17 +15,17 @@ pub(super) struct Db {
     pub(super) db: DB,
 }
 
-/// Whether a database that is not there is made.
+/// Whether opening creates a missing database.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum IfMissing {
     Create,
     Fail,
 }
 
-/// What is shown the entries of a scan.
+/// A callback for the entries of a scan.
 pub(super) type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Scan, StoreError> + 'a;
 
-/// What the visitor of a scan wants.
+/// Whether a scan continues.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Scan {
     Continue,
@@ -45,7 +45,7 @@ impl Db {
         Ok(Self { db })
     }
 
-    /// Opens a copy made for salvage, which may lack log files that the list of files names.
+    /// Opens a salvage copy, which may lack log files that the manifest lists.
     pub(super) fn open_copy(path: &Path, options: &RocksOptions) -> Result<Self, rocksdb::Error> {
         let mut database = columns::database(options)?;
         database.set_track_and_verify_wals_in_manifest(false);
@@ -53,19 +53,20 @@ impl Db {
         Ok(Self { db })
     }
 
-    /// Reads what is there, log included, and writes nothing but RocksDB's own notes.
+    /// Opens the database read-only, including its write-ahead log. Only RocksDB's info log is
+    /// written.
     pub(super) fn open_read_only(
         path: &Path,
         options: &RocksOptions,
     ) -> Result<Self, rocksdb::Error> {
         let database = columns::database(options)?;
         let columns = columns::descriptors(options);
-        // The log is not an error: it is what makes the database complete.
+        // `false`: write-ahead log files are expected, and hold the newest writes.
         let db = DB::open_cf_descriptors_read_only(&database, path, columns, false)?;
         Ok(Self { db })
     }
 
-    #[expect(clippy::expect_used, reason = "a database opens with all its column families or not")]
+    #[expect(clippy::expect_used, reason = "opening fails unless all column families exist")]
     pub(super) fn handle(&self, column: Column) -> &ColumnFamily {
         self.db.cf_handle(column.name()).expect("every column family was opened")
     }
@@ -78,8 +79,8 @@ impl Db {
         self.db.get_pinned_cf(self.handle(column), key)
     }
 
-    /// An iterator from `lower` to before `upper`; never unbounded, so that it does not walk what was
-    /// deleted outside.
+    /// Returns an iterator over `lower..upper`. The bounds keep it from scanning tombstones outside
+    /// the range.
     pub(super) fn iterator(
         &self,
         column: Column,
@@ -91,14 +92,14 @@ impl Db {
         if let Some(upper) = upper {
             options.set_iterate_upper_bound(upper);
         }
-        // Scans happen once; what the cache holds is worth more.
+        // Scanned blocks are read once and should not evict cached ones.
         options.fill_cache(false);
         let mut iterator = self.db.raw_iterator_cf_opt(self.handle(column), options);
         iterator.seek(lower);
         iterator
     }
 
-    /// Shows the entries from `lower` to before `upper` in order.
+    /// Visits the entries in `lower..upper` in order.
     pub(super) fn scan(
         &self,
         column: Column,
@@ -115,7 +116,7 @@ impl Db {
         iterator.status().map_err(|error| store_error(reading(column), &error))
     }
 
-    /// The last key, without looking at any other.
+    /// Returns the last key without a scan.
     pub(super) fn last_key(&self, column: Column) -> Result<Option<Vec<u8>>, StoreError> {
         let mut iterator = self.db.raw_iterator_cf(self.handle(column));
         iterator.seek_to_last();
@@ -123,7 +124,7 @@ impl Db {
         Ok(iterator.key().map(<[u8]>::to_vec))
     }
 
-    /// Merges all keys of a column, those in memory tables included, while reads and writes go on.
+    /// Compacts a whole column family, including its memtables, without blocking reads or writes.
     pub(super) fn compact_column(&self, column: Column) {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
@@ -131,7 +132,7 @@ impl Db {
         self.db.compact_range_cf_opt(self.handle(column), all.0, all.1, &options);
     }
 
-    /// A number that RocksDB tells of one column.
+    /// Returns an integer property of a column family, or 0 if it is unavailable.
     pub(super) fn property(&self, column: Column, name: &str) -> u64 {
         let value = self.db.property_int_value_cf(self.handle(column), name);
         value.ok().flatten().unwrap_or(0)
@@ -140,7 +141,7 @@ impl Db {
 
 pub(super) fn reading(column: Column) -> &'static str {
     match column {
-        Column::Default => "reading the store's marks",
+        Column::Default => "reading the store's metadata",
         Column::Log => "reading the commit log",
         Column::Chunk => "reading a chunk",
         Column::ChunkIndex => "reading the chunk index",
@@ -150,7 +151,7 @@ pub(super) fn reading(column: Column) -> &'static str {
     }
 }
 
-/// RocksDB's error in our words. It has no code for a full disk, only the system's words.
+/// Converts a RocksDB error. A full disk has no error code and is recognised by its message.
 pub(super) fn store_error(doing: &'static str, error: &rocksdb::Error) -> StoreError {
     let detail = error.to_string();
     match error.kind() {

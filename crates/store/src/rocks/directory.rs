@@ -1,5 +1,5 @@
-//! The folder of a store: what lies in it, who may open it, which format it has. Knows nothing of
-//! RocksDB, which has a folder of its own inside.
+//! The store's directory: its lock, its format file and file system helpers. RocksDB has its own
+//! subdirectory.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Write};
@@ -12,15 +12,16 @@ const FORMAT_FILE: &str = "FORMAT";
 const TITLE: &str = "leveret message store";
 const LOCK_FILE: &str = "lock";
 const LOCKING: &str = "locking the store";
-/// The content of the lock file after a clean shutdown. It replaces the process id, and is longer than any.
+/// The content of the lock file after a clean shutdown. It overwrites the process id, which is
+/// always shorter.
 const CLOSED: &[u8] = b"closed cleanly\n";
 
-/// RocksDB's folder.
+/// Returns RocksDB's directory.
 pub(super) fn database(directory: &Path) -> PathBuf {
     directory.join("db")
 }
 
-/// Held as long as the folder is open; the system lets go when the process ends.
+/// The exclusive lock on the directory. The operating system releases it when the process exits.
 #[derive(Debug)]
 pub(super) struct Lock {
     file: File,
@@ -30,9 +31,9 @@ pub(super) struct Lock {
 /// How the previous holder of the lock ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Shutdown {
-    /// Everything it wrote was synced without an error.
+    /// All its writes were synced without an error.
     Clean,
-    /// It was killed, its disk failed, or it is not known.
+    /// It was killed, its disk failed, or the outcome is unknown.
     Unclean,
 }
 
@@ -41,13 +42,14 @@ impl Lock {
         self.last_shutdown
     }
 
-    /// Records that everything is synced. The note needs no fsync and may fail: without it the next start only does more work.
+    /// Records that everything is synced. This needs no fsync and may fail: without it the next
+    /// open only does more work.
     pub(super) fn note_clean_shutdown(&self) {
         let _ = self.file.write_all_at(CLOSED, 0);
     }
 }
 
-/// Takes the folder for this process, and makes it if there is none.
+/// Locks the directory for this process, creating it if necessary.
 pub(super) fn lock(directory: &Path) -> Result<Lock, StoreError> {
     std::fs::create_dir_all(directory).map_err(|e| StoreError::from_io(LOCKING, &e))?;
     let mut options = OpenOptions::new();
@@ -55,18 +57,19 @@ pub(super) fn lock(directory: &Path) -> Result<Lock, StoreError> {
     let file =
         options.open(directory.join(LOCK_FILE)).map_err(|e| StoreError::from_io(LOCKING, &e))?;
     let mut lock = hold(directory, file)?;
-    let mut note = [0; CLOSED.len()];
-    if lock.file.read_exact_at(&mut note, 0).is_ok() && note == CLOSED {
+    let mut content = [0; CLOSED.len()];
+    if lock.file.read_exact_at(&mut content, 0).is_ok() && content == CLOSED {
         lock.last_shutdown = Shutdown::Clean;
     }
-    // The number is for the error message of the next one only.
+    // The process id serves only the error message of a second process.
     let file = &mut lock.file;
     let noted = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     noted.map_err(|e| StoreError::from_io(LOCKING, &e))?;
     Ok(lock)
 }
 
-/// Takes the folder to read from it, and writes nothing there. None where there is no lock: no process ever had it open.
+/// Locks the directory without writing to it. Returns `None` if there is no lock file, which means
+/// that no process has ever opened it.
 pub(super) fn lock_to_read(directory: &Path) -> Result<Option<Lock>, StoreError> {
     match File::open(directory.join(LOCK_FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -87,14 +90,15 @@ fn hold(directory: &Path, mut file: File) -> Result<Lock, StoreError> {
     }
 }
 
-/// What the format file says.
+/// The content of the format file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Identity {
     pub(super) id: StoreId,
     pub(super) format: u32,
 }
 
-/// What the format file says; none for a folder without a store. A store of a later format is refused.
+/// Reads the format file. Returns `None` if the directory holds no store, and rejects a newer
+/// format.
 pub(super) fn identity(directory: &Path) -> Result<Option<Identity>, StoreError> {
     let text = match std::fs::read(directory.join(FORMAT_FILE)) {
         Ok(text) => String::from_utf8_lossy(&text).into_owned(),
@@ -109,7 +113,7 @@ pub(super) fn identity(directory: &Path) -> Result<Option<Identity>, StoreError>
     };
     let mut lines = text.lines();
     if lines.next() != Some(TITLE) {
-        return Err(StoreError::corrupt("the format file", "it does not begin as it should"));
+        return Err(StoreError::corrupt("the format file", "invalid first line"));
     }
     let field = |line: Option<&str>, name: &str| Some(line?.strip_prefix(name)?.trim().to_owned());
     let found = field(lines.next(), "format").unwrap_or_default();
@@ -119,11 +123,11 @@ pub(super) fn identity(directory: &Path) -> Result<Option<Identity>, StoreError>
     let id = field(lines.next(), "id").and_then(|id| u128::from_str_radix(&id, 16).ok());
     match id {
         Some(id) => Ok(Some(Identity { id: StoreId(id), format })),
-        None => Err(StoreError::corrupt("the format file", "it has no identity")),
+        None => Err(StoreError::corrupt("the format file", "missing store id")),
     }
 }
 
-/// Writes the format file, whole or not at all.
+/// Writes the format file atomically.
 pub(super) fn set_identity(directory: &Path, id: StoreId) -> Result<(), StoreError> {
     let text = format!("{TITLE}\nformat {FORMAT}\nid {id}\n");
     let doing = "writing the format file";
@@ -138,13 +142,13 @@ pub(super) fn set_identity(directory: &Path, id: StoreId) -> Result<(), StoreErr
     sync_directory(directory)
 }
 
-/// Makes names in a folder durable.
+/// Fsyncs a directory, which makes its entries durable.
 pub(crate) fn sync_directory(directory: &Path) -> Result<(), StoreError> {
     let synced = File::open(directory).and_then(|directory| directory.sync_all());
-    synced.map_err(|e| StoreError::from_io("syncing a folder", &e))
+    synced.map_err(|e| StoreError::from_io("syncing a directory", &e))
 }
 
-/// Copies a folder with the files in it (it has no folders) and makes the copy durable.
+/// Copies and fsyncs a directory that has no subdirectories.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StoreError> {
     let copied = || -> std::io::Result<()> {
         std::fs::create_dir_all(to)?;
@@ -160,11 +164,11 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StoreError> {
     sync_directory(to)
 }
 
-/// Removes a folder with what is in it, if it is there.
+/// Removes a directory recursively if it exists.
 pub(crate) fn remove(directory: &Path) -> Result<(), StoreError> {
     match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(StoreError::from_io("removing a copy", &error))
+            Err(StoreError::from_io("removing a directory", &error))
         }
         _ => Ok(()),
     }

@@ -1,5 +1,6 @@
-//! A batch as one RocksDB write batch. Keys of records and references are written once and
-//! removed with `SingleDelete`, so that both can vanish when they meet; the others are deleted.
+//! Encodes a [`Batch`] as one RocksDB write batch. Keys of records and references are written once
+//! and removed with `SingleDelete`, so that write and tombstone cancel out. Other keys use
+//! `Delete`.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +14,14 @@ use super::{Writer, mark};
 use crate::keys;
 use crate::{Batch, BodyId, BodyPut, BodyRef, ChunkKey, ChunkPut, Gcn, Slot, StoreError, frame};
 
-/// A dropped slot with more chunks than this is removed by range: a range costs every later read a
-/// little until the next flush, a key costs once.
+/// A dropped slot with more chunks than this is removed by range. A range tombstone slows every
+/// read until the next flush, while a point delete costs only once.
 const POINT_DELETES_MAX: u64 = 256;
 
-/// Room for keys, checksums and lengths in a batch of the usual size; one with more grows once.
+/// Extra capacity for the keys, checksums and lengths of a typical batch.
 const FRAMING: usize = 1024;
 
-/// What a batch changes in memory once it is written.
+/// The changes to apply to the in-memory state once a batch is written.
 pub(super) struct Change {
     pub(super) gcn: Gcn,
     pub(super) record_bytes: usize,
@@ -31,7 +32,8 @@ pub(super) struct Change {
     pub(super) has_refs: bool,
 }
 
-/// `homes` say where the data of the chunks is; what is not in the database is not in the batch any more.
+/// Encodes `batch`. `locations` has one entry per chunk; data outside the database is already
+/// stored.
 pub(super) fn encode(
     db: &Db,
     writer: &Writer,
@@ -39,10 +41,10 @@ pub(super) fn encode(
     locations: Vec<ChunkLocation>,
 ) -> Result<(WriteBatch, Change), StoreError> {
     let gcn = writer.last.next();
-    // At once: growing step by step would copy the record as often as it is written.
-    let room = batch.bytes() as usize + FRAMING;
-    let mut encoder = Encoder { db, writer, ops: WriteBatch::with_capacity_bytes(room) };
-    // Each batch leaves a record, also an empty one: the last key of the log is the last number.
+    // Allocate once: growing the buffer would copy the record repeatedly.
+    let capacity = batch.bytes() as usize + FRAMING;
+    let mut encoder = Encoder { db, writer, ops: WriteBatch::with_capacity_bytes(capacity) };
+    // Every batch writes a record, even an empty one, so that the last log key is the last GCN.
     let record_bytes = encoder.record(gcn, batch.record);
     let new_chunks: Vec<ChunkKey> = batch.chunks.iter().map(|chunk| chunk.key(gcn)).collect();
     for (chunk, location) in batch.chunks.into_iter().zip(&locations) {
@@ -53,7 +55,7 @@ pub(super) fn encode(
         encoder.checkpoint(slot, state);
     }
     batch.bodies.into_iter().for_each(|body| encoder.body(body));
-    batch.body_refs.iter().for_each(|held| encoder.body_ref(*held));
+    batch.body_refs.iter().for_each(|reference| encoder.body_ref(*reference));
     let mut released: BTreeSet<BodyRef> = batch.released_refs.iter().copied().collect();
     for slot in &batch.dropped_slots {
         encoder.drop_slot(*slot, &new_chunks, &batch.dropped_chunks);
@@ -93,7 +95,7 @@ impl Encoder<'_> {
         self.ops.single_delete_cf(self.db.handle(column), key);
     }
 
-    /// For what may be written again under its key, as collecting does.
+    /// Deletes a key that may have been written more than once, for example by garbage collection.
     fn delete(&mut self, column: Column, key: &[u8]) {
         self.ops.delete_cf(self.db.handle(column), key);
     }
@@ -141,12 +143,13 @@ impl Encoder<'_> {
         self.put(Column::Body, &body.id.0, &body.data);
     }
 
-    fn body_ref(&mut self, held: BodyRef) {
-        self.put(Column::BodyRef, &ref_keys::by_body(held.id, held.slot), &[]);
-        self.put(Column::BodyRef, &ref_keys::by_slot(held.id, held.slot), &[]);
+    fn body_ref(&mut self, reference: BodyRef) {
+        self.put(Column::BodyRef, &ref_keys::by_body(reference.id, reference.slot), &[]);
+        self.put(Column::BodyRef, &ref_keys::by_slot(reference.id, reference.slot), &[]);
     }
 
-    /// Removes checkpoint and chunks of a slot; `new` and `dropped` are those of the same batch.
+    /// Deletes the checkpoint and chunks of a slot. `new` and `dropped` are the chunks of this
+    /// batch.
     fn drop_slot(&mut self, slot: Slot, new: &[ChunkKey], dropped: &[ChunkKey]) {
         self.delete(Column::Checkpoint, &slot.0.to_be_bytes());
         let new = new.iter().filter(|key| key.slot == slot);
@@ -165,9 +168,10 @@ impl Encoder<'_> {
         }
     }
 
-    /// What a slot refers to: in the database, and in the same batch.
+    /// Returns a slot's references, both stored and in this batch.
     fn refs_of(&self, slot: Slot, new: &[BodyRef]) -> Result<Vec<BodyRef>, StoreError> {
-        let mut refs: Vec<BodyRef> = new.iter().filter(|held| held.slot == slot).copied().collect();
+        let mut refs: Vec<BodyRef> =
+            new.iter().filter(|reference| reference.slot == slot).copied().collect();
         if self.writer.has_refs {
             let (first, end) = refs_of_slot(slot);
             self.db.scan(Column::BodyRef, (&first, Some(&end)), &mut |name, _| {
@@ -179,17 +183,17 @@ impl Encoder<'_> {
         Ok(refs)
     }
 
-    /// Removes references, and the bodies nobody refers to any more.
+    /// Deletes references, and the bodies that are left without any.
     fn release(&mut self, released: &BTreeSet<BodyRef>, new: &[BodyRef]) -> Result<(), StoreError> {
-        for gone in released {
-            self.single_delete(Column::BodyRef, &ref_keys::by_body(gone.id, gone.slot));
-            self.single_delete(Column::BodyRef, &ref_keys::by_slot(gone.id, gone.slot));
+        for removed in released {
+            self.single_delete(Column::BodyRef, &ref_keys::by_body(removed.id, removed.slot));
+            self.single_delete(Column::BodyRef, &ref_keys::by_slot(removed.id, removed.slot));
         }
-        // By body, since the set is ordered so.
-        let mut bodies: Vec<BodyId> = released.iter().map(|gone| gone.id).collect();
+        // The set is ordered by body, so `dedup` removes all duplicates.
+        let mut bodies: Vec<BodyId> = released.iter().map(|removed| removed.id).collect();
         bodies.dedup();
         for id in bodies {
-            let kept = |held: &BodyRef| held.id == id && !released.contains(held);
+            let kept = |reference: &BodyRef| reference.id == id && !released.contains(reference);
             if !new.iter().any(kept) && !self.is_referenced(id, released)? {
                 self.delete(Column::Body, &id.0);
             }
@@ -200,13 +204,13 @@ impl Encoder<'_> {
     fn is_referenced(&self, id: BodyId, released: &BTreeSet<BodyRef>) -> Result<bool, StoreError> {
         let first = ref_keys::by_body(id, Slot(0));
         let end = after(&ref_keys::by_body(id, Slot(u64::MAX)));
-        let mut held = false;
+        let mut reference = false;
         self.db.scan(Column::BodyRef, (&first, Some(&end)), &mut |name, _| {
             let (id, slot) = ref_keys::parse_by_body(name).ok_or_else(malformed_ref)?;
-            held = !released.contains(&BodyRef { id, slot });
-            Ok(if held { Scan::Stop } else { Scan::Continue })
+            reference = !released.contains(&BodyRef { id, slot });
+            Ok(if reference { Scan::Stop } else { Scan::Continue })
         })?;
-        Ok(held)
+        Ok(reference)
     }
 
     fn retire(&mut self, upto: Gcn) {
@@ -219,19 +223,19 @@ impl Encoder<'_> {
     }
 }
 
-/// The first key after `key`.
+/// Returns the smallest key greater than `key`.
 pub(super) fn after(key: &[u8]) -> Vec<u8> {
     let mut after = key.to_vec();
     after.push(0);
     after
 }
 
-/// The bounds of a slot's references.
+/// Returns the key range of a slot's references.
 pub(super) fn refs_of_slot(slot: Slot) -> ([u8; REF_KEY], Vec<u8>) {
     let end = after(&ref_keys::by_slot(BodyId([0xff; 16]), slot));
     (ref_keys::by_slot(BodyId([0; 16]), slot), end)
 }
 
 pub(super) fn malformed_ref() -> StoreError {
-    StoreError::corrupt("a reference to a shared body", "its key has another form")
+    StoreError::corrupt("a reference to a shared body", "malformed key")
 }

@@ -1,7 +1,9 @@
-//! Making room. A segment is free when nothing in it is needed. A blob file goes when nothing in it is alive; that shows once
-//! a compaction meets the keys of what was dropped, and where little is written after a queue was drained none comes by
-//! itself. A few old chunks can hold many files of either kind; they are written again, with the same content under the same
-//! key, one at a time.
+//! Garbage collection of segments and blob files.
+//!
+//! A segment is free once it holds no live data. RocksDB deletes a dead blob file only after a
+//! compaction has seen the dropped keys, and an idle store triggers no compaction, so this module
+//! does. A few old chunks can retain many files of either kind; they are rewritten one at a time,
+//! with the same key and content.
 
 use std::path::PathBuf;
 
@@ -12,22 +14,22 @@ use super::{RocksStore, required_value};
 use crate::segments::{Kind, SPARE};
 use crate::{ChunkKey, ReadError, StoreError, StoredItem, frame, keys};
 
-/// Chunks looked at in one call, so that sorting them costs little memory.
+/// The maximum number of old chunks to consider per call, which bounds memory use.
 const CHUNKS_PER_PASS: usize = 10_000;
 
-/// Less garbage than this is not worth reading anything for.
+/// Less garbage than this is not worth collecting.
 const GARBAGE_BYTES_MIN: u64 = 128 << 20;
 
-/// What collecting did.
+/// The result of a garbage collection pass.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct GcReport {
-    /// Chunks that were written again.
+    /// Chunks rewritten.
     pub chunks: u64,
-    /// Bytes of them.
+    /// Bytes rewritten.
     pub bytes: u64,
-    /// Bytes of dropped values, about, whose keys were compacted away.
+    /// The estimated size of the dropped values whose keys were compacted away.
     pub compacted: u64,
-    /// Damaged chunks that were stepped over; reading them tells.
+    /// Corrupt chunks skipped. Reading one reports the corruption.
     pub damaged: u64,
 }
 
@@ -45,12 +47,12 @@ pub(super) fn collect(store: &RocksStore, bytes: u64) -> Result<GcReport, StoreE
     Ok(done)
 }
 
-/// Removes segments that nobody needs any more.
+/// Deletes free segments beyond the spares.
 pub(super) fn remove_surplus(store: &RocksStore) -> Result<(), StoreError> {
     let mut surplus = {
         let mut writer = store.writer.lock();
         store.ensure_running()?;
-        // What made them superfluous is durable then.
+        // The writes that freed the segments must be durable first.
         store.sync_newest().map_err(|error| store.stop(error))?;
         writer.chunks.release_dropped();
         writer.log.segments.take_surplus(SPARE)
@@ -59,7 +61,7 @@ pub(super) fn remove_surplus(store: &RocksStore) -> Result<(), StoreError> {
     remove_files(surplus)
 }
 
-/// Removes the files that wait for chunks to come.
+/// Deletes all free chunk segments, including the spares.
 pub(super) fn remove_spare(store: &RocksStore) -> Result<(), StoreError> {
     remove_surplus(store)?;
     let spare = store.data.lock().take_surplus(0);
@@ -69,20 +71,20 @@ pub(super) fn remove_spare(store: &RocksStore) -> Result<(), StoreError> {
 fn remove_files(paths: Vec<PathBuf>) -> Result<(), StoreError> {
     for path in paths {
         let removed = std::fs::remove_file(path);
-        removed.map_err(|e| StoreError::from_io("removing a file that nobody needs", &e))?;
+        removed.map_err(|e| StoreError::from_io("removing a free segment", &e))?;
     }
     Ok(())
 }
 
-/// Compacts the keys of what was dropped, where that is `from` bytes and a quarter of all at least; returns how many bytes
-/// it is, about. Values in blob files are neither read nor written.
+/// Compacts each column family whose dropped values are at least `from` bytes and a quarter of its
+/// blobs, and returns their estimated size. Blob values are neither read nor written.
 pub(super) fn compact_dropped(store: &RocksStore, from: u64) -> u64 {
     let mut compacted = 0;
     for column in [Column::Chunk, Column::Body] {
-        let unseen = uncompacted_garbage(store, column);
-        if unseen >= from && unseen >= blob_bytes(store, column) / 4 {
+        let garbage = uncompacted_garbage(store, column);
+        if garbage >= from && garbage >= blob_bytes(store, column) / 4 {
             store.db.compact_column(column);
-            compacted += unseen;
+            compacted += garbage;
         }
     }
     compacted
@@ -92,23 +94,24 @@ fn blob_bytes(store: &RocksStore, column: Column) -> u64 {
     store.db.property(column, "rocksdb.live-blob-file-size")
 }
 
-/// Bytes in blob files of values that are dropped, about, which no compaction has met: the part of the keys that are.
+/// Estimates the blob bytes of dropped values that no compaction has seen, from the share of
+/// dropped keys.
 fn uncompacted_garbage(store: &RocksStore, column: Column) -> u64 {
     let of = |name: &str| store.db.property(column, name);
     let deleted =
         of("rocksdb.num-deletes-active-mem-table") + of("rocksdb.num-deletes-imm-mem-tables");
-    // RocksDB's estimate counts neither the deletion nor what it deletes.
-    let held = of("rocksdb.estimate-num-keys") + deleted;
+    // RocksDB's estimate counts neither a tombstone nor the key that it deletes.
+    let total_keys = of("rocksdb.estimate-num-keys") + deleted;
     let dropped = match column {
-        // Chunks that were dropped by range are in no count.
-        Column::Chunk => held.saturating_sub(store.writer.lock().chunks.count_in_database()),
+        // RocksDB's counters miss range deletions, so compare with the live count.
+        Column::Chunk => total_keys.saturating_sub(store.writer.lock().chunks.count_in_database()),
         _ => deleted,
     };
-    let part = dropped as f64 / held.max(1) as f64;
+    let part = dropped as f64 / total_keys.max(1) as f64;
     (blob_bytes(store, column) as f64 * part) as u64
 }
 
-/// The oldest are in the oldest blob files, which have most of the garbage.
+/// Rewrites the oldest chunks. They are in the oldest blob files, which hold the most garbage.
 pub(super) fn rewrite_oldest(
     store: &RocksStore,
     bytes: u64,
@@ -118,7 +121,7 @@ pub(super) fn rewrite_oldest(
     rewrite_all(store, &oldest, bytes, done)
 }
 
-/// Empties segments of which little is needed, if `from` bytes are garbage.
+/// Moves the chunks out of sparse segments if those hold at least `from` bytes of garbage.
 pub(super) fn rewrite_sparse(
     store: &RocksStore,
     from: u64,
@@ -165,12 +168,12 @@ fn rewrite_all(
 fn rewrite(store: &RocksStore, key: &ChunkKey) -> Result<Option<u64>, ReadError> {
     store.ensure_running()?;
     let location = store.writer.lock().chunks.location(key).cloned();
-    if let Some(held @ (ChunkLocation::Segment(_) | ChunkLocation::Record(_))) = location {
+    if let Some(retained @ (ChunkLocation::Segment(_) | ChunkLocation::Record(_))) = location {
         let rewritten = chunk_data::rewrite(store, key);
-        drop(held);
+        drop(retained);
         return rewritten;
     }
-    // Held to the end, so that the chunk is not dropped in between.
+    // Hold the lock until the write, so that the chunk cannot be dropped in between.
     let writer = store.writer.lock();
     store.ensure_running()?;
     if !writer.chunks.contains(key) {

@@ -1,4 +1,4 @@
-//! Reading everything to say what is there and what is damaged. Changes nothing.
+//! The read-only consistency check: counts the store's content and reports corruption.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -13,49 +13,49 @@ use crate::commit_log::{CommitLog, Record};
 use crate::keys::number;
 use crate::{BodyId, Gcn, ReadError, StoreError, StoreId, StoredItem, frame};
 
-/// Damage that is told one by one; beyond it only the number grows.
+/// The maximum number of corrupt items to list. Further ones are only counted.
 const REPORTED_MAX: usize = 1000;
 
-/// Something that cannot be read as it was written.
+/// A corrupt or missing item.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Corruption {
-    /// What it is; a chunk is named by slot, priority and position.
+    /// The item, for display. A chunk is identified by slot, priority and position.
     pub what: String,
-    /// What was expected and what was found.
+    /// A description of the mismatch.
     pub detail: String,
 }
 
-/// What a store holds.
+/// The content of a store, as found by a check.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct CheckReport {
     /// The last group commit.
     pub last: Gcn,
-    /// Records that are not retired.
+    /// Unretired records.
     pub records: u64,
-    /// Their bytes.
+    /// Bytes in those records.
     pub record_bytes: u64,
     /// Slots with a checkpoint.
     pub checkpoints: u64,
     /// Chunks.
     pub chunks: u64,
-    /// Messages in them, as their indexes say.
+    /// Messages in the chunks, according to their indexes.
     pub chunk_messages: u64,
-    /// Their bytes.
+    /// Bytes in the chunks.
     pub chunk_bytes: u64,
     /// Shared bodies.
     pub bodies: u64,
-    /// Their bytes.
+    /// Bytes in the shared bodies.
     pub body_bytes: u64,
-    /// References to them.
+    /// References to shared bodies.
     pub body_refs: u64,
-    /// What is damaged, up to a thousand.
+    /// The first 1,000 corrupt items.
     pub damaged: Vec<Corruption>,
-    /// How much is damaged.
+    /// The total number of corrupt items.
     pub n_damaged: u64,
 }
 
 impl CheckReport {
-    /// Whether everything could be read as it was written.
+    /// Returns whether the check found no corruption.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.n_damaged == 0
@@ -72,7 +72,7 @@ impl CheckReport {
         }
     }
 
-    /// Notes what concerns one thing; the disk's errors end the walk.
+    /// Records a corrupt or missing item and returns `None` for it. Disk errors are propagated.
     pub(super) fn record_result<T>(
         &mut self,
         result: Result<T, ReadError>,
@@ -84,7 +84,7 @@ impl CheckReport {
                 Ok(None)
             }
             Err(ReadError::Missing { place }) => {
-                self.add_corruption(place, "it is missing");
+                self.add_corruption(place, "not found");
                 Ok(None)
             }
             Err(ReadError::Store(error)) => Err(error),
@@ -100,8 +100,8 @@ impl std::fmt::Display for CheckReport {
         let (n, messages) = (self.chunks, self.chunk_messages);
         writeln!(f, "chunks       {n:>10} {:>14} bytes, {messages} messages", self.chunk_bytes)?;
         let refs = self.body_refs;
-        writeln!(f, "bodies       {:>10} {:>14} bytes, {refs} uses", self.bodies, self.body_bytes)?;
-        write!(f, "damaged      {:>10}", self.n_damaged)?;
+        writeln!(f, "bodies       {:>10} {:>14} bytes, {refs} refs", self.bodies, self.body_bytes)?;
+        write!(f, "corrupt      {:>10}", self.n_damaged)?;
         for corruption in &self.damaged {
             write!(f, "\n  {}: {}", corruption.what, corruption.detail)?;
         }
@@ -109,15 +109,15 @@ impl std::fmt::Display for CheckReport {
     }
 }
 
-/// Checks the store in `folder`, which must not be open. Changes nothing, except
-/// that a start that was cut short is undone.
+/// Checks the store in `directory`, which must not be open. Changes nothing, apart from rolling
+/// back an interrupted open.
 ///
 /// # Errors
-/// `Locked`, `OtherFormat`, the disk's, and `Damaged` when so much is damaged that nothing can be read.
+/// `Locked`, `OtherFormat`, disk errors, and `Damaged` if the database cannot be read at all.
 pub fn check(directory: &Path) -> Result<CheckReport, StoreError> {
     let _lock = directory::lock(directory)?;
     if directory::identity(directory)?.is_none() {
-        return Err(StoreError::corrupt("the store", "there is none in this folder"));
+        return Err(StoreError::corrupt("the store", "no store found in this directory"));
     }
     rollback::undo_interrupted(directory)?;
     let marked_gcn = Marker::read(directory)?;
@@ -129,7 +129,7 @@ pub fn check(directory: &Path) -> Result<CheckReport, StoreError> {
     inspect(&db, &database, log.records(), marked_gcn)
 }
 
-/// The commit log up to the first record that does not follow on another, whatever is damaged in the database.
+/// Loads the commit log up to its first gap, tolerating corruption in the database.
 pub(super) fn contiguous_log(
     db: &Db,
     database: &Path,
@@ -142,7 +142,7 @@ pub(super) fn contiguous_log(
     Ok(commit_log(database, options, retired, &window)?.0)
 }
 
-/// Walks everything; `logged` are the records in the commit log.
+/// Verifies every item. `logged` holds the records of the commit log.
 pub(super) fn inspect(
     db: &Db,
     database: &Path,
@@ -153,7 +153,7 @@ pub(super) fn inspect(
     let mut report = CheckReport { last, ..CheckReport::default() };
     if let Some(marked_gcn) = marked_gcn.filter(|marked_gcn| *marked_gcn > report.last) {
         let detail =
-            format!("it ends with group commit {}, and {marked_gcn} was synced", report.last);
+            format!("it ends at group commit {}, but {marked_gcn} was synced", report.last);
         report.add_corruption("the commit log", detail);
     }
     records(db, &mut report)?;
@@ -221,7 +221,7 @@ fn bodies(db: &Db, report: &mut CheckReport) -> Result<(), StoreError> {
     })
 }
 
-/// Shows what can be read of a column and notes what cannot.
+/// Visits the readable entries of a column family and reports the unreadable regions.
 pub(super) fn walk_column(
     db: &Db,
     column: Column,
@@ -237,7 +237,7 @@ pub(super) fn walk_column(
     };
     walk::salvage(db, column, &mut visit, &mut |detail| regions.push(detail));
     for detail in regions {
-        report.add_corruption(format_args!("a part of column {}", column.name()), detail);
+        report.add_corruption(format_args!("a region of column family {}", column.name()), detail);
     }
     failed
 }

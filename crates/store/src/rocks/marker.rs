@@ -1,5 +1,5 @@
-//! The durable marker: a small file that says up to which group commit the log was synced. It tells
-//! a log that ends where it may from one that lost what was confirmed.
+//! The durable marker: a small file that records the last synced group commit. It distinguishes a
+//! torn, unsynced log tail from the loss of confirmed data.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -10,26 +10,28 @@ use crate::{Gcn, MARKER_EVERY, StoreError, failpoint};
 
 const FILE: &str = "durable";
 const TEMP_FILE: &str = "durable.new";
-/// Two places, written in turn, each in a sector of its own: one that is torn leaves the other.
+/// The offsets of two entries in separate sectors. They are written alternately, so a torn write
+/// leaves the other intact.
 const OFFSETS: [u64; 2] = [0, 2048];
 const FILE_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"lvdm";
 const ENTRY: usize = 16;
 
-/// The open file and what it says.
+/// The open marker file.
 #[derive(Debug)]
 pub(crate) struct Marker {
     file: File,
-    /// What the disk has for certain.
+    /// The last value that was fsynced.
     synced_gcn: Gcn,
-    /// The highest that was ever noted: two threads may come in either order.
+    /// The highest value written. Two threads may report their syncs in either order.
     written: Gcn,
     turn: usize,
     last: Option<Instant>,
 }
 
 impl Marker {
-    /// What the marker in `folder` says; none when there is no marker or nothing in it can be read.
+    /// Reads the marker in `directory`. Returns `None` if it is missing or both entries are
+    /// corrupt.
     pub(crate) fn read(directory: &Path) -> Result<Option<Gcn>, StoreError> {
         match std::fs::read(directory.join(FILE)) {
             Ok(bytes) => Ok(OFFSETS.iter().filter_map(|at| parse(&bytes, *at)).max()),
@@ -38,12 +40,12 @@ impl Marker {
         }
     }
 
-    /// Whether there is a marker file at all: it is the last thing that making a store does.
+    /// Returns whether the marker file exists. Writing it is the last step in creating a store.
     pub(super) fn exists(directory: &Path) -> bool {
         directory.join(FILE).exists()
     }
 
-    /// Removes the marker in `folder`, if there is one: nobody knows then how far it was synced.
+    /// Removes the marker in `directory`, if any, which disables the check for lost writes.
     pub(crate) fn remove(directory: &Path) -> Result<(), StoreError> {
         match std::fs::remove_file(directory.join(FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -53,7 +55,7 @@ impl Marker {
         }
     }
 
-    /// Opens the marker for writing and makes it say `gcn`.
+    /// Opens the marker for writing and sets it to `gcn`.
     pub(crate) fn open(directory: &Path, gcn: Gcn) -> Result<Self, StoreError> {
         let path = directory.join(FILE);
         if !path.metadata().is_ok_and(|found| found.len() == FILE_BYTES as u64) {
@@ -62,14 +64,14 @@ impl Marker {
         let file = OpenOptions::new().read(true).write(true).open(path);
         let file = file.map_err(|e| StoreError::from_io("opening the durable marker", &e))?;
         let mut marker = Self { file, synced_gcn: Gcn(0), written: gcn, turn: 0, last: None };
-        // Both places, so that nothing older is left to be believed.
+        // Overwrite both entries, so that no stale value remains.
         for _ in OFFSETS {
             marker.write(gcn)?;
         }
         Ok(marker)
     }
 
-    /// Notes that everything up to `gcn` is durable; waits for the disk if the last time is long enough ago.
+    /// Records that `gcn` is durable. Fsyncs the marker at most once per [`MARKER_EVERY`].
     pub(super) fn advance(&mut self, gcn: Gcn, now: Instant) -> Result<(), StoreError> {
         if gcn <= self.synced_gcn {
             return Ok(());
@@ -82,19 +84,19 @@ impl Marker {
         Ok(())
     }
 
-    /// Notes it without waiting for the disk. It is there when the process was killed, and after power loss if the system has
-    /// written it, some seconds later. What the disk has for certain stays in the other place.
+    /// Writes `gcn` without an fsync. The value survives a process crash at once, and power loss
+    /// after kernel writeback a few seconds later. The other entry keeps the last fsynced value.
     pub(crate) fn write_unsynced(&mut self, gcn: Gcn) -> Result<(), StoreError> {
         self.put(gcn).map_err(|error| failed(&error))
     }
 
-    /// Notes it and reaches the disk at once if it is news.
+    /// Writes and fsyncs `gcn` if it is higher than the last fsynced value.
     pub(crate) fn sync(&mut self, gcn: Gcn) -> Result<(), StoreError> {
         if gcn > self.synced_gcn { self.write(gcn) } else { Ok(()) }
     }
 
     fn write(&mut self, gcn: Gcn) -> Result<(), StoreError> {
-        // The length does not change, so this is one write to disk, as with O_DSYNC.
+        // The file length does not change, so this is a single disk write, as with O_DSYNC.
         let synced = self.put(gcn).and_then(|()| self.file.sync_data());
         synced.map_err(|error| failed(&error))?;
         self.turn = (self.turn + 1) % OFFSETS.len();
@@ -112,8 +114,8 @@ fn failed(error: &std::io::Error) -> StoreError {
     StoreError::from_io("writing the durable marker", error)
 }
 
-/// Whole or not at all: a start that finds no marker knows that making the store was cut short, one that finds an empty
-/// marker does not know what is lost.
+/// Creates the marker atomically. A missing marker means that creating the store was interrupted,
+/// whereas an empty one would leave it unknown how much data was lost.
 fn create(directory: &Path, gcn: Gcn) -> Result<(), StoreError> {
     let temp = directory.join(TEMP_FILE);
     let made = || -> std::io::Result<()> {
@@ -126,7 +128,7 @@ fn create(directory: &Path, gcn: Gcn) -> Result<(), StoreError> {
         failpoint::pass("marker-drafted");
         std::fs::rename(&temp, directory.join(FILE))
     };
-    made().map_err(|e| StoreError::from_io("making the durable marker", &e))?;
+    made().map_err(|e| StoreError::from_io("creating the durable marker", &e))?;
     super::directory::sync_directory(directory)
 }
 

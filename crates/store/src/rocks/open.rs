@@ -1,5 +1,5 @@
-//! Opening: lock, format, the torn end of the log, and what is remembered in memory. What was synced
-//! is there afterwards or the store does not open.
+//! Opens and recovers the store: takes the lock, checks the format, discards a torn log tail and
+//! loads the in-memory state. Opening fails if synced data is missing.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -26,15 +26,15 @@ use crate::keys::number;
 use crate::segments::{Kind, OnCorruption, Segments};
 use crate::{FORMAT, Gcn, StoreError, StoreId, failpoint};
 
-/// Files with chunks are so many times as large as those of the commit log: a long queue has many.
+/// The size of a chunk segment as a multiple of a commit log segment. A long queue has many.
 const CHUNK_SEGMENT_FACTOR: u64 = 4;
 
-/// What opening found.
+/// The state in which a store was found when it was opened.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct OpenReport {
-    /// The store was made now.
+    /// Whether the store was newly created.
     pub created: bool,
-    /// The last group commit. What was written after it and never synced did not survive.
+    /// The last recovered group commit. Any later ones were unsynced and are lost.
     pub last: Gcn,
 }
 
@@ -47,14 +47,14 @@ pub(super) fn open(path: &Path, options: &RocksOptions) -> Result<RocksStore, St
             Identity { id: options.new_id, format: FORMAT }
         }
     };
-    // The marker is made last: without it the making was cut short, and is done again.
+    // The marker is created last. Without it, creation was interrupted and is repeated.
     let created = !Marker::exists(path);
     let marked_gcn = Marker::read(path)?;
     if !created && marked_gcn.is_none() {
-        return Err(StoreError::corrupt("the durable marker", "nothing in it can be read"));
+        return Err(StoreError::corrupt("the durable marker", "no readable content"));
     }
     rollback::undo_interrupted(path)?;
-    // What is read from here on counts as durable, also in a store whose first start was cut short.
+    // Everything read from here on counts as durable, even if the first open was interrupted.
     if !created || directory::database(path).exists() {
         rewrite::make_durable(&directory::database(path), lock.last_shutdown())?;
     }
@@ -63,10 +63,10 @@ pub(super) fn open(path: &Path, options: &RocksOptions) -> Result<RocksStore, St
     if ends == LogEnd::BeforeGap {
         let segments = &mut writer.log.segments;
         let ended = segments.begin(last.next()).and_then(|()| segments.sync());
-        ended.map_err(|e| StoreError::from_io("ending the commit log", &e))?;
+        ended.map_err(|e| StoreError::from_io("truncating the commit log", &e))?;
     }
     if format < FORMAT {
-        // Before anything is written that an earlier version would not find.
+        // Upgrade the format before writing anything that an older version would miss.
         directory::set_identity(path, id)?;
     }
     Ok(RocksStore {
@@ -87,8 +87,8 @@ pub(super) fn open(path: &Path, options: &RocksOptions) -> Result<RocksStore, St
     })
 }
 
-/// Opens the database with what its log holds up to the first damage. If the marker says that more was
-/// synced, the database is put back as it was and the store refuses.
+/// Opens the database and replays its log up to the first corruption. If the marker shows that more
+/// was synced, rolls the database back and fails.
 fn database(
     path: &Path,
     options: &RocksOptions,
@@ -123,18 +123,19 @@ fn database(
     }
 }
 
-/// The last group commit that has its record in the database.
+/// Returns the last group commit whose record is in the database.
 pub(super) fn last_record(db: &Db) -> Result<Gcn, StoreError> {
     let last = db.last_key(Column::Log)?;
     Ok(Gcn(last.and_then(|last| number(&last)).unwrap_or(0)))
 }
 
 fn too_short(found: Gcn, marked_gcn: Gcn) -> StoreError {
-    let detail = format!("it can be read up to group commit {found}, and {marked_gcn} was synced");
+    let detail = format!("it is readable up to group commit {found}, but {marked_gcn} was synced");
     StoreError::corrupt("the commit log", detail)
 }
 
-/// A database that is there and cannot be opened has lost something, unless the system says otherwise.
+/// Converts the error of opening an existing database. Anything but a lock or operating system
+/// error counts as corruption.
 pub(super) fn open_error(path: &Path, error: &rocksdb::Error) -> StoreError {
     const OS_ERRORS: [&str; 4] =
         ["Input/output error", "Permission denied", "Too many open files", "Read-only file system"];
@@ -150,7 +151,7 @@ pub(super) fn open_error(path: &Path, error: &rocksdb::Error) -> StoreError {
     }
 }
 
-/// The marks of a new store, or of one whose making was cut short.
+/// Writes the format and id of a new store, unless an interrupted creation already did.
 pub(super) fn initialise(db: &Db, id: StoreId) -> Result<(), StoreError> {
     if read_mark(db, mark::FORMAT)?.is_some() {
         return Ok(());
@@ -162,7 +163,7 @@ pub(super) fn initialise(db: &Db, id: StoreId) -> Result<(), StoreError> {
     let mut sync_write = WriteOptions::default();
     sync_write.set_sync(true);
     let made = db.db.write_opt(marks, &sync_write);
-    made.map_err(|error| store_error("making the store", &error))
+    made.map_err(|error| store_error("creating the store", &error))
 }
 
 fn load(
@@ -171,14 +172,14 @@ fn load(
     options: &RocksOptions,
     id: StoreId,
 ) -> Result<Loaded, StoreError> {
-    let corrupt = |detail: &str| StoreError::corrupt("the database's own format mark", detail);
-    // It says with which format the database was made.
+    let corrupt = |detail: &str| StoreError::corrupt("the database's metadata", detail);
+    // This key holds the format with which the database was created.
     let known = |format: Vec<u8>| (1..=FORMAT).any(|known| format == known.to_be_bytes());
     if !read_mark(db, mark::FORMAT)?.is_some_and(known) {
-        return Err(corrupt("it says no format that there was"));
+        return Err(corrupt("unknown format version"));
     }
     if read_mark(db, mark::ID)?.as_deref() != Some(&id.0.to_be_bytes()) {
-        return Err(corrupt("it has another identity than the format file"));
+        return Err(corrupt("its store id differs from the format file's"));
     }
     let number_at = |name| Ok(read_mark(db, name)?.and_then(|bytes| number(&bytes)).unwrap_or(0));
     let retired = Gcn(number_at(mark::RETIRED)?);
@@ -196,30 +197,31 @@ fn load(
     })?;
     let last = window.last().max(log.last()).unwrap_or(retired);
     let data = Segments::open(database, Kind::Chunks, CHUNK_SEGMENT_FACTOR * options.segment_bytes);
-    let data = data.map_err(|e| StoreError::from_io("looking for chunks", &e))?;
+    let data = data.map_err(|e| StoreError::from_io("opening the chunk segments", &e))?;
     let chunks = load_chunks(db, &data, &log.segments)?;
     let next_slot = slot_mark;
     let writer = Writer { last, retired, next_slot, slot_mark, window, log, chunks, has_refs };
     Ok(Loaded { writer, data, ends })
 }
 
-/// What is remembered of a database.
+/// The in-memory state loaded from a database.
 struct Loaded {
     writer: Writer,
     data: Segments,
     ends: LogEnd,
 }
 
-/// Where the commit log ends.
+/// Where the usable commit log ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum LogEnd {
-    /// With the last record that is found.
+    /// At the last record found.
     Complete,
-    /// Before a record that does not follow on any other.
+    /// At a gap. The records after it are discarded.
     BeforeGap,
 }
 
-/// The commit log with the records after `retired`, as far as each follows on one there or in `window`, the database's.
+/// Loads the commit log's records after `retired`, up to the first gap. A record's predecessor may
+/// be in the commit log or in `window`, which lists the records in the database.
 pub(super) fn commit_log(
     database: &Path,
     options: &RocksOptions,
@@ -241,11 +243,11 @@ pub(super) fn commit_log(
 
 fn read_mark(db: &Db, name: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     let value = db.get(Column::Default, name);
-    let value = value.map_err(|error| store_error("reading the store's marks", &error))?;
+    let value = value.map_err(|error| store_error("reading the store's metadata", &error))?;
     Ok(value.map(|value| value.to_vec()))
 }
 
-/// Reads every record, so that a damaged one is found now and not when it is replayed.
+/// Verifies every record in the database, so that corruption is found before replay.
 fn load_window(db: &Db, retired: Gcn) -> Result<Window, StoreError> {
     let mut window = Window::default();
     let first = retired.next().0.to_be_bytes();
@@ -272,7 +274,7 @@ fn load_chunks(db: &Db, data: &Segments, log: &Segments) -> Result<Chunks, Store
     Ok(chunks)
 }
 
-/// Reads the marks that a repair carries over: retired records and reserved slots.
+/// Reads the marks that a repair preserves: the last retired record and the slot reservation.
 pub(super) fn carried_marks(db: &Db) -> Result<(Gcn, u64), StoreError> {
     let number_at = |name| Ok(read_mark(db, name)?.and_then(|bytes| number(&bytes)).unwrap_or(0));
     Ok((Gcn(number_at(mark::RETIRED)?), number_at(mark::SLOTS)?))

@@ -1,12 +1,12 @@
-//! Keys of references to shared bodies. Each reference is there twice: found by body, to see who still
-//! needs it, and found by slot, to release what a dropped queue held.
+//! Keys of references to shared bodies. Each reference has two: one ordered by body, to find a
+//! body's users, and one ordered by slot, to release a dropped queue's references.
 
 use crate::keys::number;
 use crate::{BodyId, Slot};
 
 pub(super) const REF_KEY: usize = 25;
 
-/// Which of the two orders a key has.
+/// The first byte of a key, which selects its order.
 const BY_BODY: u8 = 0;
 const BY_SLOT: u8 = 1;
 
@@ -24,7 +24,7 @@ pub(super) fn by_slot(id: BodyId, slot: Slot) -> [u8; REF_KEY] {
     bytes
 }
 
-/// The slot at the end of a key in body order.
+/// Decodes a key in body order.
 pub(super) fn parse_by_body(bytes: &[u8]) -> Option<(BodyId, Slot)> {
     if bytes.len() != REF_KEY || bytes[0] != BY_BODY {
         return None;
@@ -32,7 +32,7 @@ pub(super) fn parse_by_body(bytes: &[u8]) -> Option<(BodyId, Slot)> {
     Some((BodyId(bytes[1..17].try_into().ok()?), Slot(number(&bytes[17..])?)))
 }
 
-/// The body at the end of a key in slot order.
+/// Decodes a key in slot order.
 pub(super) fn parse_by_slot(bytes: &[u8]) -> Option<(BodyId, Slot)> {
     if bytes.len() != REF_KEY || bytes[0] != BY_SLOT {
         return None;

@@ -1,5 +1,5 @@
-//! Repair: everything that can be read and whose checksum is right goes to a new database, which then
-//! takes the place of the damaged one. The damaged one is kept and never written to.
+//! Repairs the message store: copies every item with a valid checksum to a new database that
+//! replaces the corrupt one. The corrupt database is kept and never written.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -20,30 +20,30 @@ use crate::frame::{self, ChunkAddress};
 use crate::segments::{Kind, OnCorruption, Segments};
 use crate::{BodyId, ChunkIndex, ChunkKey, Gcn, Slot, StoreError, StoreId, StoredItem, keys};
 
-/// Bytes that are written to the new database at a time.
+/// The size of the write batches for the new database.
 const STEP_BYTES: usize = 4 << 20;
 
-/// What a repair did.
+/// The result of a repair.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RepairReport {
-    /// What is in the store now; its `damaged` is what was lost.
+    /// The content of the repaired store. Its `damaged` field lists the lost items.
     pub kept: CheckReport,
-    /// The identity the store has now: it may lack what it had confirmed, so it must not be taken for the
-    /// one it was.
+    /// The store's new id. The store may lack confirmed messages, so it must not pass for the
+    /// original.
     pub id: StoreId,
-    /// Where the damaged database is.
+    /// The new path of the corrupt database.
     pub damaged: PathBuf,
 }
 
-/// Repairs the store in `folder`, which must not be open. Needs room for all that is kept. A repair that was
-/// cut short is begun again or finished by the next one.
+/// Repairs the store in `directory`, which must not be open. Needs free space for all data that is
+/// kept. Running it again restarts or completes an interrupted repair.
 ///
 /// # Errors
-/// `Locked`, `OtherFormat`, the disk's, and `Damaged` when nothing can be read at all.
+/// `Locked`, `OtherFormat`, disk errors, and `Damaged` if nothing can be read at all.
 pub fn repair(directory: &Path, new_id: StoreId) -> Result<RepairReport, StoreError> {
     let _lock = directory::lock(directory)?;
     if directory::identity(directory)?.is_none() {
-        return Err(StoreError::corrupt("the store", "there is none in this folder"));
+        return Err(StoreError::corrupt("the store", "no store found in this directory"));
     }
     rollback::undo_interrupted(directory)?;
     let marked_gcn = Marker::read(directory)?.unwrap_or_default();
@@ -58,18 +58,19 @@ pub fn repair(directory: &Path, new_id: StoreId) -> Result<RepairReport, StoreEr
         let (retired, _) = carried_marks(&source).unwrap_or_default();
         let log = CommitLog::open(&old, options.segment_bytes, retired, OnCorruption::Continue)?;
         let mut repairer = Repairer::new(&source, &old, target);
-        let whole = contiguous_log(&source, &old, &options)?;
-        let whole = whole.last().unwrap_or_default().max(last_record(&source)?);
-        if whole < marked_gcn {
-            // Also when later ones are: what came before them may be in no table, and then nothing names it.
+        let contiguous = contiguous_log(&source, &old, &options)?;
+        let contiguous = contiguous.last().unwrap_or_default().max(last_record(&source)?);
+        if contiguous < marked_gcn {
+            // Report the gap even if later records exist: the missing ones may be in no table, and
+            // then nothing else would report them.
             let detail =
-                format!("of group commits {} to {marked_gcn} some are not there", whole.next());
+                format!("some of group commits {} to {marked_gcn} are missing", contiguous.next());
             repairer.report.add_corruption("the commit log", detail);
         }
         repairer.copy_all(log.records(), marked_gcn)?;
         repairer.report
     } else {
-        // The last repair got as far as setting the damaged database aside.
+        // An interrupted repair has already moved the corrupt database aside.
         CheckReport::default()
     };
     directory::remove(&directory.join("db.salvage"))?;
@@ -82,7 +83,8 @@ pub fn repair(directory: &Path, new_id: StoreId) -> Result<RepairReport, StoreEr
     Ok(RepairReport { kept: CheckReport { last, ..kept }, id, damaged })
 }
 
-/// The damaged database, read-only; or a copy of it, as it is or with a list of files made anew.
+/// Opens the corrupt database read-only. Failing that, opens a copy, if necessary with a rebuilt
+/// manifest.
 fn open_source(directory: &Path, options: &RocksOptions) -> Result<Db, StoreError> {
     let database = directory::database(directory);
     if let Ok(db) = Db::open_read_only(&database, options) {
@@ -100,7 +102,7 @@ fn open_source(directory: &Path, options: &RocksOptions) -> Result<Db, StoreErro
         .map_err(|error| open_error(directory, &error))
 }
 
-/// Gives the damaged database a name under which nothing looks for it.
+/// Renames the corrupt database to an unused name and returns that path.
 fn set_aside(directory: &Path) -> Result<PathBuf, StoreError> {
     let mut n = 1;
     let mut aside = directory.join("db.damaged");
@@ -110,7 +112,7 @@ fn set_aside(directory: &Path) -> Result<PathBuf, StoreError> {
     }
     match std::fs::rename(directory::database(directory), &aside) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(StoreError::from_io("setting the damaged database aside", &error))
+            Err(StoreError::from_io("moving the corrupt database aside", &error))
         }
         _ => Ok(aside),
     }
@@ -124,20 +126,20 @@ fn identity_inside(database: &Path, options: &RocksOptions) -> Result<(StoreId, 
     let id = id.and_then(|id| Some(u128::from_be_bytes(id.as_ref().try_into().ok()?)));
     match id {
         Some(id) => Ok((StoreId(id), last_record(&db)?)),
-        None => Err(StoreError::corrupt("the repaired store", "it has no identity")),
+        None => Err(StoreError::corrupt("the repaired store", "missing store id")),
     }
 }
 
 struct Repairer<'a> {
     source: &'a Db,
-    /// The damaged database's folder, which has the segments.
+    /// The corrupt database's directory, which holds the segments.
     directory: &'a Path,
     target: Db,
     ops: WriteBatch,
     report: CheckReport,
-    /// One above the highest slot that is kept.
+    /// One more than the highest slot that is kept.
     slots: u64,
-    /// Chunks and bodies that are lost although what names them is not.
+    /// The number of lost chunks and bodies whose index entry or reference is intact.
     unreadable: u64,
 }
 
@@ -147,7 +149,7 @@ impl<'a> Repairer<'a> {
         Self { source, directory, target, ops, report, slots: 0, unreadable: 0 }
     }
 
-    /// `logged` are the records that were found in the commit log; they go to the database.
+    /// Copies all readable data to the new database. `logged` holds the records of the commit log.
     fn copy_all(&mut self, logged: &VecDeque<Record>, marked_gcn: Gcn) -> Result<(), StoreError> {
         let found = last_record(self.source).unwrap_or_default();
         let found = logged.iter().map(|record| record.gcn).fold(found, Gcn::max);
@@ -161,7 +163,7 @@ impl<'a> Repairer<'a> {
             self.put(Column::Log, &name, &content)?;
         }
         if found < last {
-            // Numbers that were durable do not come back with other content.
+            // Write an empty record, so that numbers that were durable are not reused.
             let name = last.0.to_be_bytes();
             let mut empty = Vec::new();
             frame::seal(&name, &mut empty);
@@ -212,8 +214,8 @@ impl<'a> Repairer<'a> {
         self.put(Column::Checkpoint, name, value)
     }
 
-    /// By the index first: it names each chunk, also one that cannot be read. When it is damaged itself,
-    /// the chunks it does not name are found by looking at all.
+    /// Copies the chunks listed in the index, which also identifies unreadable ones. If the index
+    /// itself is corrupt, scans all chunk data for the rest.
     fn chunks(&mut self) -> Result<(), StoreError> {
         let before = self.report.n_damaged;
         self.each(Column::ChunkIndex, Self::indexed_chunk)?;
@@ -225,11 +227,12 @@ impl<'a> Repairer<'a> {
         Ok(())
     }
 
-    /// Chunks that no index names, of queues that there are. Some may have been dropped: their messages come once more, unless
-    /// a chunk that was kept or written later has any of them.
+    /// Recovers unindexed chunks of existing queues from the segments. Some may have been dropped,
+    /// so their messages are delivered again, unless they overlap a chunk that was kept or written
+    /// later.
     fn chunks_in_segments(&mut self) -> Result<(), StoreError> {
         self.flush()?;
-        // Where the chunks of each slot and priority begin and end.
+        // The position ranges of the kept chunks, per slot and priority.
         let mut kept: HashMap<(Slot, u8), BTreeMap<u64, u64>> = HashMap::new();
         self.target.scan(Column::ChunkIndex, (&[], None), &mut |name, value| {
             let (key, index, _) = walk::chunk_index(name, value).map_err(into_store_error)?;
@@ -281,7 +284,7 @@ impl<'a> Repairer<'a> {
         }
     }
 
-    /// All chunks go to the database, wherever they were.
+    /// Writes a chunk to the new database, regardless of its original location.
     fn chunk(&mut self, key: &ChunkKey, index: &ChunkIndex, data: &[u8]) -> Result<(), StoreError> {
         self.report.chunks += 1;
         self.report.chunk_messages += u64::from(index.n);
@@ -297,8 +300,8 @@ impl<'a> Repairer<'a> {
         )
     }
 
-    /// Bodies that somebody refers to, with the references. The second order of the references
-    /// is looked at only when the first is damaged.
+    /// Copies the referenced bodies and their references. The keys in slot order are read only if
+    /// those in body order are corrupt.
     fn bodies(&mut self) -> Result<(), StoreError> {
         let (before, unreadable) = (self.report.n_damaged, self.unreadable);
         self.each(Column::BodyRef, |repairer, name, _| match ref_keys::parse_by_body(name) {
@@ -318,7 +321,7 @@ impl<'a> Repairer<'a> {
     }
 
     fn body_ref(&mut self, id: BodyId, slot: Slot) -> Result<(), StoreError> {
-        // What is still in the batch is not shown by the target.
+        // Reads of the target do not see the pending batch.
         self.flush()?;
         if !self.has(Column::Body, &id.0)? {
             let place = StoredItem::Body(id);

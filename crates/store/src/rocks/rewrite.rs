@@ -1,11 +1,13 @@
-//! Makes what the last process wrote durable before a start builds on it.
+//! Makes the previous process's writes durable before recovery relies on them.
 //!
-//! An fsync alone is not enough. When writeback fails, Linux reports the error once and keeps the pages in its cache, marked
-//! clean: later reads see the data, later fsyncs succeed, and the disk never gets it. So after an unclean shutdown every file
-//! that can hold unsynced data is written again, in place and with the same bytes.
+//! An fsync alone is not enough. When writeback fails, Linux reports the error once and keeps the
+//! pages in its cache, marked clean: later reads see the data, later fsyncs succeed, and the disk
+//! never gets it. So after an unclean shutdown every file that can hold unsynced data is rewritten
+//! in place with the same bytes.
 //!
-//! Those files are RocksDB's write-ahead logs and the last segment of the commit log. Earlier segments, chunk files and
-//! RocksDB's tables are synced before anything depends on them, and RocksDB writes a new manifest whenever it opens.
+//! Those files are RocksDB's write-ahead logs and the last segment of the commit log. Earlier
+//! segments, chunk segments and RocksDB's tables are synced before anything depends on them, and
+//! RocksDB writes a new manifest whenever it opens.
 
 use std::fs::File;
 use std::io;
@@ -19,17 +21,17 @@ use super::directory::Shutdown;
 use crate::StoreError;
 use crate::segments::{Kind, is_segment, number_of};
 
-/// Bytes that are rewritten and synced at a time. A multiple of the largest folio of the page cache, and small enough for a
-/// nearly full copy-on-write file system, which needs this much room.
+/// Bytes to rewrite and sync at a time. A multiple of the largest page cache folio, and small
+/// enough for a nearly full copy-on-write file system, which needs this much free space.
 const STEP_BYTES: u64 = 4 << 20;
 
-/// Makes the logs and segments in `database` durable as they are read now.
+/// Makes the currently readable content of the logs and segments in `database` durable.
 pub(super) fn make_durable(database: &Path, shutdown: Shutdown) -> Result<(), StoreError> {
     match sync_files(database, shutdown) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(StoreError::corrupt("the database", "its folder is missing"))
+            Err(StoreError::corrupt("the database", "its directory is missing"))
         }
-        other => other.map_err(|e| StoreError::from_io("syncing the log of the last run", &e)),
+        other => other.map_err(|e| StoreError::from_io("syncing the logs of the previous run", &e)),
     }
 }
 
@@ -50,7 +52,7 @@ fn sync_files(database: &Path, shutdown: Shutdown) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a file over itself. A crash on the way changes nothing that was durable.
+/// Overwrites a file with its own content. A crash during this loses no durable data.
 fn rewrite(path: &Path) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
     let len = file.metadata()?.len();
@@ -58,8 +60,9 @@ fn rewrite(path: &Path) -> io::Result<()> {
     for at in (0..len).step_by(STEP_BYTES as usize) {
         let bytes = &mut buffer[..(len - at).min(STEP_BYTES) as usize];
         file.read_exact_at(bytes, at)?;
-        // A cached page remembers its blocks as initialised even if the write that was to initialise them failed. Without the
-        // page the file system looks them up again. The call is advisory, so its failure is not an error.
+        // Evict the pages first. A cached page remembers its blocks as initialised even if the
+        // write that was to initialise them failed; without the page the file system looks them up
+        // again. The call is advisory, so its failure is not an error.
         let _ = fadvise(&file, at, NonZeroU64::new(STEP_BYTES), Advice::DontNeed);
         file.write_all_at(bytes, at)?;
         file.sync_data()?;
@@ -92,7 +95,7 @@ mod tests {
         let last_shutdown = || directory::lock(&temp.0).unwrap().last_shutdown();
         open().close().unwrap();
         assert_eq!(last_shutdown(), Shutdown::Clean);
-        assert_eq!(last_shutdown(), Shutdown::Unclean, "the lock was taken and not closed");
+        assert_eq!(last_shutdown(), Shutdown::Unclean, "the last holder did not shut down cleanly");
         let store = open();
         store.stop(StoreError::from_io("syncing", &io::ErrorKind::Other.into()));
         drop(store);

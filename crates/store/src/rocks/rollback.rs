@@ -1,5 +1,6 @@
-//! The database as it was before it was opened, so that an open that turns out to lose something can be undone.
-//! Files that opening never changes are linked; the rest is small and copied.
+//! Saves the database before it is opened, so that an open that would lose synced data can be
+//! rolled back. Files that opening never modifies are hard-linked; the others are small and are
+//! copied.
 
 use std::path::{Path, PathBuf};
 
@@ -7,17 +8,17 @@ use super::directory::{database, remove, sync_directory};
 use crate::segments::is_segment;
 use crate::{StoreError, failpoint};
 
-/// A whole copy. When it is there at a start, the last start got no further than opening.
+/// The path of the complete saved database. If it exists at startup, the last open was interrupted.
 fn snapshot_path(directory: &Path) -> PathBuf {
     directory.join("db.before")
 }
 
-/// A copy that is being made or removed.
+/// The path of a saved database that is being created or removed.
 fn partial_path(directory: &Path) -> PathBuf {
     directory.join("db.before.part")
 }
 
-/// Undoes an open that was cut short.
+/// Rolls back an interrupted open.
 pub(super) fn undo_interrupted(directory: &Path) -> Result<(), StoreError> {
     if snapshot_path(directory).exists() {
         restore(directory)?;
@@ -44,22 +45,22 @@ pub(super) fn save(directory: &Path) -> Result<(), StoreError> {
         }
         Ok(())
     };
-    made().map_err(|e| StoreError::from_io("keeping the database as it is", &e))?;
+    made().map_err(|e| StoreError::from_io("saving the database for rollback", &e))?;
     sync_directory(&part)?;
     rename(&part, &snapshot_path(directory))?;
     sync_directory(directory)
 }
 
-/// From here on the opened database counts.
+/// Discards the saved database, which commits the open.
 pub(super) fn discard(directory: &Path) -> Result<(), StoreError> {
     rename(&snapshot_path(directory), &partial_path(directory))?;
-    // Durable before anything is written: a copy that came back would undo what follows.
+    // The rename must be durable before any write: a saved database that reappeared would undo it.
     sync_directory(directory)?;
     failpoint::pass("open-renamed");
     remove(&partial_path(directory))
 }
 
-/// The database is what it was before it was opened.
+/// Replaces the database with the saved one.
 pub(super) fn restore(directory: &Path) -> Result<(), StoreError> {
     remove(&database(directory))?;
     rename(&snapshot_path(directory), &database(directory))?;
@@ -67,5 +68,5 @@ pub(super) fn restore(directory: &Path) -> Result<(), StoreError> {
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
-    std::fs::rename(from, to).map_err(|e| StoreError::from_io("naming the database", &e))
+    std::fs::rename(from, to).map_err(|e| StoreError::from_io("renaming the database", &e))
 }

@@ -1,12 +1,11 @@
-//! A folder that is put together under another name and gets its own when it is whole, so that what is found under
-//! that name is never half of something.
+//! Creates a directory atomically, by building it under a temporary name and renaming it.
 
 use std::path::{Path, PathBuf};
 
 use super::directory;
 use crate::StoreError;
 
-/// A folder in the making. Dropped before it is finished, it leaves nothing.
+/// A directory under construction. Dropping it before [`Self::finish`] removes it.
 #[derive(Debug)]
 pub struct StagingDir {
     staging: PathBuf,
@@ -14,52 +13,52 @@ pub struct StagingDir {
 }
 
 impl StagingDir {
-    /// Begins `target`, which must not exist; what an earlier try left of it goes.
+    /// Starts building `target`, which must not exist, and removes leftovers of an earlier attempt.
     ///
     /// # Errors
-    /// `Misuse` when `target` exists or has no name; the disk's.
+    /// `Misuse` if `target` exists or has no file name, and disk errors.
     pub fn create(target: &Path) -> Result<Self, StoreError> {
         if target.exists() {
-            return Err(StoreError::Misuse("the target exists"));
+            return Err(StoreError::Misuse("the target already exists"));
         }
         let Some(name) = target.file_name() else {
-            return Err(StoreError::Misuse("the target has no name"));
+            return Err(StoreError::Misuse("the target has no file name"));
         };
         let mut name = name.to_owned();
         name.push(".partial");
         let staging = target.with_file_name(name);
         if staging.exists() {
             let gone = std::fs::remove_dir_all(&staging);
-            gone.map_err(|e| StoreError::from_io("removing an unfinished copy", &e))?;
+            gone.map_err(|e| StoreError::from_io("removing a partial directory", &e))?;
         }
         let staging = Self { staging, target: target.to_owned() };
         let made = std::fs::create_dir_all(&staging.staging);
-        made.map_err(|e| StoreError::from_io("making a folder", &e))?;
+        made.map_err(|e| StoreError::from_io("creating a directory", &e))?;
         Ok(staging)
     }
 
-    /// Where it is put together; the folder is there.
+    /// Returns the temporary directory, which exists.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.staging
     }
 
-    /// Fills it with the files of another folder (folders in that are not copied), durably.
+    /// Copies and fsyncs the files of `directory`, which must have no subdirectories.
     ///
     /// # Errors
-    /// The disk's.
+    /// Disk errors.
     pub fn copy_from(&self, directory: &Path) -> Result<(), StoreError> {
         directory::copy(directory, &self.staging)
     }
 
-    /// Gives it its name, durably.
+    /// Durably renames the directory to its target.
     ///
     /// # Errors
-    /// The disk's.
+    /// Disk errors.
     pub fn finish(self) -> Result<(), StoreError> {
         directory::sync_directory(&self.staging)?;
         std::fs::rename(&self.staging, &self.target)
-            .map_err(|e| StoreError::from_io("naming the copy", &e))?;
+            .map_err(|e| StoreError::from_io("renaming the staging directory", &e))?;
         match self.target.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => directory::sync_directory(parent),
             _ => directory::sync_directory(Path::new(".")),
@@ -69,8 +68,8 @@ impl StagingDir {
 
 impl Drop for StagingDir {
     fn drop(&mut self) {
-        // A finished one is not there any more; that an unfinished one could not be removed is less than the error
-        // that left it.
+        // After `finish` the path no longer exists. Otherwise the error that caused the drop
+        // matters more than a failed cleanup.
         let _ = std::fs::remove_dir_all(&self.staging);
     }
 }

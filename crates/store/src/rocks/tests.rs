@@ -1,4 +1,4 @@
-//! The store on disk passes the suite, over restarts, power loss and damage.
+//! Runs the conformance suite on the on-disk store, with restarts and simulated power loss.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -16,7 +16,7 @@ mod large;
 mod maintenance;
 mod recovery;
 
-/// A folder that goes with the test.
+/// A temporary directory that is removed on drop.
 pub(crate) struct TempDir(pub(crate) PathBuf);
 
 impl TempDir {
@@ -25,7 +25,7 @@ impl TempDir {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let n = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("leveret-store-{}-{n}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("a temporary folder");
+        std::fs::create_dir_all(&path).expect("create temporary directory");
         Self(path)
     }
 
@@ -40,7 +40,7 @@ impl Drop for TempDir {
     }
 }
 
-/// Small, so that tests reach tables, blob files and new log files.
+/// Returns small limits, so that tests create tables, blob files and new log files.
 pub(super) fn options() -> RocksOptions {
     RocksOptions {
         log_buffer_bytes: 64 << 10,
@@ -65,20 +65,20 @@ impl super::db::Db {
     }
 }
 
-/// Writes memory tables to table and blob files.
+/// Flushes the memtables to table and blob files.
 pub(super) fn flush(store: &RocksStore) {
     for column in super::columns::COLUMNS {
-        store.db.db.flush_cf(store.db.handle(column)).expect("the disk works");
+        store.db.db.flush_cf(store.db.handle(column)).expect("disk IO succeeds");
     }
 }
 
 struct Disk {
     temp: TempDir,
-    /// Which folder is in use: after power loss it is another one, so that what the old process still
-    /// does is of no consequence.
+    /// The number of the directory in use. Each crash switches to a new one, so that late writes of
+    /// the old instance have no effect.
     generation: u32,
     store: Option<RocksStore>,
-    /// Lengths of the database's log files at the last sync.
+    /// The lengths of the write-ahead log files at the last sync.
     synced: RefCell<HashMap<PathBuf, u64>>,
 }
 
@@ -103,49 +103,52 @@ impl Disk {
         *self.synced.borrow_mut() = logs(&self.directory()).into_iter().collect();
     }
 
-    /// Whether the newest group commit is in the commit log: then the database is synced.
+    /// Returns whether the newest group commit is in the commit log, which implies a synced
+    /// database.
     fn is_in_log(&self) -> bool {
-        let store = self.store.as_ref().expect("it is open");
+        let store = self.store.as_ref().expect("store is open");
         matches!(store.newest.lock().target, Written::ToLog(_))
     }
 
-    /// The database's newest log file is cut behind what was synced. Tables and older log files stay: RocksDB may have
-    /// synced those by itself.
+    /// Truncates the unsynced tail of the newest write-ahead log. Tables and older logs stay,
+    /// because RocksDB may have synced them itself.
     fn cut_database(&self, before: &Path, after: &Path, kept_percent: u64) {
-        let (path, len) = logs(after).into_iter().max().expect("there is a log");
-        let name = directory::database(before).join(path.file_name().expect("a name"));
+        let (path, len) = logs(after).into_iter().max().expect("a log file exists");
+        let name =
+            directory::database(before).join(path.file_name().expect("path has a file name"));
         let synced = self.synced.borrow().get(&name).copied().unwrap_or(0);
         let kept = len.saturating_sub(synced) * kept_percent / 100;
         let file = std::fs::OpenOptions::new().write(true).open(&path).expect("a log file");
-        file.set_len(synced.min(len) + kept).expect("it can be cut");
+        file.set_len(synced.min(len) + kept).expect("truncate succeeds");
     }
 
-    /// Of the records in the commit log that were not synced, the last are overwritten.
+    /// Overwrites the newest unsynced records in the commit log.
     fn cut_log(&self, after: &Path, kept_percent: u64) {
-        let store = self.store.as_ref().expect("it is open");
+        let store = self.store.as_ref().expect("store is open");
         let durable = store.figures().durable;
         let writer = store.writer.lock();
         let unsynced: Vec<_> = writer.log.records().iter().filter(|of| of.gcn > durable).collect();
         let kept = unsynced.len() * kept_percent as usize / 100;
         for record in &unsynced[kept..] {
             let (path, at) = record.span.path_and_offset();
-            let path = directory::database(after).join(path.file_name().expect("a name"));
+            let path =
+                directory::database(after).join(path.file_name().expect("path has a file name"));
             let file = std::fs::OpenOptions::new().write(true).open(&path).expect("a segment");
-            file.write_all_at(&[0x5a; 100], at).expect("it can be overwritten");
+            file.write_all_at(&[0x5a; 100], at).expect("overwrite succeeds");
         }
     }
 }
 
-/// RocksDB's log files with their lengths.
+/// Returns RocksDB's write-ahead log files with their lengths.
 fn logs(store: &Path) -> Vec<(PathBuf, u64)> {
     files_of(store, "log")
 }
 
 fn files_of(store: &Path, kind: &str) -> Vec<(PathBuf, u64)> {
-    let files = std::fs::read_dir(directory::database(store)).expect("the database");
-    let files = files.map(|file| file.expect("a file").path());
+    let files = std::fs::read_dir(directory::database(store)).expect("list database directory");
+    let files = files.map(|file| file.expect("read directory entry").path());
     let of_kind = files.filter(|path| path.extension().is_some_and(|extension| extension == kind));
-    // A file that was closed meanwhile may be gone.
+    // RocksDB may have deleted the file since it was listed.
     of_kind.filter_map(|path| Some((path.clone(), path.metadata().ok()?.len()))).collect()
 }
 
@@ -154,30 +157,30 @@ impl Subject for Disk {
         if self.is_in_log() {
             self.note_synced();
         }
-        self.store.as_ref().expect("it is open")
+        self.store.as_ref().expect("store is open")
     }
 
     fn sync(&mut self) -> Gcn {
-        let upto = self.store().sync().expect("the disk works");
+        let upto = self.store().sync().expect("disk IO succeeds");
         self.note_synced();
         upto
     }
 
     fn allocate_slot(&mut self) -> Slot {
-        let slot = self.store().allocate_slot().expect("the disk works");
+        let slot = self.store().allocate_slot().expect("disk IO succeeds");
         self.note_synced();
         slot
     }
 
     fn restart(&mut self) {
-        self.store.take().expect("it is open").close().expect("the disk works");
+        self.store.take().expect("store is open").close().expect("disk IO succeeds");
         self.open();
     }
 
     fn crash(&mut self, kept_percent: u8) {
         let before = self.directory();
-        // No files come and go while they are copied.
-        self.store.as_ref().expect("it is open").db.db.cancel_all_background_work(true);
+        // Stop RocksDB from creating or deleting files during the copy.
+        self.store.as_ref().expect("store is open").db.db.cancel_all_background_work(true);
         self.generation += 1;
         let after = self.directory();
         copy_store(&before, &after);
@@ -191,15 +194,15 @@ impl Subject for Disk {
     }
 }
 
-/// Copies the files of a store that is open, as a disk would hold them without power.
+/// Copies the files of an open store, as a crash would leave them.
 pub(super) fn copy_store(from: &Path, to: &Path) {
-    std::fs::create_dir_all(directory::database(to)).expect("a folder");
+    std::fs::create_dir_all(directory::database(to)).expect("access directory");
     for name in ["FORMAT", "durable"] {
-        std::fs::copy(from.join(name), to.join(name)).expect("it is there");
+        std::fs::copy(from.join(name), to.join(name)).expect("file exists");
     }
-    for file in std::fs::read_dir(directory::database(from)).expect("the database") {
-        let file = file.expect("a file").path();
-        let name = file.file_name().expect("a name");
+    for file in std::fs::read_dir(directory::database(from)).expect("list database directory") {
+        let file = file.expect("read directory entry").path();
+        let name = file.file_name().expect("path has a file name");
         // RocksDB deletes files in the background.
         let _ = std::fs::copy(&file, directory::database(to).join(name));
     }
@@ -220,7 +223,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    // Each case opens the database some times, which takes tens of milliseconds.
+    // Few cases, because each opens the database several times at tens of milliseconds each.
     #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 60, ..ProptestConfig::default() })]
     #[test]
     fn rocksdb_store_matches_model_on_random_steps(steps in prop::collection::vec(step(), 1..40)) {

@@ -1,5 +1,5 @@
-//! What an entry of the database holds once its checksum is right, and a walk that goes on behind
-//! damage. For checks and repairs; starting and serving stop at damage.
+//! Decodes and verifies database entries, and scans past corrupt regions. Only checks and repairs
+//! skip corruption; opening and normal reads stop at it.
 
 use super::columns::Column;
 use super::db::Db;
@@ -33,11 +33,11 @@ pub(super) fn chunk_key(name: &[u8]) -> Result<ChunkKey, ReadError> {
 }
 
 fn malformed_key(place: StoredItem, name: &[u8]) -> ReadError {
-    ReadError::Damaged { place, detail: format!("its key has {} bytes", name.len()) }
+    ReadError::Damaged { place, detail: format!("invalid key length {}", name.len()) }
 }
 
-/// Shows every entry of a column that can be read, and tells of each region that cannot. Between a region and
-/// the next entry shown at most as much is passed over as the region is long.
+/// Visits every readable entry of a column family and reports each corrupt region. After a region,
+/// at most as much key space is skipped as the region spans.
 pub(super) fn salvage(
     db: &Db,
     column: Column,
@@ -62,7 +62,8 @@ pub(super) fn salvage(
     }
 }
 
-/// The first key behind a damaged region that begins after `last`: keys are tried at doubling distance.
+/// Finds a readable key after the corrupt region that follows `last`, by probing at doubling
+/// distances.
 fn next_readable_key(db: &Db, column: Column, last: &[u8]) -> Option<Vec<u8>> {
     for bit in 0..last.len() * 8 {
         let from = plus(last, bit)?;
@@ -77,7 +78,7 @@ fn next_readable_key(db: &Db, column: Column, last: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-/// `key` as a number plus 2^`bit`; none when there is no such key.
+/// Adds 2^`bit` to `key` as a big-endian number. Returns `None` on overflow.
 fn plus(key: &[u8], bit: usize) -> Option<Vec<u8>> {
     let mut sum = key.to_vec();
     let mut carry = 1u16 << (bit % 8);

@@ -1,11 +1,11 @@
-//! Which records in the database are not retired and how large they are, so that retiring names keys and never looks
-//! for them: looking would walk what was deleted before.
+//! Tracks the unretired records in the database and their sizes, so that retiring can delete keys
+//! directly. A scan would have to skip the tombstones of earlier records.
 
 use std::collections::VecDeque;
 
 use crate::Gcn;
 
-/// Twelve to sixteen bytes per record that is not retired.
+/// The unretired records, at 12 to 16 bytes each.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     records: VecDeque<(Gcn, u32)>,
@@ -19,7 +19,7 @@ impl Window {
         self.bytes += u64::from(bytes);
     }
 
-    /// The records up to `upto` that exist, oldest first.
+    /// Iterates over the records up to and including `upto`, oldest first.
     pub(super) fn upto(&self, upto: Gcn) -> impl Iterator<Item = Gcn> {
         self.records.iter().map(|(gcn, _)| *gcn).take_while(move |gcn| *gcn <= upto)
     }

@@ -1,15 +1,15 @@
-//! The bytes of segments: heads and checksums.
+//! The on-disk layout of segments: headers and checksums.
 
 use super::BLOCK;
 use crate::Gcn;
 use crate::frame::word;
 
-/// Bytes before the content of an entry: length, checksum, group commit.
+/// The size of an entry header: length, checksum and group commit.
 pub(super) const ENTRY_HEADER: usize = 16;
 
 const MAGIC: [u8; 8] = *b"leveret\x02";
 
-/// The first block of a segment.
+/// Encodes the first block of a segment.
 pub(super) fn segment_header(number: u64, first: Gcn) -> [u8; BLOCK] {
     let mut head = [0; BLOCK];
     head[..8].copy_from_slice(&MAGIC);
@@ -20,13 +20,13 @@ pub(super) fn segment_header(number: u64, first: Gcn) -> [u8; BLOCK] {
     head
 }
 
-/// What the segment `number` begins with, if its first block is right.
+/// Returns the first group commit of segment `number` if its header is valid.
 pub(super) fn first_of(number: u64, head: &[u8; BLOCK]) -> Option<Gcn> {
     let first = Gcn(word(head, 16));
     (*head == segment_header(number, first)).then_some(first)
 }
 
-/// What stands before the content of an entry in segment `number`.
+/// Encodes the header of an entry in segment `number`.
 pub(super) fn entry_header(number: u64, gcn: Gcn, content: &[u8]) -> [u8; ENTRY_HEADER] {
     let mut head = [0; ENTRY_HEADER];
     head[..4].copy_from_slice(&(content.len() as u32).to_le_bytes());
@@ -36,7 +36,8 @@ pub(super) fn entry_header(number: u64, gcn: Gcn, content: &[u8]) -> [u8; ENTRY_
     head
 }
 
-/// Group commit and length of the entry that `bytes` begin with, if its checksum is right.
+/// Returns the group commit and length of the entry at the start of `bytes` if its checksum
+/// matches.
 pub(super) fn parse(number: u64, bytes: &[u8]) -> Option<(Gcn, usize)> {
     let (head, rest) = bytes.split_first_chunk::<ENTRY_HEADER>()?;
     let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
@@ -45,12 +46,12 @@ pub(super) fn parse(number: u64, bytes: &[u8]) -> Option<(Gcn, usize)> {
     (checksum(number, head, content) == crc).then(|| (Gcn(word(head, 8)), len))
 }
 
-/// Of some bytes of an entry's content.
+/// Computes the checksum of a part of an entry.
 pub(super) fn part_checksum(number: u64, part: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), part)
 }
 
-/// Over everything but itself.
+/// Computes an entry's checksum over the segment number, the other header fields and the content.
 fn checksum(number: u64, head: &[u8; ENTRY_HEADER], content: &[u8]) -> u32 {
     let crc = crc32c::crc32c(&number.to_le_bytes());
     let crc = crc32c::crc32c_append(crc, &head[..4]);

@@ -1,4 +1,5 @@
-//! Parts of entries. Each has a checksum of its own, so that the rest of the entry need not be read with it.
+//! Parts of entries. Each part has its own checksum, so it can be read without the rest of its
+//! entry.
 
 use std::io;
 use std::path::Path;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use super::{Kind, Segments, Span, layout};
 use crate::frame::{PartAddress, SpanAddress};
 
-/// Where a part of a record is, or two of one record that belong together. It keeps the segment.
+/// The location of one range of a record, or of two concatenated ranges. It retains the segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     span: Span,
@@ -18,7 +19,7 @@ pub(crate) struct Part {
 }
 
 impl Span {
-    /// The part of this entry that begins `at` its content's byte of that number and has these bytes.
+    /// Returns the part of this entry that starts at content offset `at` and consists of `bytes`.
     pub(crate) fn part(&self, at: u32, bytes: &[u8]) -> Part {
         let crc = layout::part_checksum(self.segment.number, bytes);
         let at = self.at + layout::ENTRY_HEADER as u64 + u64::from(at);
@@ -28,7 +29,7 @@ impl Span {
 }
 
 impl Part {
-    /// Whether it is this part of an entry, and whole.
+    /// Returns whether this part is exactly the given range of `entry`.
     pub(crate) fn is_at(&self, entry: &Span, at: u32, len: u32) -> bool {
         let begin = entry.at + layout::ENTRY_HEADER as u64 + u64::from(at);
         self.second.is_none() && (self.span.at, self.span.bytes) == (begin, len)
@@ -36,14 +37,14 @@ impl Part {
 }
 
 impl Segments {
-    /// The part of that name, which keeps its segment. Whether there is anything, reading tells.
+    /// Resolves an address to a part that retains its segment. An invalid address fails on read.
     pub(crate) fn part(&self, address: PartAddress) -> Part {
         Part::of(address, |span| self.span(span))
     }
 }
 
 impl Part {
-    /// The part of that name; it does not keep its segment.
+    /// Resolves an address to a part that does not retain its segment.
     pub(crate) fn from_address(directory: &Path, address: PartAddress) -> Self {
         Self::of(address, |span| Span::from_address(directory, Kind::Commits, span))
     }
@@ -54,15 +55,15 @@ impl Part {
         Self { second, ..part((address.span, address.crc)) }
     }
 
-    /// This one and another of the same record.
+    /// Concatenates this part with another one of the same record.
     pub(crate) fn then(self, second: Self) -> Self {
         Self { second: Some(Box::new(second)), ..self }
     }
 
-    /// The bytes, or what is wrong with them.
+    /// Reads the part. Returns its bytes or a description of its corruption.
     ///
     /// # Errors
-    /// The disk's.
+    /// Disk errors.
     pub(crate) fn read(&self) -> io::Result<Result<Bytes, String>> {
         let first = self.read_first()?;
         let second = match &self.second {
@@ -80,7 +81,7 @@ impl Part {
         let read = segment.read(*at, *bytes as usize)?;
         Ok(read.and_then(|bytes| {
             let is_right = layout::part_checksum(segment.number, &bytes) == self.crc;
-            is_right.then_some(bytes).ok_or_else(|| "its checksum is wrong".into())
+            is_right.then_some(bytes).ok_or_else(|| "checksum mismatch".into())
         }))
     }
 
@@ -89,7 +90,8 @@ impl Part {
         PartAddress { span: self.span.address(), crc: self.crc, second }
     }
 
-    /// Where its bytes are, of two the second: that is the large one. They are no entry.
+    /// Returns the span of the bytes, or of the second and larger range if there are two. The span
+    /// is not an entry.
     pub(crate) fn span(&self) -> &Span {
         self.second.as_ref().map_or(&self.span, |second| &second.span)
     }

@@ -1,4 +1,4 @@
-//! Looking through segments for their entries: at a start, and for a repair.
+//! Scans segments for their entries, during recovery and repair.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,26 +8,27 @@ use std::sync::Arc;
 use super::{BLOCK, Kind, Segment, Segments, Span, layout, padded_len};
 use crate::Gcn;
 
-/// Whether a segment is read on behind damage.
+/// How a scan handles a corrupt entry.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum OnCorruption {
-    /// That is where its entries end.
+    /// Treat it as the end of the segment.
     Stop,
-    /// What can be read is looked for.
+    /// Skip it and search for further entries.
     Continue,
 }
 
 impl Segments {
-    /// All entries after group commit `after`, in the order in which they were written.
+    /// Returns all entries after group commit `after`, in write order.
     pub(crate) fn entries(&self, after: Gcn, at: OnCorruption) -> io::Result<Vec<(Gcn, Span)>> {
         let mut begun = Vec::with_capacity(self.all.len());
         for segment in &self.all {
-            // One without a head holds nothing that was synced, or is damaged, which what is missing tells.
+            // A segment without a valid header either holds no synced data or is corrupt. The
+            // missing entries reveal the latter.
             if let Some(first) = segment.first {
                 begun.push((segment, first));
             }
         }
-        // What a later segment of the commit log begins with ends all before.
+        // A commit log segment supersedes earlier segments from its first group commit onwards.
         let mut ends = vec![Gcn(u64::MAX); begun.len()];
         if self.kind == Kind::Commits {
             for later in (1..begun.len()).rev() {
@@ -69,7 +70,7 @@ fn read(
     Ok(())
 }
 
-/// The group commit that the segment `number` in a file begins with.
+/// Reads the first group commit of segment `number` from its header.
 pub(super) fn first_of(path: &Path, number: u64) -> io::Result<Option<Gcn>> {
     let mut head = [0; BLOCK];
     match File::open(path)?.read_exact(&mut head) {

@@ -1,4 +1,4 @@
-//! Files that are used again, entries that are cut short or damaged, and ends that stay ends.
+//! Tests segment recycling, truncated and corrupt entries, and superseded entries.
 
 use std::collections::VecDeque;
 
@@ -10,12 +10,12 @@ const SEGMENT: u64 = 32 << 10;
 type Entries = VecDeque<(Gcn, Span)>;
 
 fn open(temp: &TempDir) -> Segments {
-    Segments::open(&temp.0, Kind::Commits, SEGMENT).expect("a folder")
+    Segments::open(&temp.0, Kind::Commits, SEGMENT).expect("access directory")
 }
 
 fn content(n: u64) -> Vec<u8> {
     const ENTRY_HEADER: usize = layout::ENTRY_HEADER;
-    // Some end with a block, some just before or behind.
+    // Lengths that end at, before and just after a block boundary.
     let len = [1, 100, BLOCK - ENTRY_HEADER, BLOCK - ENTRY_HEADER + 1, 3 * BLOCK - ENTRY_HEADER]
         [n as usize % 5];
     (0..len).map(|at| (at as u64 * 7 + n) as u8).collect()
@@ -23,30 +23,31 @@ fn content(n: u64) -> Vec<u8> {
 
 fn append(segments: &mut Segments, entries: &mut Entries, numbers: std::ops::RangeInclusive<u64>) {
     for n in numbers {
-        entries.push_back((Gcn(n), segments.append(Gcn(n), &mut content(n)).expect("written")));
-        segments.sync().expect("synced");
+        entries
+            .push_back((Gcn(n), segments.append(Gcn(n), &mut content(n)).expect("write succeeds")));
+        segments.sync().expect("sync succeeds");
     }
 }
 
-/// What a start finds after `after`, all of it as it was written.
+/// Returns the entries after `after` that recovery finds, and verifies their content.
 fn found(temp: &TempDir, after: u64, at: OnCorruption) -> Vec<u64> {
-    let entries = open(temp).entries(Gcn(after), at).expect("a folder");
+    let entries = open(temp).entries(Gcn(after), at).expect("access directory");
     for (gcn, span) in &entries {
-        let (of, read) = span.read().expect("the disk works").expect("whole");
+        let (of, read) = span.read().expect("disk IO succeeds").expect("data is intact");
         assert!(of == *gcn && read == content(gcn.0), "{gcn}");
     }
     entries.iter().map(|(gcn, _)| gcn.0).collect()
 }
 
 fn files(temp: &TempDir) -> usize {
-    std::fs::read_dir(&temp.0).expect("a folder").count()
+    std::fs::read_dir(&temp.0).expect("access directory").count()
 }
 
 fn flip(span: &Span) {
     let path = &span.segment.path;
     let mut bytes = std::fs::read(path).expect("a segment");
     bytes[span.at as usize + layout::ENTRY_HEADER] ^= 1;
-    std::fs::write(path, bytes).expect("written");
+    std::fs::write(path, bytes).expect("write succeeds");
 }
 
 #[test]
@@ -60,7 +61,7 @@ fn entries_are_read_in_order_and_files_are_recycled() {
     assert!(files(&temp) <= 5, "{} files for ten entries", files(&temp));
     assert_eq!(found(&temp, 390, OnCorruption::Stop), (391..=400).collect::<Vec<_>>());
     let mut segments = open(&temp);
-    let found_again = segments.entries(Gcn(390), OnCorruption::Stop).expect("a folder");
+    let found_again = segments.entries(Gcn(390), OnCorruption::Stop).expect("access directory");
     append(&mut segments, &mut entries, 401..=410);
     assert_eq!(found_again.len(), 10);
     assert_eq!(found(&temp, 390, OnCorruption::Stop), (391..=410).collect::<Vec<_>>());
@@ -77,12 +78,15 @@ fn pinned_or_hard_linked_segment_is_not_recycled() {
     assert_eq!(found(&temp, 0, OnCorruption::Stop), (1..=40).collect::<Vec<_>>());
     drop(pin);
     let backup = TempDir::new();
-    for entry in std::fs::read_dir(&temp.0).expect("a folder") {
-        let path = entry.expect("a file").path();
-        std::fs::hard_link(&path, backup.join(path.file_name().expect("a name").to_str().unwrap()))
-            .expect("the same file system");
+    for entry in std::fs::read_dir(&temp.0).expect("access directory") {
+        let path = entry.expect("read directory entry").path();
+        std::fs::hard_link(
+            &path,
+            backup.join(path.file_name().expect("path has a file name").to_str().unwrap()),
+        )
+        .expect("the same file system");
     }
-    segments.end_last().expect("ended");
+    segments.end_last().expect("close segment");
     entries.clear();
     append(&mut segments, &mut entries, 41..=60);
     assert_eq!(found(&backup, 0, OnCorruption::Stop), (1..=40).collect::<Vec<_>>());
@@ -99,7 +103,7 @@ fn some_free_segments_are_kept_as_spares() {
     segments
         .take_surplus(SPARE)
         .iter()
-        .for_each(|path| std::fs::remove_file(path).expect("it is there"));
+        .for_each(|path| std::fs::remove_file(path).expect("file exists"));
     assert_eq!(files(&temp), SPARE + 1);
     append(&mut segments, &mut entries, 201..=210);
     assert_eq!(found(&temp, 199, OnCorruption::Stop), (200..=210).collect::<Vec<_>>());
@@ -111,11 +115,11 @@ fn scan_stops_at_or_skips_corrupt_entry() {
     let (mut segments, mut entries) = (open(&temp), Entries::new());
     append(&mut segments, &mut entries, 1..=4);
     flip(&entries[1].1);
-    assert!(entries[1].1.read().expect("the disk works").is_err());
+    assert!(entries[1].1.read().expect("disk IO succeeds").is_err());
     assert_eq!(found(&temp, 0, OnCorruption::Stop), [1]);
     assert_eq!(found(&temp, 0, OnCorruption::Continue), [1, 3, 4]);
-    std::fs::remove_file(&entries[0].1.segment.path).expect("it is there");
-    assert!(entries[0].1.read().expect("that is damage, too").is_err());
+    std::fs::remove_file(&entries[0].1.segment.path).expect("file exists");
+    assert!(entries[0].1.read().expect("a missing file is corruption, not an IO error").is_err());
 }
 
 #[test]
@@ -123,7 +127,7 @@ fn superseded_entries_do_not_reappear() {
     let temp = TempDir::new();
     let (mut segments, mut entries) = (open(&temp), Entries::new());
     append(&mut segments, &mut entries, 1..=4);
-    segments.begin(Gcn(3)).expect("begun");
+    segments.begin(Gcn(3)).expect("start segment");
     assert_eq!(found(&temp, 0, OnCorruption::Stop), [1, 2]);
     append(&mut segments, &mut entries, 3..=3);
     assert_eq!(found(&temp, 0, OnCorruption::Stop), [1, 2, 3]);
@@ -138,7 +142,7 @@ fn truncated_segment_yields_a_prefix() {
     let whole = std::fs::read(path).expect("a segment");
     let mut seen = Vec::new();
     for cut in (0..whole.len()).step_by(511).chain([whole.len()]) {
-        std::fs::write(path, &whole[..cut]).expect("written");
+        std::fs::write(path, &whole[..cut]).expect("write succeeds");
         let left = found(&temp, 0, OnCorruption::Stop);
         assert_eq!(left, (1..=left.len() as u64).collect::<Vec<_>>(), "cut at {cut}");
         seen.push(left.len());
@@ -161,16 +165,16 @@ fn part_retains_only_its_own_segment() {
         segments.retire(Gcn(n.saturating_sub(10)));
     }
     assert!(files(&temp) <= 6, "{} files for ten entries and a part", files(&temp));
-    assert_eq!(part.read().expect("the disk works").expect("whole"), bytes[100..5000]);
+    assert_eq!(part.read().expect("disk IO succeeds").expect("data is intact"), bytes[100..5000]);
     assert_eq!(found(&temp, 390, OnCorruption::Stop), (391..=400).collect::<Vec<_>>());
     let name = part.address();
     drop((part, segments));
     let mut segments = open(&temp);
     let part = segments.part(name);
     append(&mut segments, &mut entries, 401..=500);
-    assert_eq!(part.read().expect("the disk works").expect("whole"), bytes[100..5000]);
+    assert_eq!(part.read().expect("disk IO succeeds").expect("data is intact"), bytes[100..5000]);
     flip(part.span());
-    assert!(part.read().expect("the disk works").is_err());
+    assert!(part.read().expect("disk IO succeeds").is_err());
 }
 
 #[test]
@@ -179,11 +183,12 @@ fn superseded_entries_do_not_reappear_after_recycling() {
     let (mut segments, mut entries) = (open(&temp), Entries::new());
     append(&mut segments, &mut entries, 1..=4);
     let held = entries[0].1.clone();
-    segments.begin(Gcn(3)).expect("begun");
+    segments.begin(Gcn(3)).expect("start segment");
     entries.clear();
     append(&mut segments, &mut entries, 3..=3);
-    segments.begin(Gcn(6)).expect("begun");
-    // The segment that ended 3 and 4 has nothing that is needed; 4 and 5 are in no segment and not retired.
+    segments.begin(Gcn(6)).expect("start segment");
+    // The segment that superseded 3 and 4 has no live entries; 4 and 5 are unretired and in no
+    // segment.
     entries.clear();
     segments.retire(Gcn(3));
     append(&mut segments, &mut entries, 6..=60);

@@ -1,4 +1,4 @@
-//! A store whose disk fails when the test says so.
+//! A store wrapper that injects disk faults.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use crate::{
 /// A kind of call that can fail.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Call {
-    /// [`MessageStore::write`] of a batch with something in it.
+    /// [`MessageStore::write`] of a non-empty batch.
     Write,
     /// [`MessageStore::sync`].
     Sync,
@@ -21,17 +21,18 @@ pub enum Call {
     Read,
 }
 
-/// How it fails.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Fault {
-    /// No room left on the disk.
+    /// The disk is full.
     DiskFull,
-    /// The disk answers with an error.
+    /// The disk returns an IO error.
     Io,
 }
 
-/// Another store with faults. A call that fails does not reach the other store; after a failed write, sync or
-/// slot everything that writes is refused, as the contract says. Reads fail once and go on.
+/// Wraps a store and injects faults. A failing call does not reach the inner store. After a failed
+/// write, sync or slot allocation, all such calls fail, as the contract requires. A failed read
+/// does not affect later calls.
 #[derive(Debug)]
 pub struct FailingStore<S> {
     inner: S,
@@ -40,24 +41,24 @@ pub struct FailingStore<S> {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Call, how many of them succeed before, and the fault.
+    /// The planned faults: the kind of call, the number of calls that succeed first, and the fault.
     planned: Vec<(Call, u64, Fault)>,
     first: Option<String>,
 }
 
 impl<S> FailingStore<S> {
-    /// A store without faults so far.
+    /// Wraps `inner` with no faults planned.
     #[must_use]
     pub fn new(inner: S) -> Self {
         Self { inner, state: Mutex::default() }
     }
 
-    /// Lets the `nth` call from now on fail; 0 is the next one.
+    /// Makes the `nth` call of this kind from now fail; 0 is the next one.
     pub fn fail(&self, call: Call, nth: u64, fault: Fault) {
         self.state.lock().planned.push((call, nth, fault));
     }
 
-    /// The store without the faults: what a restart finds.
+    /// Returns the inner store, whose state a restart would find.
     pub fn inner(&self) -> &S {
         &self.inner
     }
@@ -79,7 +80,7 @@ impl<S> FailingStore<S> {
             !due
         });
         let Some(fault) = now else { return Ok(()) };
-        let (doing, detail) = ("as the test says", "injected".to_owned());
+        let (doing, detail) = ("fault injection", "injected".to_owned());
         let error = match fault {
             Fault::DiskFull => StoreError::DiskFull { doing, detail },
             Fault::Io => StoreError::Io { doing, detail },
@@ -179,7 +180,7 @@ mod tests {
     fn write_before_failed_sync_may_be_lost_in_a_crash() {
         let store = FailingStore::new(MemoryStore::new(StoreId(1)));
         store.fail(Call::Sync, 0, Fault::Io);
-        store.write(one(b"a")).expect("written");
+        store.write(one(b"a")).expect("write succeeds");
         assert!(matches!(store.sync(), Err(StoreError::Io { .. })));
         assert_eq!(store.inner().crash(0).figures().written, Gcn(0));
         assert_eq!(store.inner().crash(1).figures().written, Gcn(1));
@@ -188,7 +189,7 @@ mod tests {
     #[test]
     fn failed_read_does_not_stop_the_store() {
         let store = FailingStore::new(MemoryStore::new(StoreId(1)));
-        store.write(one(b"a")).expect("written");
+        store.write(one(b"a")).expect("write succeeds");
         store.fail(Call::Read, 0, Fault::Io);
         assert!(matches!(store.read_record(Gcn(1)), Err(ReadError::Store(_))));
         assert!(store.read_record(Gcn(1)).is_ok());

@@ -1,4 +1,4 @@
-//! What a store must hold after some batches, worked out in the plainest way, and the comparison.
+//! A simple reference model of a store's content, and its comparison with a real store.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,14 +17,14 @@ pub struct Model {
     pub(super) checkpoints: BTreeMap<Slot, Vec<u8>>,
     pub(super) bodies: BTreeMap<BodyId, Vec<u8>>,
     pub(super) refs: BTreeSet<BodyRef>,
-    /// Everything that was ever named, to see that what is gone is gone.
+    /// Every slot, chunk and body ever written, for checking that deleted items are absent.
     slots: BTreeSet<Slot>,
     past_chunks: BTreeSet<ChunkKey>,
     past_bodies: BTreeSet<BodyId>,
 }
 
 impl Model {
-    /// Takes one more batch into account.
+    /// Applies a batch to the model.
     pub fn apply(&mut self, batch: &Batch) {
         self.gcn = self.gcn.next();
         self.records.insert(self.gcn, batch.record.clone());
@@ -52,24 +52,26 @@ impl Model {
             self.bodies.insert(body.id, body.data.clone());
         }
         self.refs.extend(&batch.body_refs);
-        let gone = |slot| batch.dropped_slots.contains(&slot);
-        self.refs.retain(|held| !batch.released_refs.contains(held) && !gone(held.slot));
-        self.bodies.retain(|id, _| self.refs.iter().any(|held| held.id == *id));
-        self.chunks.retain(|key, _| !gone(key.slot));
-        self.checkpoints.retain(|slot, _| !gone(*slot));
+        let is_dropped = |slot| batch.dropped_slots.contains(&slot);
+        self.refs.retain(|reference| {
+            !batch.released_refs.contains(reference) && !is_dropped(reference.slot)
+        });
+        self.bodies.retain(|id, _| self.refs.iter().any(|reference| reference.id == *id));
+        self.chunks.retain(|key, _| !is_dropped(key.slot));
+        self.checkpoints.retain(|slot, _| !is_dropped(*slot));
         if let Some(upto) = batch.retire_upto {
             self.records.retain(|gcn, _| *gcn > upto);
             self.retired = self.retired.max(upto);
         }
     }
 
-    /// Compares everything a store can be asked.
+    /// Compares the result of every read method with the model.
     ///
     /// # Panics
-    /// Where the store answers something else.
+    /// If the store differs from the model.
     pub fn assert_matches(&self, store: &dyn MessageStore) {
         let stats = store.figures();
-        assert_eq!(stats.written, self.gcn, "the last number");
+        assert_eq!(stats.written, self.gcn, "the last group commit");
         assert_eq!(stats.retired, self.retired, "the last retired record");
         assert_eq!(stats.chunks, self.chunks.len() as u64, "the number of chunks");
         assert_eq!(stats.window_records, self.records.len() as u64, "the number of records");
@@ -129,8 +131,12 @@ impl Model {
             let mut visited = BTreeSet::new();
             let read = store.body_refs(*slot, &mut |id| assert!(visited.insert(id), "{id} twice"));
             read.expect("references can be read");
-            let of_slot = self.refs.iter().filter(|held| held.slot == *slot);
-            assert_eq!(visited, of_slot.map(|held| held.id).collect(), "references of slot {slot}");
+            let of_slot = self.refs.iter().filter(|reference| reference.slot == *slot);
+            assert_eq!(
+                visited,
+                of_slot.map(|reference| reference.id).collect(),
+                "references of slot {slot}"
+            );
         }
     }
 }

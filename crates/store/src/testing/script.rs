@@ -1,5 +1,5 @@
-//! Random lives of a store: batches that keep the contract, syncs, restarts and crashes, after each of
-//! which the store is compared with the model. Everything follows from the numbers in the steps.
+//! Randomised model tests: sequences of valid batches, syncs, restarts and crashes, with a
+//! comparison against the model after each step. The steps determine the whole run.
 
 use super::{Model, Subject};
 use crate::{
@@ -7,23 +7,23 @@ use crate::{
     RecordPart, Slot,
 };
 
-/// One thing that happens.
+/// One step of a model test.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Step {
-    /// A batch is written; the number decides what is in it.
+    /// Writes a batch generated from this seed.
     Write(u64),
-    /// What was written is synced.
+    /// Syncs the store.
     Sync,
-    /// The process ends and starts again.
+    /// Closes and reopens the store.
     Restart,
-    /// Power is lost; of what was not synced about so many percent have reached the disk.
+    /// Simulates power loss in which about this percentage of the unsynced data survives.
     Crash(u8),
 }
 
-/// Lets the steps happen and checks the store after each.
+/// Runs the steps and checks the store after each.
 ///
 /// # Panics
-/// Where the store does not do what its contract says.
+/// If the store violates its contract.
 pub fn run(subject: &mut dyn Subject, steps: &[Step]) {
     let mut history = History::new(subject);
     for step in steps {
@@ -31,7 +31,7 @@ pub fn run(subject: &mut dyn Subject, steps: &[Step]) {
             Step::Write(seed) => history.write(subject, *seed),
             Step::Sync => {
                 let upto = subject.sync();
-                assert_eq!(upto, history.model().gcn, "a sync covers all that was written");
+                assert_eq!(upto, history.model().gcn, "a sync covers all earlier writes");
                 history.durable = upto;
             }
             Step::Restart => {
@@ -47,7 +47,7 @@ pub fn run(subject: &mut dyn Subject, steps: &[Step]) {
     }
 }
 
-/// What was written, and what must be held after each batch.
+/// The batches written so far and the expected content after each.
 struct History {
     batches: Vec<Batch>,
     models: Vec<Model>,
@@ -70,12 +70,12 @@ impl History {
     }
 
     fn model(&self) -> &Model {
-        self.models.last().expect("there is a model of nothing")
+        self.models.last().expect("the initial model exists")
     }
 
     fn new_slot(&mut self, subject: &mut dyn Subject) {
         let slot = subject.allocate_slot();
-        assert!(!self.allocated.contains(&slot), "slot {slot} was handed out before");
+        assert!(!self.allocated.contains(&slot), "slot {slot} was allocated twice");
         self.allocated.push(slot);
         self.slots.push(slot);
     }
@@ -83,27 +83,27 @@ impl History {
     fn write(&mut self, subject: &mut dyn Subject, seed: u64) {
         let batch = self.batch(&mut Rng(seed));
         let gone = batch.dropped_slots.clone();
-        let gcn = subject.store().write(batch.clone()).expect("a batch that keeps the contract");
+        let gcn = subject.store().write(batch.clone()).expect("a valid batch is accepted");
         if batch.is_empty() {
-            assert_eq!(gcn, self.model().gcn, "nothing is not written");
+            assert_eq!(gcn, self.model().gcn, "an empty batch is skipped");
             return;
         }
         let mut model = self.model().clone();
         model.apply(&batch);
-        assert_eq!(gcn, model.gcn, "numbers count up by one");
+        assert_eq!(gcn, model.gcn, "group commit numbers increase by one");
         self.models.push(model);
         self.batches.push(batch);
         self.slots.retain(|slot| !gone.contains(slot));
         gone.iter().for_each(|_| self.new_slot(subject));
     }
 
-    /// After a crash: the store says how far it got, and must hold exactly that.
+    /// Rolls the history back to the last group commit that survived a crash.
     fn roll_back(&mut self, store: &dyn MessageStore) {
         let survived = store.figures().written;
         assert!(survived >= self.durable, "{survived} survived, {} was synced", self.durable);
-        assert!(survived <= self.model().gcn, "what survived was never written");
+        assert!(survived <= self.model().gcn, "an unwritten group commit was recovered");
         let n = usize::try_from(survived.0).expect("a small number");
-        // What was lost leaves no trace: what it named counts as never named, except slots.
+        // Lost batches leave no trace, except that their slots stay allocated.
         self.models.truncate(n + 1);
         self.batches.truncate(n);
         self.durable = survived;
@@ -114,7 +114,7 @@ impl History {
     }
 
     fn batch(&self, rng: &mut Rng) -> Batch {
-        // Mostly small, some large enough to fill memory tables.
+        // Mostly small records, and some large enough to fill memtables.
         let bound = if rng.below(4) == 0 { 30_000 } else { 200 };
         let mut batch = Batch { record: rng.bytes(bound), ..Batch::default() };
         for n in 0..rng.below(3) {
@@ -134,7 +134,8 @@ impl History {
         batch
     }
 
-    /// Positions repeat now and then, as they do when leftovers are written again; never in one batch.
+    /// Generates a chunk. Positions sometimes repeat, as when remaining messages are rewritten, but
+    /// never within a batch.
     fn chunk(&self, rng: &mut Rng, n: u64) -> ChunkPut {
         let index = ChunkIndex {
             n: 1 + rng.below(9) as u32,
@@ -151,7 +152,8 @@ impl History {
         ChunkPut { slot, priority, first_seq, index, data }
     }
 
-    /// Often the whole of it: then it pays to leave it where it is.
+    /// Picks a range of a record, often all of it, in which case the store leaves the data in
+    /// place.
     fn part_of_a_record(&self, rng: &mut Rng) -> Option<ChunkData> {
         let records = &self.model().records;
         let (gcn, record) = records.iter().nth(rng.below(records.len().max(1) as u64) as usize)?;
@@ -202,7 +204,7 @@ impl History {
     }
 }
 
-/// Numbers that look random and follow from the first (splitmix64).
+/// A seeded pseudo-random generator (SplitMix64).
 struct Rng(u64);
 
 impl Rng {

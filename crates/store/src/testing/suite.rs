@@ -1,4 +1,4 @@
-//! The conformance suite: each rule of the contract as a scenario. An implementation passes all of them.
+//! The conformance suite: one scenario per rule of the [`MessageStore`] contract.
 
 use super::{Model, Step, Subject, run};
 use crate::{
@@ -6,10 +6,10 @@ use crate::{
     ReadError, RecordPart, SLOT_STEP, Slot, StoreError, StoredItem,
 };
 
-/// Runs every scenario, each with a new store from `new`.
+/// Runs every scenario, each on a fresh store from `new`.
 ///
 /// # Panics
-/// Where the store does not do what its contract says.
+/// If the store violates its contract.
 pub fn conformance(new: &mut dyn FnMut() -> Box<dyn Subject>) {
     let scenarios: [fn(&mut dyn Subject); 13] = [
         gcns_increase_across_restarts,
@@ -52,26 +52,30 @@ fn indexes(store: &dyn MessageStore, slot: Slot) -> Vec<ChunkKey> {
 
 fn write(store: &dyn MessageStore, model: &mut Model, batch: Batch) -> Gcn {
     model.apply(&batch);
-    let gcn = store.write(batch).expect("a good batch");
+    let gcn = store.write(batch).expect("a valid batch is accepted");
     model.assert_matches(store);
     gcn
 }
 
 fn gcns_increase_across_restarts(subject: &mut dyn Subject) {
     assert_eq!(subject.sync(), Gcn(0), "a new store has written nothing");
-    assert_eq!(subject.store().write(Batch::default()), Ok(Gcn(0)), "nothing is not written");
+    assert_eq!(subject.store().write(Batch::default()), Ok(Gcn(0)), "an empty batch is skipped");
     assert_eq!(subject.store().write(record(b"a")), Ok(Gcn(1)));
     assert_eq!(subject.store().write(record(b"b")), Ok(Gcn(2)));
     assert_eq!(subject.sync(), Gcn(2));
     let id = subject.store().id();
     subject.restart();
-    assert_eq!(subject.store().id(), id, "the identity stays");
+    assert_eq!(subject.store().id(), id, "the store id is unchanged");
     assert_eq!(subject.store().figures().durable, Gcn(2));
     assert_eq!(subject.store().write(record(b"c")), Ok(Gcn(3)));
     let retire = Batch { retire_upto: Some(Gcn(3)), ..Batch::default() };
     assert_eq!(subject.store().write(retire), Ok(Gcn(4)), "a batch without a record counts too");
     subject.restart();
-    assert_eq!(subject.store().write(record(b"d")), Ok(Gcn(5)), "also when all is retired");
+    assert_eq!(
+        subject.store().write(record(b"d")),
+        Ok(Gcn(5)),
+        "numbering continues after all records are retired"
+    );
 }
 
 fn slots_are_never_reused(subject: &mut dyn Subject) {
@@ -103,23 +107,23 @@ fn writes_are_visible_before_sync(subject: &mut dyn Subject) {
 
 fn crash_keeps_synced_batches_and_a_prefix_of_the_rest(subject: &mut dyn Subject) {
     for kept_percent in [0, 30, 70, 100] {
-        let synced = subject.store().write(record(b"synced")).expect("written");
+        let synced = subject.store().write(record(b"synced")).expect("write succeeds");
         assert_eq!(subject.sync(), synced);
         for n in 0..9u8 {
-            subject.store().write(record(&[n; 3000])).expect("written");
+            subject.store().write(record(&[n; 3000])).expect("write succeeds");
         }
         subject.crash(kept_percent);
         let store = subject.store();
         let survived = store.figures().written;
         assert!((synced.0..=synced.0 + 9).contains(&survived.0), "{survived} survived");
         if kept_percent == 100 {
-            assert_eq!(survived.0, synced.0 + 9, "all of it reached the disk");
+            assert_eq!(survived.0, synced.0 + 9, "all unsynced batches survive");
         }
         for gcn in synced.0 + 1..=synced.0 + 9 {
-            let there = store.read_record(Gcn(gcn)).expect("it can be read").is_some();
+            let there = store.read_record(Gcn(gcn)).expect("read succeeds").is_some();
             assert_eq!(there, gcn <= survived.0, "record {gcn}, {survived} survived");
         }
-        assert_eq!(store.figures().durable, survived, "what survived is durable");
+        assert_eq!(store.figures().durable, survived, "recovered batches are durable");
     }
 }
 
@@ -181,9 +185,9 @@ fn chunk_in_record_outlives_the_record(subject: &mut dyn Subject) {
         ..chunk(slot, 0, first_seq, b"")
     };
     for n in 0..20 {
-        // Nearly all of some, little of others.
+        // Use nearly all of some records and little of the others.
         let (at, len) = if n % 2 == 0 { (5, 8990) } else { (100, 7) };
-        // Some were announced.
+        // Announce some of the ranges in advance.
         let part = at as usize..(at + len) as usize;
         let record_parts = if n % 3 == 0 { vec![1..2, part] } else { Vec::new() };
         let batch = Batch { record_parts, ..record(&[n; 9000]) };
@@ -207,7 +211,7 @@ fn chunk_in_record_outlives_the_record(subject: &mut dyn Subject) {
 }
 
 fn dropping_a_slot_removes_all_its_data(subject: &mut dyn Subject) {
-    // Few chunks and many, which may be removed in another way.
+    // Test few and many chunks, because a store may delete them differently.
     for n in [3, 600] {
         let [gone, kept] = [(); 2].map(|()| subject.allocate_slot());
         let of = |slot| (0..n).map(move |seq| chunk(slot, (seq % 2) as u8, seq, b"data"));
@@ -219,9 +223,9 @@ fn dropping_a_slot_removes_all_its_data(subject: &mut dyn Subject) {
             body_refs: vec![BodyRef { id, slot: gone }],
             ..Batch::default()
         };
-        subject.store().write(batch).expect("written");
+        subject.store().write(batch).expect("write succeeds");
         let drop = Batch { dropped_slots: vec![gone], ..Batch::default() };
-        subject.store().write(drop).expect("written");
+        subject.store().write(drop).expect("write succeeds");
         for reopened in [false, true] {
             if reopened {
                 subject.restart();
@@ -231,11 +235,11 @@ fn dropping_a_slot_removes_all_its_data(subject: &mut dyn Subject) {
             assert_eq!(indexes(store, kept).len() as u64, n);
             assert!(matches!(store.read_body(&id), Err(ReadError::Missing { .. })));
             let mut slots = Vec::new();
-            store.checkpoints(&mut |slot, _| slots.push(slot)).expect("they can be read");
+            store.checkpoints(&mut |slot, _| slots.push(slot)).expect("read succeeds");
             assert_eq!(slots, [kept]);
         }
         let drop = Batch { dropped_slots: vec![kept], ..Batch::default() };
-        subject.store().write(drop).expect("written");
+        subject.store().write(drop).expect("write succeeds");
         assert_eq!(subject.store().figures().chunks, 0);
     }
 }
@@ -253,7 +257,7 @@ fn body_is_deleted_with_its_last_reference(subject: &mut dyn Subject) {
     write(subject.store(), &mut model, put);
     let release = |refs: &[BodyRef]| Batch { released_refs: refs.to_vec(), ..Batch::default() };
     write(subject.store(), &mut model, release(&held[..1]));
-    // One comes as the last of the others goes.
+    // Add a reference in the batch that releases the last other one.
     let mut pass_on = release(&held[1..2]);
     pass_on.body_refs = vec![held[2]];
     write(subject.store(), &mut model, pass_on);

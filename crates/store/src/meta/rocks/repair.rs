@@ -1,4 +1,5 @@
-//! Repair: what can be read, and makes sense without the rest, goes to a new database, which takes the place of the damaged one.
+//! Repairs the Raft log store: copies the readable, self-consistent data to a new database that
+//! replaces the corrupt one.
 
 use std::path::{Path, PathBuf};
 
@@ -9,15 +10,15 @@ use crate::rocks::directory;
 use crate::rocks::marker::Marker;
 use crate::{MetaError, MetaKey, MetaStore};
 
-/// Starts that are counted where it cannot be read how many there were: more than that.
+/// The start count to assume if the stored one is unreadable; higher than any real count.
 const STARTS_MAX: u64 = 1 << 20;
 
 impl RocksMeta {
-    /// Repairs the store in `path`, which must not be open, and returns where the damaged one is from now on. The log is kept up
-    /// to the first damage, since what comes later builds on what was there.
+    /// Repairs the store in `path`, which must not be open, and returns the new path of the corrupt
+    /// database. The log is kept up to the first corrupt entry, because later entries depend on it.
     ///
     /// # Errors
-    /// `Damaged` when so much is damaged that the rest is of no use, and the disk's. Nothing is changed then.
+    /// `Damaged` if too little is left to be useful, and disk errors. The store is then unchanged.
     pub fn repair(path: &Path) -> Result<PathBuf, MetaError> {
         let [copy, repaired] = ["copy", "repaired"].map(|name| path.with_extension(name));
         let remove =
@@ -38,21 +39,22 @@ impl RocksMeta {
         Ok(corrupt)
     }
 
-    /// Makes the store `repaired` from what can be used of `path`, by way of a copy, since opening changes files.
+    /// Builds the store `repaired` from the usable data in `path`. Reads from a temporary copy,
+    /// because opening a database modifies its files.
     fn salvage(path: &Path, copy: &Path, repaired: &Path) -> Result<(), MetaError> {
         directory::copy(path, copy).map_err(|error| from_store_error(path, &error))?;
-        // What is still there counts, however much was synced.
+        // Accept the remaining data even if more was synced.
         Marker::remove(copy).map_err(|error| from_store_error(path, &error))?;
         let mut source = Self::open_database(copy).or_else(|_| {
             DB::repair(&database_options(), copy).map_err(|error| translate(path, &error))?;
             Self::open_database(copy)
         })?;
-        // For whoever reads of damage.
+        // Make error messages name the original path.
         source.path = path.to_owned();
         Self::open(repaired)?.copy_intact(&source)
     }
 
-    /// Takes what can be used of a store that is damaged.
+    /// Copies the usable data of the corrupt store `from`.
     fn copy_intact(&self, from: &Self) -> Result<(), MetaError> {
         if let Err(other @ MetaError::Format { .. }) = from.check_format() {
             return Err(other);
@@ -62,7 +64,7 @@ impl RocksMeta {
         match from.snapshot() {
             Ok(Some(snapshot)) => self.put_snapshot(&snapshot)?,
             Ok(None) | Err(MetaError::Damaged { .. }) if has_all => {}
-            Ok(None) => return Err(from.corrupt("nothing in it can be read")),
+            Ok(None) => return Err(from.corrupt("no readable content")),
             Err(error) => return Err(error),
         }
         let starts = skip_corrupt(from.read_state(STARTS_KEY))?;
@@ -75,7 +77,7 @@ impl RocksMeta {
             self.put(MetaKey::Purged, mark)?;
         }
         match entries.first() {
-            // Without the mark nobody knows on what the first one follows.
+            // A log that does not start at 0 is usable only with the id of the last purged entry.
             Some((first, _)) if has_all || purged.is_some() => {
                 let entries: Vec<&[u8]> =
                     entries.iter().map(|(_, entry)| entry.as_slice()).collect();
@@ -99,7 +101,7 @@ impl RocksMeta {
     }
 }
 
-/// What was read; nothing where it is damaged.
+/// Treats a corrupt value as absent.
 fn skip_corrupt<T>(read: Result<Option<T>, MetaError>) -> Result<Option<T>, MetaError> {
     match read {
         Err(MetaError::Damaged { .. }) => Ok(None),
@@ -107,7 +109,7 @@ fn skip_corrupt<T>(read: Result<Option<T>, MetaError>) -> Result<Option<T>, Meta
     }
 }
 
-/// A name beside `path` under which nothing looks for it.
+/// Returns an unused path beside `path` for the corrupt database.
 fn unused_name(path: &Path) -> PathBuf {
     let mut n = 1;
     loop {

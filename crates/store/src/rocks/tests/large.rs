@@ -1,4 +1,4 @@
-//! Chunks that are large enough for files of their own.
+//! Tests chunks that are stored in segments.
 
 use super::super::{GcReport, check_directory, directory, gc, repair, restore};
 use super::corruption::bytes;
@@ -27,19 +27,19 @@ fn key(slot: Slot, n: u64) -> ChunkKey {
 fn large_chunk_is_written_once_and_segment_is_recycled() {
     let temp = TempDir::new();
     let store = open(&temp.join("s"));
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     for n in 0..200 {
         let dropped_chunks = if n < 5 { Vec::new() } else { vec![key(slot, n - 5)] };
-        store.write(Batch { dropped_chunks, ..batch(slot, n) }).expect("written");
-        // A file is not used again before it is on disk that nothing needs it.
-        store.sync().expect("synced");
+        store.write(Batch { dropped_chunks, ..batch(slot, n) }).expect("write succeeds");
+        // A segment is recycled only after the drop of its chunks is durable.
+        store.sync().expect("sync succeeds");
     }
     let in_database = store.db.property(super::super::Column::Chunk, "rocksdb.estimate-num-keys");
     assert_eq!(in_database, 0);
     let files = files_of(&temp.join("s"), "chunks");
     assert!(files.len() <= 3, "{files:?}");
     for n in 195..200 {
-        assert_eq!(store.read_chunk(&key(slot, n)).expect("whole"), bytes(n, LARGE));
+        assert_eq!(store.read_chunk(&key(slot, n)).expect("data is intact"), bytes(n, LARGE));
     }
     let gone = store.read_chunk(&key(slot, 194));
     assert!(matches!(gone, Err(ReadError::Missing { .. })), "{gone:?}");
@@ -51,7 +51,7 @@ fn full_log_segment_is_synced_before_rollover() {
     let store = open(&temp.join("s"));
     let write = || {
         let written = store.write(Batch { record: bytes(1, LARGE), ..Batch::default() });
-        (written.expect("written"), store.durable())
+        (written.expect("write succeeds"), store.durable())
     };
     assert_eq!([write(), write(), write()], [1, 2, 3].map(|n| (Gcn(n), Gcn(0))));
     assert_eq!(write(), (Gcn(4), Gcn(3)));
@@ -61,32 +61,32 @@ fn full_log_segment_is_synced_before_rollover() {
 fn gc_frees_sparse_chunk_segments() {
     let temp = TempDir::new();
     let store = open(&temp.join("s"));
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     let mut model = Model::default();
     for n in 0..200 {
         let dropped = n >= 20 && (n - 20) % 10 != 0;
         let dropped_chunks = if dropped { vec![key(slot, n - 20)] } else { Vec::new() };
         let batch = Batch { dropped_chunks, ..batch(slot, n) };
         model.apply(&batch);
-        store.write(batch).expect("written");
+        store.write(batch).expect("write succeeds");
     }
     let before = files_of(&temp.join("s"), "chunks").len();
     let mut done = GcReport::default();
-    gc::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("the disk works");
-    gc::remove_surplus(&store).expect("the disk works");
+    gc::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("disk IO succeeds");
+    gc::remove_surplus(&store).expect("disk IO succeeds");
     let after = files_of(&temp.join("s"), "chunks").len();
     assert!(done.chunks >= 10 && done.damaged == 0, "{done:?}");
     assert!(after < before, "{before} files before, {after} after");
     model.assert_matches(&store);
-    store.close().expect("closed");
+    store.close().expect("close succeeds");
     let store = open(&temp.join("s"));
     model.assert_matches(&store);
     let drop = Batch { dropped_slots: vec![slot], ..Batch::default() };
     model.apply(&drop);
-    store.write(drop).expect("written");
-    gc::remove_surplus(&store).expect("the disk works");
+    store.write(drop).expect("write succeeds");
+    gc::remove_surplus(&store).expect("disk IO succeeds");
     assert!(files_of(&temp.join("s"), "chunks").len() <= 4);
-    store.remove_spare().expect("the disk works");
+    store.remove_spare().expect("disk IO succeeds");
     assert!(files_of(&temp.join("s"), "chunks").is_empty());
     model.assert_matches(&store);
 }
@@ -95,11 +95,11 @@ fn gc_frees_sparse_chunk_segments() {
 fn gc_frees_sparse_log_segments() {
     let temp = TempDir::new();
     let store = open(&temp.join("s"));
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     let mut model = Model::default();
     let mut write = |batch: Batch| {
         model.apply(&batch);
-        store.write(batch).expect("written")
+        store.write(batch).expect("write succeeds")
     };
     for n in 0..100 {
         let gcn = write(Batch { record: bytes(n, LARGE), ..Batch::default() });
@@ -113,13 +113,13 @@ fn gc_frees_sparse_log_segments() {
     }
     let before = files_of(&temp.join("s"), "commits").len();
     let mut done = GcReport::default();
-    gc::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("the disk works");
-    gc::remove_surplus(&store).expect("the disk works");
+    gc::rewrite_sparse(&store, 1, u64::MAX, &mut done).expect("disk IO succeeds");
+    gc::remove_surplus(&store).expect("disk IO succeeds");
     let after = files_of(&temp.join("s"), "commits").len();
     assert!(done.chunks >= 5 && done.damaged == 0, "{done:?}");
     assert!(after < before, "{before} files before, {after} after");
     model.assert_matches(&store);
-    store.close().expect("closed");
+    store.close().expect("close succeeds");
     model.assert_matches(&open(&temp.join("s")));
 }
 
@@ -127,11 +127,11 @@ fn gc_frees_sparse_log_segments() {
 fn shared_part_stays_in_log_until_last_chunk_is_dropped() {
     let temp = TempDir::new();
     let store = open(&temp.join("s"));
-    let slots = [(); 2].map(|()| store.allocate_slot().expect("a slot"));
+    let slots = [(); 2].map(|()| store.allocate_slot().expect("allocate slot"));
     let mut model = Model::default();
     let mut write = |batch: Batch| {
         model.apply(&batch);
-        store.write(batch).expect("written")
+        store.write(batch).expect("write succeeds")
     };
     let gcn = write(Batch { record: bytes(1, LARGE), ..Batch::default() });
     let part = |at, len| RecordPart { gcn, at, len };
@@ -142,13 +142,13 @@ fn shared_part_stays_in_log_until_last_chunk_is_dropped() {
     write(Batch { chunks: chunks.collect(), retire_upto: Some(gcn), ..Batch::default() });
     assert!(files_of(&temp.join("s"), "chunks").is_empty(), "nothing was copied");
     write(Batch { dropped_slots: vec![slots[0]], ..Batch::default() });
-    // Enough for the log to use its files again.
+    // Write enough for the log to recycle its segments.
     for n in 2..40 {
         let gcn = write(Batch { record: bytes(n, LARGE), ..Batch::default() });
         write(Batch { retire_upto: Some(gcn), ..Batch::default() });
     }
     model.assert_matches(&store);
-    store.close().expect("closed");
+    store.close().expect("close succeeds");
     model.assert_matches(&open(&temp.join("s")));
 }
 
@@ -157,24 +157,24 @@ fn corrupt_large_chunk_is_reported_and_repair_keeps_others() {
     let temp = TempDir::new();
     let path = temp.join("s");
     let store = open(&path);
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     for n in 0..20 {
-        store.write(batch(slot, n)).expect("written");
+        store.write(batch(slot, n)).expect("write succeeds");
     }
-    store.close().expect("closed");
-    let (file, _) = files_of(&path, "chunks").into_iter().min().expect("there are some");
-    let mut content = std::fs::read(&file).expect("it can be read");
+    store.close().expect("close succeeds");
+    let (file, _) = files_of(&path, "chunks").into_iter().min().expect("list is not empty");
+    let mut content = std::fs::read(&file).expect("read succeeds");
     content[2 * 4096] ^= 1;
-    std::fs::write(&file, content).expect("it can be written");
+    std::fs::write(&file, content).expect("write succeeds");
     let store = open(&path);
     let damaged: Vec<u64> = (0..20).filter(|n| store.read_chunk(&key(slot, *n)).is_err()).collect();
     assert_eq!(damaged.len(), 1);
-    let report = store.check().expect("it can be walked");
+    let report = store.check().expect("check succeeds");
     assert_eq!((report.chunks, report.n_damaged), (19, 1));
     assert_eq!(report.damaged[0].what, StoredItem::Chunk(key(slot, damaged[0])).to_string());
     drop(store);
-    assert_eq!(check_directory(&path).expect("it can be walked").n_damaged, 1);
-    let report = repair(&path, StoreId(9)).expect("it can be repaired");
+    assert_eq!(check_directory(&path).expect("check succeeds").n_damaged, 1);
+    let report = repair(&path, StoreId(9)).expect("repair succeeds");
     assert_eq!((report.kept.chunks, report.kept.n_damaged), (19, 1));
     let store = open(&path);
     let whole = |n: &u64| store.read_chunk(&key(slot, *n)).is_ok_and(|of| of == bytes(*n, LARGE));
@@ -186,25 +186,25 @@ fn repair_without_index_finds_chunks_in_records() {
     let temp = TempDir::new();
     let path = temp.join("s");
     let store = open(&path);
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     for n in 0..5 {
         let record = Batch { record: bytes(n, LARGE), ..Batch::default() };
-        let gcn = store.write(record).expect("written");
+        let gcn = store.write(record).expect("write succeeds");
         let mut batch = Batch { retire_upto: Some(gcn), ..batch(slot, n) };
         let part = RecordPart { gcn, at: 0, len: LARGE as u32 };
         batch.chunks[0].data = ChunkData::InRecord(part);
-        store.write(batch).expect("written");
+        store.write(batch).expect("write succeeds");
     }
     let key = |n: u64| ChunkKey { gcn: Gcn(2 * n + 2), ..key(slot, n) };
     let column = store.db.handle(super::super::Column::ChunkIndex);
     let damaged = store.db.db.put_cf(column, crate::keys::chunk(&key(1)), b"damaged");
-    damaged.expect("written");
-    store.close().expect("closed");
-    let report = repair(&path, StoreId(9)).expect("it can be repaired");
+    damaged.expect("write succeeds");
+    store.close().expect("close succeeds");
+    let report = repair(&path, StoreId(9)).expect("repair succeeds");
     assert_eq!(report.kept.chunks, 5);
     let store = open(&path);
     for n in 0..5 {
-        assert_eq!(store.read_chunk(&key(n)).expect("whole"), bytes(n, LARGE));
+        assert_eq!(store.read_chunk(&key(n)).expect("data is intact"), bytes(n, LARGE));
     }
 }
 
@@ -213,45 +213,48 @@ fn repair_without_index_finds_large_chunks_but_not_replaced_ones() {
     let temp = TempDir::new();
     let path = temp.join("s");
     let store = open(&path);
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     for n in 0..5 {
-        store.write(batch(slot, n)).expect("written");
+        store.write(batch(slot, n)).expect("write succeeds");
     }
     let mut both = batch(slot, 3);
     both.chunks[0].index.end_seq = 5;
     both.dropped_chunks = vec![key(slot, 3), key(slot, 4)];
-    store.write(both).expect("written");
+    store.write(both).expect("write succeeds");
     let column = store.db.handle(super::super::Column::ChunkIndex);
     let damaged = store.db.db.put_cf(column, crate::keys::chunk(&key(slot, 1)), b"damaged");
-    damaged.expect("written");
-    store.close().expect("closed");
-    repair(&path, StoreId(9)).expect("it can be repaired");
+    damaged.expect("write succeeds");
+    store.close().expect("close succeeds");
+    repair(&path, StoreId(9)).expect("repair succeeds");
     let store = open(&path);
     let mut found = Vec::new();
-    store.chunk_indexes(slot, &mut |key, _| found.push((key.first_seq, key.gcn.0))).expect("whole");
+    store
+        .chunk_indexes(slot, &mut |key, _| found.push((key.first_seq, key.gcn.0)))
+        .expect("data is intact");
     assert_eq!(found, [(0, 1), (1, 2), (2, 3), (3, 6)]);
-    assert_eq!(store.read_chunk(&key(slot, 1)).expect("whole"), bytes(1, LARGE));
+    assert_eq!(store.read_chunk(&key(slot, 1)).expect("data is intact"), bytes(1, LARGE));
 }
 
 #[test]
 fn backup_keeps_large_chunks_after_segments_are_recycled() {
     let temp = TempDir::new();
     let store = open(&temp.join("s"));
-    let slot = store.allocate_slot().expect("a slot");
+    let slot = store.allocate_slot().expect("allocate slot");
     let mut model = Model::default();
     for n in 0..20 {
         model.apply(&batch(slot, n));
-        store.write(batch(slot, n)).expect("written");
+        store.write(batch(slot, n)).expect("write succeeds");
     }
-    store.backup(&temp.join("b")).expect("a backup");
-    let other = store.allocate_slot().expect("a slot");
-    store.write(Batch { dropped_slots: vec![slot], ..Batch::default() }).expect("written");
+    store.backup(&temp.join("b")).expect("create backup");
+    let other = store.allocate_slot().expect("allocate slot");
+    store.write(Batch { dropped_slots: vec![slot], ..Batch::default() }).expect("write succeeds");
     for n in 21..60 {
-        store.write(batch(other, n)).expect("written");
+        store.write(batch(other, n)).expect("write succeeds");
     }
     drop(store);
-    std::fs::remove_dir_all(directory::database(&temp.join("s"))).expect("it is there");
-    let report = restore(&temp.join("b"), &temp.join("r"), options().new_id).expect("restored");
+    std::fs::remove_dir_all(directory::database(&temp.join("s"))).expect("file exists");
+    let report =
+        restore(&temp.join("b"), &temp.join("r"), options().new_id).expect("restore succeeds");
     assert!(report.is_intact(), "{report}");
     model.assert_matches(&open(&temp.join("r")));
 }

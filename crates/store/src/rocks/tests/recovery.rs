@@ -1,4 +1,4 @@
-//! Starting: locks, formats, makings and starts that were cut short, torn and damaged ends of the log.
+//! Tests opening: locks, formats, interrupted creation and recovery, and torn or corrupt logs.
 
 use std::path::{Path, PathBuf};
 
@@ -15,16 +15,16 @@ fn try_open(path: &Path) -> Result<RocksStore, StoreError> {
     RocksStore::open(path, &options())
 }
 
-/// A store with `n` records, all synced and marked.
+/// Creates a store with `n` records, all synced and covered by the marker.
 fn filled(path: &Path, n: u64) {
     let store = open(path);
     for at in 0..n {
-        store.write(record(&[at as u8; 500])).expect("written");
+        store.write(record(&[at as u8; 500])).expect("write succeeds");
     }
-    store.close().expect("closed");
+    store.close().expect("close succeeds");
 }
 
-/// Where group commits go: what is said of damage holds for both.
+/// The destination of a group commit. Recovery must behave the same for both.
 #[derive(Clone, Copy, Debug)]
 enum To {
     Log,
@@ -38,7 +38,7 @@ impl To {
         Batch { checkpoints, ..record(bytes) }
     }
 
-    /// The file with the newest.
+    /// Returns the file with the newest group commit.
     fn last_file(self, path: &Path) -> PathBuf {
         let mut files = match self {
             Self::Database => logs(path),
@@ -46,23 +46,23 @@ impl To {
         };
         files.retain(|(_, len)| *len > 0);
         files.sort();
-        files.pop().expect("there is a log").0
+        files.pop().expect("a log file exists").0
     }
 
-    /// A byte of the middle of what the file holds.
+    /// Returns an offset in the middle of the file's data.
     fn middle(self, file: &Path) -> usize {
         match self {
-            Self::Database => std::fs::metadata(file).expect("it is there").len() as usize / 2,
-            // Each record has a block, and so has the head.
+            Self::Database => std::fs::metadata(file).expect("file exists").len() as usize / 2,
+            // The segment header and each record take one block.
             Self::Log => 2 * 4096 + 100,
         }
     }
 }
 
 fn flip(path: &Path, at: usize) {
-    let mut bytes = std::fs::read(path).expect("it can be read");
+    let mut bytes = std::fs::read(path).expect("read succeeds");
     bytes[at] ^= 0x10;
-    std::fs::write(path, bytes).expect("it can be written");
+    std::fs::write(path, bytes).expect("write succeeds");
 }
 
 #[test]
@@ -82,8 +82,8 @@ fn newer_format_is_rejected() {
     let temp = TempDir::new();
     filled(&temp.join("s"), 1);
     let file = temp.join("s").join("FORMAT");
-    let text = std::fs::read_to_string(&file).expect("it is there");
-    std::fs::write(&file, text.replace("format 3", "format 4")).expect("it can be written");
+    let text = std::fs::read_to_string(&file).expect("file exists");
+    std::fs::write(&file, text.replace("format 3", "format 4")).expect("write succeeds");
     let error = try_open(&temp.join("s")).expect_err("another format");
     assert!(matches!(&error, StoreError::OtherFormat { found, .. } if found == "4"), "{error}");
     assert!(error.to_string().contains("this version reads formats up to 3"), "{error}");
@@ -93,7 +93,7 @@ fn newer_format_is_rejected() {
 fn database_without_format_file_is_rejected() {
     let temp = TempDir::new();
     filled(&temp.join("s"), 1);
-    std::fs::remove_file(temp.join("s").join("FORMAT")).expect("it is there");
+    std::fs::remove_file(temp.join("s").join("FORMAT")).expect("file exists");
     assert!(matches!(try_open(&temp.join("s")), Err(StoreError::OtherFormat { .. })));
 }
 
@@ -101,7 +101,7 @@ fn database_without_format_file_is_rejected() {
 fn mismatched_store_id_is_rejected() {
     let temp = TempDir::new();
     filled(&temp.join("s"), 1);
-    directory::set_identity(&temp.join("s"), StoreId(0xbad)).expect("it can be written");
+    directory::set_identity(&temp.join("s"), StoreId(0xbad)).expect("write succeeds");
     assert!(matches!(try_open(&temp.join("s")), Err(StoreError::Damaged { .. })));
 }
 
@@ -109,7 +109,7 @@ fn mismatched_store_id_is_rejected() {
 fn missing_database_is_not_recreated() {
     let temp = TempDir::new();
     filled(&temp.join("s"), 1);
-    std::fs::remove_dir_all(directory::database(&temp.join("s"))).expect("it is there");
+    std::fs::remove_dir_all(directory::database(&temp.join("s"))).expect("file exists");
     let error = try_open(&temp.join("s")).expect_err("the database is missing");
     assert!(error.to_string().contains("leveret repair"), "{error}");
 }
@@ -117,15 +117,16 @@ fn missing_database_is_not_recreated() {
 #[test]
 fn interrupted_creation_is_repeated() {
     let temp = TempDir::new();
-    // As after a kill: first with the format file only, then with a database and no marker.
-    directory::set_identity(&temp.join("s"), StoreId(5)).expect_err("there is no folder yet");
-    std::fs::create_dir(temp.join("s")).expect("a folder");
-    directory::set_identity(&temp.join("s"), StoreId(5)).expect("it can be written");
+    // Simulate kills: first with only the format file, then with a database but no marker.
+    directory::set_identity(&temp.join("s"), StoreId(5))
+        .expect_err("the directory does not exist yet");
+    std::fs::create_dir(temp.join("s")).expect("access directory");
+    directory::set_identity(&temp.join("s"), StoreId(5)).expect("write succeeds");
     let store = open(&temp.join("s"));
     assert!(store.open_report().created);
-    assert_eq!(store.id(), StoreId(5), "the identity that was written first");
+    assert_eq!(store.id(), StoreId(5), "the first store id is kept");
     drop(store);
-    std::fs::remove_file(temp.join("s").join("durable")).expect("it is there");
+    std::fs::remove_file(temp.join("s").join("durable")).expect("file exists");
     assert!(open(&temp.join("s")).open_report().created);
     assert!(!open(&temp.join("s")).open_report().created);
 }
@@ -135,10 +136,10 @@ fn interrupted_open_is_rolled_back() {
     let temp = TempDir::new();
     let path = temp.join("s");
     filled(&path, 3);
-    rollback::save(&path).expect("it can be kept");
-    // What the start that was cut short did to the database.
-    std::fs::remove_dir_all(directory::database(&path)).expect("it is there");
-    std::fs::create_dir(path.join("db.before.part")).expect("a folder");
+    rollback::save(&path).expect("save succeeds");
+    // Simulate the interrupted open's changes to the database.
+    std::fs::remove_dir_all(directory::database(&path)).expect("file exists");
+    std::fs::create_dir(path.join("db.before.part")).expect("access directory");
     assert_eq!(open(&path).open_report().last, Gcn(3));
     assert!(!path.join("db.before").exists() && !path.join("db.before.part").exists());
 }
@@ -155,27 +156,28 @@ fn cut_anywhere(to: To) {
     filled(&path, 2);
     let store = open(&path);
     for n in 0..4 {
-        store.write(to.batch(&[n; 300])).expect("written");
+        store.write(to.batch(&[n; 300])).expect("write succeeds");
     }
-    // Synced in fact, and not yet marked: the marker says 2.
-    store.sync_newest().expect("synced");
+    // Sync without updating the marker, which stays at 2.
+    store.sync_newest().expect("sync succeeds");
     copy_store(&path, &temp.join("copy"));
     drop(store);
     let log = to.last_file(&temp.join("copy"));
-    let whole = std::fs::read(&log).expect("it can be read");
+    let whole = std::fs::read(&log).expect("read succeeds");
     let mut seen = std::collections::BTreeSet::new();
     for cut in (0..whole.len()).step_by(97.max(whole.len() / 24)) {
         let torn = temp.join(&format!("torn-{cut}"));
         copy_store(&temp.join("copy"), &torn);
-        let name = log.file_name().expect("a name");
-        std::fs::write(directory::database(&torn).join(name), &whole[..cut]).expect("written");
+        let name = log.file_name().expect("path has a file name");
+        std::fs::write(directory::database(&torn).join(name), &whole[..cut])
+            .expect("write succeeds");
         let last = open(&torn).open_report().last;
         assert!((2..=6).contains(&last.0), "cut at {cut}: {last}");
         seen.insert(last.0);
-        // It goes on from there, and again.
+        // The recovered store accepts writes and can be reopened.
         let store = open(&torn);
         assert_eq!(store.write(to.batch(b"next")), Ok(last.next()));
-        store.close().expect("closed");
+        store.close().expect("close succeeds");
         assert_eq!(open(&torn).open_report().last, last.next());
     }
     assert!(seen.len() >= 4, "cuts of every kind were tried: {seen:?}");
@@ -193,11 +195,11 @@ fn corrupt_around_the_marker(to: To) {
     filled(&path, 2);
     let store = open(&path);
     for n in 0..4 {
-        store.write(to.batch(&[n; 3000])).expect("written");
+        store.write(to.batch(&[n; 3000])).expect("write succeeds");
     }
-    store.sync_newest().expect("synced");
+    store.sync_newest().expect("sync succeeds");
     copy_store(&path, &temp.join("behind"));
-    store.close().expect("closed");
+    store.close().expect("close succeeds");
     copy_store(&path, &temp.join("before"));
     for name in ["behind", "before"] {
         let log = to.last_file(&temp.join(name));
@@ -205,14 +207,14 @@ fn corrupt_around_the_marker(to: To) {
     }
     let store = open(&temp.join("behind"));
     let last = store.open_report().last;
-    assert!((2..6).contains(&last.0), "a prefix with all that was marked: {last}");
+    assert!((2..6).contains(&last.0), "the prefix must reach the marker: {last}");
     drop(store);
-    let error = try_open(&temp.join("before")).expect_err("synced data is damaged");
+    let error = try_open(&temp.join("before")).expect_err("synced data is corrupt");
     assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("6 was synced"), "{error}");
     assert!(error.to_string().contains("leveret repair"), "{error}");
-    // It was put back as it was: the same answer again, and the log is still there.
-    assert_eq!(try_open(&temp.join("before")).expect_err("as before"), error);
+    // The open was rolled back: the error repeats and the log still exists.
+    assert_eq!(try_open(&temp.join("before")).expect_err("the second open fails too"), error);
     assert!(to.last_file(&temp.join("before")).exists());
 }
 
@@ -222,15 +224,15 @@ fn gap_in_synced_log_is_detected() {
     let path = temp.join("s");
     let store = open(&path);
     for to in [To::Log, To::Log, To::Database] {
-        store.write(to.batch(&[7; 3000])).expect("written");
+        store.write(to.batch(&[7; 3000])).expect("write succeeds");
     }
-    store.sync_newest().expect("synced");
-    // Nothing is marked, and the last of the three is whole.
+    store.sync_newest().expect("sync succeeds");
+    // The marker covers none of the three, and the last one is intact.
     copy_store(&path, &temp.join("copy"));
     drop(store);
     let log = To::Log.last_file(&temp.join("copy"));
     flip(&log, To::Log.middle(&log));
-    let error = try_open(&temp.join("copy")).expect_err("synced data is damaged");
+    let error = try_open(&temp.join("copy")).expect_err("synced data is corrupt");
     assert!(error.to_string().contains("2 was synced"), "{error}");
 }
 
@@ -241,27 +243,27 @@ fn records_after_a_gap_never_reappear() {
     filled(&path, 1);
     let store = open(&path);
     let marked = std::fs::read(path.join("durable")).expect("the marker");
-    store.write(record(b"kept")).expect("written");
+    store.write(record(b"kept")).expect("write succeeds");
     for to in [To::Database, To::Log] {
-        store.write(to.batch(b"lost")).expect("written");
+        store.write(to.batch(b"lost")).expect("write succeeds");
     }
-    store.close().expect("closed");
-    // As a backup has it that was made between the two.
-    std::fs::write(path.join("durable"), marked).expect("written");
-    std::fs::write(To::Database.last_file(&path), b"").expect("written");
+    store.close().expect("close succeeds");
+    // Simulate a backup taken between the two writes.
+    std::fs::write(path.join("durable"), marked).expect("write succeeds");
+    std::fs::write(To::Database.last_file(&path), b"").expect("write succeeds");
     let store = open(&path);
     assert_eq!(store.open_report().last, Gcn(2));
-    store.write(To::Database.batch(b"new")).expect("written");
-    store.close().expect("closed");
+    store.write(To::Database.batch(b"new")).expect("write succeeds");
+    store.close().expect("close succeeds");
     let store = open(&path);
     assert_eq!(store.open_report().last, Gcn(3));
-    // The file that ends the one with what is lost is empty, and must not be used again yet.
+    // The segment that supersedes the lost record is empty, but must not be recycled yet.
     for to in [To::Database, To::Log] {
-        store.write(to.batch(b"new")).expect("written");
+        store.write(to.batch(b"new")).expect("write succeeds");
     }
-    store.close().expect("closed");
+    store.close().expect("close succeeds");
     let mut records = Vec::new();
-    open(&path).records(&mut |_, record| records.push(record.to_vec())).expect("whole");
+    open(&path).records(&mut |_, record| records.push(record.to_vec())).expect("data is intact");
     assert_eq!(records[1..], [&b"kept"[..], b"new", b"new", b"new"]);
 }
 
@@ -289,15 +291,15 @@ fn killed_before_a_sync(to: To) {
     let path = temp.join("s");
     filled(&path, 1);
     let store = open(&path);
-    store.write(to.batch(b"not synced")).expect("written");
+    store.write(to.batch(b"not synced")).expect("write succeeds");
     copy_store(&path, &temp.join("killed"));
     drop(store);
     let store = open(&temp.join("killed"));
     assert_eq!(store.figures().durable, Gcn(2));
     drop(store);
-    // The marker holds it from the start on.
+    // Opening has advanced the marker to the recovered write.
     let log = to.last_file(&temp.join("killed"));
-    std::fs::write(log, b"").expect("written");
+    std::fs::write(log, b"").expect("write succeeds");
     assert!(try_open(&temp.join("killed")).is_err());
 }
 
@@ -307,8 +309,8 @@ fn marker_covers_every_sync_after_a_kill() {
     let path = temp.join("s");
     let store = open(&path);
     for n in 0..5 {
-        store.write(record(&[n])).expect("written");
-        store.sync().expect("synced");
+        store.write(record(&[n])).expect("write succeeds");
+        store.sync().expect("sync succeeds");
     }
     assert_eq!(super::super::Marker::read(&path), Ok(Some(Gcn(5))));
 }
@@ -319,7 +321,7 @@ fn sync_callback_runs_before_marker_update() {
     let path = temp.join("store");
     let store = open(&path);
     let marked = || super::super::Marker::read(&path);
-    let gcn = store.write(record(b"ops")).expect("written");
+    let gcn = store.write(record(b"ops")).expect("write succeeds");
     let mut seen = None;
     let synced = store.sync_then(|| seen = Some((store.durable(), marked())));
     assert_eq!(synced, Ok(gcn));
@@ -331,12 +333,12 @@ fn sync_callback_runs_before_marker_update() {
 fn marker_is_created_atomically() {
     let temp = TempDir::new();
     let path = temp.join("store");
-    // Stands where the marker is drafted, as a disk that fails would.
+    // A directory at the temporary file's path simulates a disk failure.
     std::fs::create_dir_all(path.join("durable.new")).unwrap();
     assert!(RocksStore::open(&path, &options()).is_err());
     assert!(!path.join("durable").exists());
     std::fs::remove_dir(path.join("durable.new")).unwrap();
-    // What a draft that was cut short left is of no consequence.
+    // A leftover temporary file is ignored.
     std::fs::write(path.join("durable.new"), b"lv").unwrap();
     let store = open(&path);
     assert!(store.open_report().created);
