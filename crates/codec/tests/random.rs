@@ -119,7 +119,10 @@ proptest! {
     }
 
     #[test]
-    fn truncated_table_never_parses_as_complete(table in table(), cut in any::<prop::sample::Index>()) {
+    fn truncated_table_never_parses_as_complete(
+        table in table(),
+        cut in any::<prop::sample::Index>(),
+    ) {
         let bytes = table.to_bytes();
         prop_assume!(!bytes.is_empty());
         let cut = &bytes[..cut.index(bytes.len())];

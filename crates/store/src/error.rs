@@ -37,8 +37,8 @@ pub enum StoreError {
     },
     /// The directory has an unsupported format version.
     #[error(
-        "{path} has store format {found}, and this version reads formats up to {}: use the version of leveret \
-         that wrote it",
+        "{path} has store format {found}, and this version reads formats up to {}: use the \
+         version of leveret that wrote it",
         crate::FORMAT
     )]
     OtherFormat {

@@ -204,13 +204,13 @@ impl Encoder<'_> {
     fn is_referenced(&self, id: BodyId, released: &BTreeSet<BodyRef>) -> Result<bool, StoreError> {
         let first = ref_keys::by_body(id, Slot(0));
         let end = after(&ref_keys::by_body(id, Slot(u64::MAX)));
-        let mut reference = false;
+        let mut referenced = false;
         self.db.scan(Column::BodyRef, (&first, Some(&end)), &mut |name, _| {
             let (id, slot) = ref_keys::parse_by_body(name).ok_or_else(malformed_ref)?;
-            reference = !released.contains(&BodyRef { id, slot });
-            Ok(if reference { Scan::Stop } else { Scan::Continue })
+            referenced = !released.contains(&BodyRef { id, slot });
+            Ok(if referenced { Scan::Stop } else { Scan::Continue })
         })?;
-        Ok(reference)
+        Ok(referenced)
     }
 
     fn retire(&mut self, upto: Gcn) {
