@@ -610,7 +610,7 @@ impl Drop for RocksStore {
 
 impl std::fmt::Debug for RocksStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RocksStore").field("folder", &self.directory).finish_non_exhaustive()
+        f.debug_struct("RocksStore").field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 

@@ -13,7 +13,7 @@ use std::process::Command;
 
 use leveret_store::{Batch, Gcn, MessageStore, RocksOptions, RocksStore, StoreError, StoreId};
 
-const DIRECTORY: &str = "LEVERET_FULL_DISK_FOLDER";
+const DIRECTORY: &str = "LEVERET_FULL_DISK_DIRECTORY";
 const MOUNTED: &str = "LEVERET_FULL_DISK_MOUNTED";
 
 fn record(n: u64) -> Batch {
