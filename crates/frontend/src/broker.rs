@@ -4,7 +4,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use leveret_codec::{Properties, ReplyCode};
+use leveret_codec::ReplyCode;
 use leveret_engine::auth::LogIn;
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::DropCause;
@@ -161,20 +161,6 @@ impl Watchers {
     #[must_use]
     pub fn is_none(&self) -> bool {
         !self.firehose && self.traces.is_none()
-    }
-
-    /// Reports a message to the firehose and to distributed tracing, as far as each is enabled.
-    pub fn notify<B: Broker>(self, tap: &Tap<'_>, broker: &mut B) {
-        if self.firehose {
-            broker.tap(tap);
-        }
-        if self.traces.is_none() {
-            return;
-        }
-        let headers = Properties::new(tap.record.properties()).headers();
-        if let Some(context) = self.traces.context(headers) {
-            broker.follow(context, tap);
-        }
     }
 }
 

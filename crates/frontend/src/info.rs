@@ -26,11 +26,11 @@ pub struct ConnectionCounters {
 }
 
 /// Classes that published bodies are counted in.
-pub const SIZE_CLASSES: usize = leveret_engine::view::MESSAGE_SIZE_BOUNDS.len() + 1;
+pub(crate) const SIZE_CLASSES: usize = leveret_engine::view::MESSAGE_SIZE_BOUNDS.len() + 1;
 
 /// The class of a body: as many bounds of [`leveret_engine::view::MESSAGE_SIZE_BOUNDS`] as it exceeds.
 #[inline]
-pub fn size_class(bytes: u64) -> usize {
+pub(crate) fn size_class(bytes: u64) -> usize {
     leveret_engine::view::MESSAGE_SIZE_BOUNDS.iter().map(|bound| usize::from(bytes > *bound)).sum()
 }
 
@@ -73,7 +73,7 @@ pub struct MessageCounters {
 impl MessageCounters {
     /// Counts a publish. Hot path.
     #[inline]
-    pub fn note_publish(&mut self, bytes: u64) {
+    pub(crate) fn note_publish(&mut self, bytes: u64) {
         self.publish += 1;
         self.publish_bytes += bytes;
         if let Some(n) = self.publish_sizes.get_mut(size_class(bytes)) {
@@ -82,14 +82,14 @@ impl MessageCounters {
     }
 
     /// Adds publishes by size.
-    pub fn add_sizes(&mut self, sizes: &[u64; SIZE_CLASSES]) {
+    pub(crate) fn add_sizes(&mut self, sizes: &[u64; SIZE_CLASSES]) {
         for (sum, n) in self.publish_sizes.iter_mut().zip(sizes) {
             *sum += n;
         }
     }
 
     /// Counts a message without a queue.
-    pub fn note_unroutable(&mut self, returned: bool) {
+    pub(crate) fn note_unroutable(&mut self, returned: bool) {
         if returned {
             self.return_unroutable += 1;
         } else {

@@ -1,23 +1,73 @@
-//! The contract between a client protocol and the node.
+//! The contract between a client protocol and the node, and the logic that all protocols share.
+//!
+//! The node drives a connection through the [`Protocol`] trait. The connection calls back through
+//! the [`Broker`] trait, and receives asynchronous results as [`Event`]s. Neither side does IO or
+//! reads a clock.
+//!
+//! ```text
+//!         receive, event, deliver, tick            publish, settle, call
+//! node ─────────────────────────────────→ Protocol ─────────────────────→ Broker (the node)
+//!                                            └→ Output → socket
+//! ```
+//!
+//! Messages are stored in AMQP 0-9-1 encoding; other protocols convert at the edge.
+//!
+//! An implementation of [`Protocol`] is built from these parts, so that permissions, limits, error
+//! texts and statistics are the same for every client:
+//!
+//! | Type | Scope | Purpose |
+//! |---|---|---|
+//! | [`ClientState`] | connection | identity, counters, settlement batching, firehose |
+//! | [`Access`] | request | permission checks and topology lookups |
+//! | [`AlarmState`] | connection | blocks publishers during a resource alarm |
+//! | [`Publisher`] | channel | admission, routing and publisher confirms |
+//! | [`Unacked`] | channel | deliveries that wait for an acknowledgement |
+//! | [`ChannelStats`] | channel | message counters by exchange and queue |
 
 #![forbid(unsafe_code)]
 
+mod access;
+mod alarm;
 mod broker;
+mod client;
 mod config;
+mod confirms;
+mod error;
+mod firehose;
 mod info;
 pub mod limits;
 mod output;
 mod protocol;
+mod publisher;
 mod returns;
+mod route_cache;
+mod stats;
+mod tag_runs;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+mod turn_budget;
+mod unacked;
 
+pub use access::Access;
+pub use alarm::AlarmState;
 pub use broker::{
     Answer, Broker, Call, CloseReason, Counts, Declared, Event, Screening, Tap, TapEvent, Watchers,
 };
+pub use client::ClientState;
 pub use config::{ConnectionConfig, Mechanism, PRODUCT_VERSION, Peer};
+pub use confirms::{ConfirmTracker, Confirmation};
+pub use error::{ErrorReply, PublishError, format_octets};
 pub use info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState, ConsumerInfo,
-    FlowsInfo, MessageCounters, SIZE_CLASSES, size_class,
+    FlowsInfo, MessageCounters,
 };
 pub use output::Output;
 pub use protocol::{Protocol, Put};
+pub use publisher::message::{Message, PlainMessage, REPLY_PREFIX, check_body_size, message_ttl};
+pub use publisher::route::route_deferred;
+pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
 pub use returns::with_returns;
+pub use stats::{ChannelStats, ExchangeIndex};
+pub use tag_runs::{Run, RunValue, TagRuns};
+pub use turn_budget::TurnBudget;
+pub use unacked::{Delivered, Unacked};

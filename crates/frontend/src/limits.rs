@@ -3,7 +3,7 @@
 
 /// Copies of messages that queues are given in one turn of a connection, before others have theirs: what is read at once may
 /// be thousands of messages, and each may go to thousands of queues. A publisher to one queue never has as many.
-pub const TURN_COPIES_MAX: u64 = 16 * 1024;
+pub const ROUTED_PER_TURN_MAX: u64 = 16 * 1024;
 
 /// The largest message body whatever the configuration says, as RabbitMQ.
 pub const BODY_BYTES_CEILING: u64 = 512 * 1024 * 1024;

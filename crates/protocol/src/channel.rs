@@ -6,29 +6,21 @@
 //!                  \----error, close-----> ClosedByServer --close-ok received-------------> Gone
 //! ```
 
-mod access;
 mod acks;
 mod answers;
 mod close;
-mod confirm;
 mod confirms;
 mod consume;
 mod content;
-pub(crate) mod copies;
 mod deliver;
 mod exchange_methods;
-mod firehose;
-mod flows;
 pub(crate) mod held;
-pub(crate) mod message;
 mod publish;
 mod qos;
 mod queue_methods;
 mod reply_to;
-mod routes;
 mod stream_offset;
 mod transaction;
-mod unacked;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,22 +31,18 @@ use leveret_codec::{
     put_method,
 };
 use leveret_engine::{ChannelCredit, ChannelKey, ConsumerId, QueueId, Settlement};
-use leveret_frontend::{Broker, Call, ChannelInfo, ConsumerInfo, MessageCounters};
+use leveret_frontend::{
+    Broker, Call, ChannelInfo, ChannelStats, ConsumerInfo, Delivered, Publisher, Run, Unacked,
+};
 
 use crate::connection::shared::{Context, Shared};
 use crate::error::{ConnectionError, Fault};
-use crate::tag_runs::Run;
 
-pub(crate) use close::return_orphan;
-pub(crate) use confirm::Confirms;
 pub(crate) use consume::Consumer;
 use content::Content;
-use flows::Flows;
 use held::Held;
 use reply_to::ReplyConsumer;
-use routes::Routes;
 use transaction::Transaction;
-use unacked::{Delivered, Unacked};
 
 /// The ids of basic.publish, which errors of its content name.
 const BASIC_PUBLISH: (u16, u16) = (60, 40);
@@ -71,14 +59,6 @@ pub(crate) enum State {
     ClosedByServer,
     /// The number is free.
     Gone,
-}
-
-/// What a channel does with publishes and acks.
-#[derive(Debug)]
-enum Mode {
-    Plain,
-    Confirm(Confirms),
-    Tx(Box<Transaction>),
 }
 
 /// The call that holds back the frames behind it, and what its answer leads to.
@@ -104,8 +84,9 @@ pub(crate) struct Channel {
     /// The method that is being handled, for close methods; 0/0 is none.
     method: (u16, u16),
     content: Content,
-    mode: Mode,
-    routes: Routes,
+    publisher: Publisher,
+    /// `Some` in transactional mode, which excludes confirm mode.
+    transaction: Option<Box<Transaction>>,
     unacked: Unacked,
     next_delivery_tag: u64,
     consumers: BTreeMap<Arc<str>, ConsumerId>,
@@ -127,9 +108,7 @@ pub(crate) struct Channel {
     /// Whether the channel is in the connection's list of confirms to tell.
     dirty: bool,
     scratch_runs: Vec<Run<Delivered>>,
-    counters: MessageCounters,
-    /// The same by exchange and queue.
-    flows: Flows,
+    stats: ChannelStats,
 }
 
 impl Channel {
@@ -140,8 +119,8 @@ impl Channel {
             state: State::Opening,
             method: (0, 0),
             content: Content::Method,
-            mode: Mode::Plain,
-            routes: Routes::default(),
+            publisher: Publisher::new(key),
+            transaction: None,
             unacked: Unacked::default(),
             next_delivery_tag: 1,
             consumers: BTreeMap::new(),
@@ -158,8 +137,7 @@ impl Channel {
             held_bytes: 0,
             dirty: false,
             scratch_runs: Vec::new(),
-            counters: MessageCounters::default(),
-            flows: Flows::default(),
+            stats: ChannelStats::default(),
         }
     }
 
@@ -184,7 +162,7 @@ impl Channel {
 
     /// Asks the node to count the channel in.
     pub(crate) fn open<B: Broker>(&mut self, context: &mut Context<'_, B>) -> Result<(), Fault> {
-        let user = context.shared.user_name.clone();
+        let user = context.shared.client.user_name.clone();
         self.ask(Call::OpenChannel { user }, Waiting::Open, context)
     }
 
@@ -384,15 +362,9 @@ impl Channel {
         &mut self,
         consumers: impl Fn(ConsumerId) -> Option<&'a Consumer>,
     ) -> ChannelInfo {
-        let (uncommitted, uncommitted_acks) = match &self.mode {
-            Mode::Tx(transaction) => transaction.uncommitted(),
-            _ => (0, 0),
-        };
-        let unconfirmed = match &self.mode {
-            Mode::Confirm(confirms) => confirms.outstanding(),
-            _ => 0,
-        };
-        self.flows.tell();
+        let (uncommitted, uncommitted_acks) =
+            self.transaction.as_ref().map_or((0, 0), |transaction| transaction.uncommitted());
+        self.stats.flush();
         ChannelInfo {
             key: self.key,
             consumers: self
@@ -402,29 +374,22 @@ impl Channel {
                 .map(consumer_info)
                 .collect(),
             unacked: self.unacked.len(),
-            unconfirmed,
+            unconfirmed: self.publisher.unconfirmed(),
             uncommitted,
             uncommitted_acks,
             prefetch: self.prefetch,
             global_prefetch: self.credit.as_ref().map_or(0, |credit| credit.limit()),
-            confirm: matches!(self.mode, Mode::Confirm(_)),
-            transactional: matches!(self.mode, Mode::Tx(_)),
+            confirm: self.publisher.is_confirming(),
+            transactional: self.transaction.is_some(),
             waiting: self.is_waiting(),
-            counters: self.counters,
-            flows: self.flows.info(),
+            counters: self.stats.totals,
+            flows: self.stats.info(),
         }
     }
 
     /// Forgets what was found with other permissions.
-    pub(crate) fn forget_routes(&mut self) {
-        self.routes = Routes::default();
-    }
-
-    /// Counts for the channel and its connection.
-    #[inline]
-    fn count(&mut self, shared: &mut Shared, add: impl Fn(&mut MessageCounters)) {
-        add(&mut self.counters);
-        add(&mut shared.counters.messages);
+    pub(crate) fn clear_routes(&mut self) {
+        self.publisher.clear_routes();
     }
 }
 

@@ -6,7 +6,6 @@
 //!    └────────┴──────────┴────────┴── silent, refused, failed ─→ Ending ┴→ Closed
 //! ```
 
-mod alarm;
 mod channels;
 mod class;
 mod closing;
@@ -23,14 +22,13 @@ use std::sync::Arc;
 use leveret_codec::Splitter;
 use leveret_engine::{ChannelKey, ConnectionId, Delivery, Timestamp, Topology};
 use leveret_frontend::{
-    Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd, ConnectionInfo,
-    ConnectionState, Output, Peer, Watchers,
+    AlarmState, Broker, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
+    ConnectionInfo, ConnectionState, Output, Peer, Watchers,
 };
 
 use crate::handshake::Login;
-use crate::limits::{HELD_BYTES_MAX, INITIAL_FRAME_MAX, OUTPUT_BYTES_MAX, UNCONFIRMED_MAX};
+use crate::limits::{HELD_BYTES_MAX, INITIAL_FRAME_MAX, OUTPUT_BYTES_MAX};
 
-use alarm::Alarm;
 use channels::Channels;
 use heartbeat::Heartbeat;
 use shared::{Context, Shared};
@@ -81,7 +79,7 @@ pub struct Connection {
     pub(crate) phase: Phase,
     pub(crate) splitter: Splitter,
     pub(crate) heartbeat: Heartbeat,
-    alarm: Alarm,
+    alarm: AlarmState,
     pub(crate) login: Login,
     connected_at: Timestamp,
     incarnation: u32,
@@ -107,7 +105,7 @@ impl Connection {
             phase: Phase::Header,
             splitter: Splitter::new(INITIAL_FRAME_MAX),
             heartbeat: Heartbeat::default(),
-            alarm: Alarm::Clear,
+            alarm: AlarmState::Clear,
             login: Login::default(),
             connected_at: now,
             incarnation: 0,
@@ -136,7 +134,8 @@ impl Connection {
             used += self.frames(input.get(used..).unwrap_or_default(), now, broker, out);
         }
         // What was left over last time is offered again and has been counted.
-        self.shared.counters.bytes_received += input.len().saturating_sub(self.left_over) as u64;
+        self.shared.client.counters.bytes_received +=
+            input.len().saturating_sub(self.left_over) as u64;
         self.left_over = input.len() - used.min(input.len());
         self.settle_turn(now, broker, out);
         used
@@ -151,21 +150,26 @@ impl Connection {
         let Some(consumer) = shared.consumers.get(&delivery.consumer) else { return false };
         let Some(channel) = channels.get_mut(consumer.channel) else { return false };
         let counted = channel.deliver(consumer, delivery, minute, shared.frame_max, out);
-        shared.counters.messages.add(&counted);
+        shared.client.counters.messages.add(&counted);
         true
     }
 
     /// Whether messages of the connection's vhost are copied to its firehose. It may change with
     /// [`Broker::routing_version`].
     pub fn is_traced(&self, topology: &Topology) -> bool {
-        self.shared.is_traced(topology)
+        self.shared.client.is_traced(topology)
     }
 
     /// Tells those who watch messages of what was delivered.
     pub fn tap<B: Broker>(&self, delivery: &Delivery, watchers: Watchers, broker: &mut B) {
         let Some(consumer) = self.shared.consumers.get(&delivery.consumer) else { return };
-        let Some(channel) = self.channels.get(consumer.channel) else { return };
-        channel.tap_delivered(consumer.queue, delivery, watchers, (&self.shared, broker));
+        self.shared.client.tap_delivered(
+            consumer.channel,
+            consumer.queue,
+            delivery,
+            watchers,
+            broker,
+        );
     }
 
     /// Ends a turn: tells publishers what has been confirmed.
@@ -186,7 +190,7 @@ impl Connection {
             Phase::Running => {
                 !self.alarm.is_blocked()
                     && self.shared.held_bytes < HELD_BYTES_MAX
-                    && self.shared.unconfirmed < UNCONFIRMED_MAX
+                    && !self.shared.client.has_too_many_unconfirmed()
             }
             _ => true,
         }
@@ -228,10 +232,10 @@ impl Connection {
     pub fn info(&self) -> ConnectionInfo {
         let shared = &self.shared;
         ConnectionInfo {
-            id: shared.id,
-            peer: shared.peer.address.clone(),
-            user: shared.user_name.clone(),
-            vhost: shared.vhost.clone(),
+            id: shared.client.id,
+            peer: shared.client.peer.address.clone(),
+            user: shared.client.user_name.clone(),
+            vhost: shared.client.vhost.clone(),
             mechanism: self.login.mechanism.map_or("", leveret_frontend::Mechanism::name),
             client_properties: self.login.client_properties.clone(),
             user_provided_name: self.login.connection_name(),
@@ -248,7 +252,7 @@ impl Connection {
     /// What it has counted, its channels included. A copy; cheap enough for every turn.
     #[must_use]
     pub fn counters(&self) -> ConnectionCounters {
-        ConnectionCounters { routed: self.shared.copies.n, ..self.shared.counters }
+        self.shared.client.counters()
     }
 
     /// What management shows of the channels, by number. Exchanges are told what they have not counted yet.
@@ -267,9 +271,7 @@ impl Connection {
             Phase::Header | Phase::Starting => ConnectionState::Starting,
             Phase::Tuning => ConnectionState::Tuning,
             Phase::Opening | Phase::OpenAsked => ConnectionState::Opening,
-            Phase::Running if self.alarm.is_blocked() => ConnectionState::Blocked,
-            Phase::Running if !self.alarm.is_clear() => ConnectionState::Blocking,
-            Phase::Running => ConnectionState::Running,
+            Phase::Running => self.alarm.connection_state(),
             Phase::Leaving | Phase::Ending { .. } => ConnectionState::Closing,
             Phase::Closed => ConnectionState::Closed,
         }
@@ -292,6 +294,6 @@ impl Connection {
 
     fn next_key(&mut self, number: u16) -> ChannelKey {
         self.incarnation += 1;
-        ChannelKey { connection: self.shared.id, number, incarnation: self.incarnation }
+        ChannelKey { connection: self.shared.client.id, number, incarnation: self.incarnation }
     }
 }

@@ -1,23 +1,16 @@
 //! What closes a channel and what closes a connection, and the one place where both become a reply
 //! code and a text. The texts are RabbitMQ's, since clients match on them.
 
-mod octets;
-
-use std::sync::Arc;
-
-use leveret_codec::{DecodeError, ReplyCode, SHORT_STRING_MAX, method_id};
+use leveret_codec::{DecodeError, ReplyCode, method_id};
 use leveret_engine::{BrokerError, ResourceName};
-
-pub(crate) use octets::octets;
+use leveret_frontend::{ErrorReply, PublishError, format_octets};
 
 /// Why a channel is closed. The connection and its other channels go on.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", self.explain())]
+#[error("{}", self.reply())]
 pub(crate) enum ChannelError {
-    /// The broker refuses, with a code that concerns the channel alone.
-    Refused(BrokerError),
-    /// An ack for a delivery that is not outstanding.
-    UnknownDeliveryTag(u64),
+    /// An error from the broker or the frontend with a channel-level reply code.
+    Refused(ErrorReply),
     /// An empty queue name on a channel that has declared no queue.
     NoPreviousQueue,
     /// tx.commit or tx.rollback without tx.select.
@@ -30,40 +23,10 @@ pub(crate) enum ChannelError {
     PartialTx,
     /// More uncommitted than a channel may hold.
     TransactionTooLarge,
-    /// A direct reply-to address without a consumer on it.
-    ReplyConsumerMissing,
     /// A second consumer on the direct reply-to queue.
     ReplyConsumerSet,
     /// A direct reply-to consumer that wants to ack.
     ReplyConsumerAcks,
-    /// The body is larger than the configured limit.
-    MessageTooLarge {
-        /// The announced size.
-        size: u64,
-        /// The limit.
-        max: u64,
-    },
-    /// The expiration property is not a number of milliseconds.
-    Expiration {
-        /// As it came.
-        text: String,
-        /// What is wrong, as an Erlang term.
-        reason: String,
-    },
-    /// CC or BCC is not an array.
-    SenderSelectedHeader {
-        /// Which header.
-        name: &'static str,
-        /// Its type in RabbitMQ's words.
-        kind: &'static str,
-    },
-    /// The user-id property is not the user's name.
-    UserId {
-        /// What the message says.
-        claimed: String,
-        /// Who the publisher is.
-        user: Arc<str>,
-    },
     /// A consumer of a stream without a prefetch.
     StreamPrefetch(ResourceName),
     /// A delivery was not acked in time.
@@ -77,12 +40,10 @@ pub(crate) enum ChannelError {
 
 /// Why a connection is closed.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", self.explain())]
+#[error("{}", self.reply())]
 pub(crate) enum ConnectionError {
-    /// The broker refuses, with a code that concerns the connection.
-    Refused(BrokerError),
-    /// A channel's error that the whole connection pays for.
-    Channel(Box<ChannelError>),
+    /// An error from the broker or the frontend, or an escalated channel error.
+    Refused(ErrorReply),
     /// A frame of a kind that AMQP does not know, or an empty method.
     UnknownFrame {
         /// The type octet.
@@ -116,12 +77,8 @@ pub(crate) enum ConnectionError {
     ExpectedBody,
     /// More body than the header announced.
     BodyTooLong,
-    /// An announced body that no configuration allows.
-    BodyOverCeiling(u64),
-    /// Arguments that do not decode, in RabbitMQ's notation.
-    CannotDecode(String),
-    /// A short string that is not UTF-8.
-    MalformedUtf8,
+    /// Method arguments or a content header that cannot be decoded.
+    Undecodable(DecodeError, ErrorReply),
     /// A method that is not the client's to send, or not known.
     UnimplementedMethod,
     /// A method on a channel that is not open.
@@ -173,97 +130,45 @@ pub(crate) enum Scope {
     Connection(ConnectionError),
 }
 
-/// What a close method says.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Reply {
-    pub(crate) code: ReplyCode,
-    pub(crate) text: String,
-}
-
-impl Reply {
-    // rabbitmq: error classes
-    fn new(code: ReplyCode, explanation: &str) -> Self {
-        let text = if explanation.is_empty() {
-            code.name().to_owned()
-        } else {
-            format!("{} - {explanation}", code.name())
-        };
-        Self { code, text: fit(text) }
-    }
-}
-
-/// RabbitMQ keeps 252 bytes and adds dots; a character that would be cut in two goes as well.
-fn fit(mut text: String) -> String {
-    if text.len() > SHORT_STRING_MAX {
-        text.truncate(text.floor_char_boundary(SHORT_STRING_MAX - 3));
-        text.push_str("...");
-    }
-    text
-}
-
 impl ChannelError {
-    /// The code and text of channel.close.
-    pub(crate) fn reply(&self) -> Reply {
-        Reply::new(self.code(), &self.explain())
-    }
-
-    /// The same error as one of the whole connection.
-    pub(crate) fn escalate(self) -> ConnectionError {
-        ConnectionError::Channel(Box::new(self))
-    }
-
-    fn code(&self) -> ReplyCode {
-        match self {
-            Self::Refused(error) => error.reply_code(),
-            Self::NoPreviousQueue => ReplyCode::NOT_FOUND,
-            _ => ReplyCode::PRECONDITION_FAILED,
-        }
-    }
-
-    fn explain(&self) -> String {
-        match self {
-            Self::Refused(error) => error.explain(),
-            Self::UnknownDeliveryTag(tag) => format!("unknown delivery tag {tag}"),
-            Self::NoPreviousQueue => "no previously declared queue".to_owned(),
-            Self::NotTransactional => "channel is not transactional".to_owned(),
-            Self::TxToConfirm => "cannot switch from tx to confirm mode".to_owned(),
-            Self::ConfirmToTx => "cannot switch from confirm to tx mode".to_owned(),
-            Self::PartialTx => "partial tx completion".to_owned(),
-            Self::TransactionTooLarge => "transaction is too large".to_owned(),
-            Self::ReplyConsumerMissing => "fast reply consumer does not exist".to_owned(),
-            Self::ReplyConsumerSet => "reply consumer already set".to_owned(),
-            Self::ReplyConsumerAcks => "reply consumer cannot acknowledge".to_owned(),
-            Self::MessageTooLarge { size, max } => message_too_large(*size, *max),
-            Self::Expiration { text, reason } => format!("invalid expiration '{text}': {reason}"),
-            Self::SenderSelectedHeader { name, kind } => {
-                format!("invalid message: {{unacceptable_type_in_header,\"{name}\",{kind}}}")
+    /// Returns the code and text of channel.close.
+    pub(crate) fn reply(&self) -> ErrorReply {
+        let explanation = match self {
+            Self::Refused(reply) => return reply.clone(),
+            Self::NoPreviousQueue => {
+                return ErrorReply::new(ReplyCode::NOT_FOUND, "no previously declared queue");
             }
-            Self::UserId { claimed, user } => {
-                format!("user_id property set to '{claimed}' but authenticated user was '{user}'")
-            }
+            Self::NotTransactional => "channel is not transactional",
+            Self::TxToConfirm => "cannot switch from tx to confirm mode",
+            Self::ConfirmToTx => "cannot switch from confirm to tx mode",
+            Self::PartialTx => "partial tx completion",
+            Self::TransactionTooLarge => "transaction is too large",
+            Self::ReplyConsumerSet => "reply consumer already set",
+            Self::ReplyConsumerAcks => "reply consumer cannot acknowledge",
             Self::StreamPrefetch(queue) => {
-                format!("consumer prefetch count is not set for stream {queue}")
+                &format!("consumer prefetch count is not set for stream {queue}")
             }
-            Self::AckTimeout { channel, timeout_ms } => format!(
+            Self::AckTimeout { channel, timeout_ms } => &format!(
                 "delivery acknowledgement on channel {channel} timed out. Timeout value used: \
                  {timeout_ms} ms. This timeout value can be configured, see consumers doc guide \
                  to learn more"
             ),
-        }
+        };
+        ErrorReply::new(ReplyCode::PRECONDITION_FAILED, explanation)
     }
-}
 
-fn message_too_large(size: u64, max: u64) -> String {
-    let word = if max == crate::limits::BODY_BYTES_CEILING { "" } else { "configured " };
-    format!("message size {size} is larger than {word}max size {max}")
+    /// Converts the error to a connection error with the same code and text.
+    pub(crate) fn escalate(self) -> ConnectionError {
+        ConnectionError::Refused(self.reply())
+    }
 }
 
 impl ConnectionError {
     /// The code and text of connection.close.
-    pub(crate) fn reply(&self) -> Reply {
+    pub(crate) fn reply(&self) -> ErrorReply {
         match self {
-            Self::Refused(BrokerError::Internal(_)) => Reply::new(self.code(), ""),
-            _ => Reply::new(self.code(), &self.explain()),
+            Self::Refused(reply) | Self::Undecodable(_, reply) => reply.clone(),
+            _ => ErrorReply::new(self.code(), &self.explain()),
         }
     }
 
@@ -274,14 +179,10 @@ impl ConnectionError {
 
     fn code(&self) -> ReplyCode {
         match self {
-            Self::Refused(error) => error.reply_code(),
-            Self::Channel(error) => error.code(),
-            Self::UnknownFrame { .. }
-            | Self::Framing { .. }
-            | Self::BodyTooLong
-            | Self::BodyOverCeiling(_)
-            | Self::CannotDecode(_)
-            | Self::MalformedUtf8 => ReplyCode::FRAME_ERROR,
+            Self::Refused(reply) | Self::Undecodable(_, reply) => reply.code,
+            Self::UnknownFrame { .. } | Self::Framing { .. } | Self::BodyTooLong => {
+                ReplyCode::FRAME_ERROR
+            }
             Self::UnexpectedFrame { .. }
             | Self::ExpectedMethod
             | Self::ExpectedHeader
@@ -305,8 +206,6 @@ impl ConnectionError {
 
     fn explain(&self) -> String {
         match self {
-            Self::Refused(error) => error.explain(),
-            Self::Channel(error) => error.explain(),
             Self::UnknownFrame { kind, octets } => {
                 format!("type {kind}, {octets}: unknown_frame")
             }
@@ -316,14 +215,9 @@ impl ConnectionError {
                 head + &term
             }
             Self::UnexpectedFrame { kind, octets } => format!("type {kind}, {octets}"),
-            Self::CannotDecode(octets) => format!("cannot decode {octets}"),
             Self::HeaderOfClass(class) => {
                 format!("expected content header for class 60, got one for class {class} instead")
             }
-            Self::BodyOverCeiling(size) => format!(
-                "content body size {size} exceeds maximum allowed size {}",
-                crate::limits::BODY_BYTES_CEILING
-            ),
             Self::ChannelMax { open, max } => format!(
                 "number of channels opened ({open}) has reached the negotiated channel_max ({max})"
             ),
@@ -350,7 +244,6 @@ impl ConnectionError {
             }
             Self::ExpectedBody => "expected content body, got non content body frame instead",
             Self::BodyTooLong => "content body frame exceeds remaining content size",
-            Self::MalformedUtf8 => "Malformed UTF-8 in shortstr",
             Self::UnimplementedMethod => "unimplemented method",
             Self::ChannelNotOpen => "expected 'channel.open'",
             Self::ChannelOpenTwice => "second 'channel.open' seen",
@@ -401,15 +294,30 @@ impl From<ConnectionError> for Fault {
     }
 }
 
-/// The code of the broker's refusal decides its scope.
+/// The reply code determines whether the channel or the connection is closed.
 // rabbitmq: error classes
-impl From<BrokerError> for Fault {
-    fn from(error: BrokerError) -> Self {
-        if error.reply_code().is_hard() {
-            ConnectionError::Refused(error).into()
+impl From<ErrorReply> for Fault {
+    #[cold]
+    fn from(reply: ErrorReply) -> Self {
+        if reply.code.is_hard() {
+            ConnectionError::Refused(reply).into()
         } else {
-            ChannelError::Refused(error).into()
+            ChannelError::Refused(reply).into()
         }
+    }
+}
+
+impl From<BrokerError> for Fault {
+    #[cold]
+    fn from(error: BrokerError) -> Self {
+        ErrorReply::from(error).into()
+    }
+}
+
+impl From<Box<PublishError>> for Fault {
+    #[cold]
+    fn from(error: Box<PublishError>) -> Self {
+        ErrorReply::from(error).into()
     }
 }
 
@@ -424,15 +332,14 @@ impl ConnectionError {
             }
             _ => &[],
         };
-        Self::Framing { kind, octets: octets(payload), error }
+        Self::Framing { kind, octets: format_octets(payload), error }
     }
 
     /// The error for arguments of a method that do not decode.
     pub(crate) fn decode(error: DecodeError, payload: &[u8]) -> Self {
         match error {
             DecodeError::UnknownMethod { .. } => Self::UnimplementedMethod,
-            DecodeError::BadShortString => Self::MalformedUtf8,
-            _ => Self::CannotDecode(octets::binary(payload.get(4..).unwrap_or_default())),
+            _ => Self::Undecodable(error, ErrorReply::undecodable(error, payload)),
         }
     }
 
@@ -441,7 +348,7 @@ impl ConnectionError {
     // rabbitmq: connection.close
     pub(crate) fn method_of(&self, payload: &[u8]) -> (u16, u16) {
         match self {
-            Self::MalformedUtf8 => (0, 0),
+            Self::Undecodable(DecodeError::BadShortString, _) => (0, 0),
             _ => method_id(payload).unwrap_or((0, 0)),
         }
     }
@@ -466,13 +373,11 @@ mod tests {
         assert!(matches!(soft.scope(), Scope::Channel(_)));
         let hard = Fault::from(BrokerError::NotImplemented("x".into()));
         assert!(matches!(hard.scope(), Scope::Connection(_)));
-        let internal = ConnectionError::Refused(BrokerError::Internal("secret".into()));
-        assert_eq!(internal.reply().text, "INTERNAL_ERROR");
     }
 
     #[test]
     fn an_escalated_error_keeps_its_words() {
-        let error = ChannelError::UnknownDeliveryTag(7).escalate();
+        let error = ChannelError::Refused(ErrorReply::unknown_delivery_tag(7)).escalate();
         assert_eq!(error.reply().text, "PRECONDITION_FAILED - unknown delivery tag 7");
     }
 }

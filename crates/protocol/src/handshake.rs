@@ -10,7 +10,7 @@ use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
 use leveret_engine::auth::{LogIn, LoginProof};
 use leveret_engine::{BrokerError, Timestamp, User};
-use leveret_frontend::{Answer, Broker, Call, ConnectionEnd, Mechanism, Output};
+use leveret_frontend::{Access, Answer, Broker, Call, ConnectionEnd, Mechanism, Output};
 
 use crate::connection::shared::Capabilities;
 use crate::connection::{Connection, Phase};
@@ -45,7 +45,7 @@ impl Connection {
         match ProtocolHeader::recognise(input) {
             None => 0,
             Some(ProtocolHeader::Supported) => {
-                let offered = start(&self.shared.config, &self.shared.peer);
+                let offered = start(&self.shared.config, &self.shared.client.peer);
                 put_method(out.buf(), 0, &offered);
                 self.phase = Phase::Starting;
                 ProtocolHeader::LEN
@@ -75,14 +75,14 @@ impl Connection {
             return self.silent_close(format!("unknown authentication mechanism '{name}'"), now);
         };
         self.login.mechanism = Some(mechanism);
-        let Some(login) = credentials(mechanism, method.response.as_bytes(), &self.shared.peer)
+        let Some(login) =
+            credentials(mechanism, method.response.as_bytes(), &self.shared.client.peer)
         else {
             return self.silent_close(format!("{name} response is invalid"), now);
         };
         match self.authenticate(&login, now, broker) {
             Ok(user) => {
-                self.shared.user_name = user.name.clone();
-                self.shared.user = Some(user);
+                self.shared.client.set_user(user);
                 self.tune(out);
             }
             Err(reason) => self.login_refused(&login.user, reason, mechanism, now, out),
@@ -90,7 +90,7 @@ impl Connection {
     }
 
     fn offers(&self, mechanism: Mechanism) -> bool {
-        let has_name = self.shared.peer.certificate_name.is_some();
+        let has_name = self.shared.client.peer.certificate_name.is_some();
         self.shared.config.mechanisms.contains(&mechanism)
             && (mechanism != Mechanism::External || has_name)
     }
@@ -101,7 +101,7 @@ impl Connection {
         now: Timestamp,
         broker: &B,
     ) -> Result<Arc<User>, String> {
-        let peer = &self.shared.peer;
+        let peer = &self.shared.client.peer;
         let login = match (&login.password, &peer.known) {
             (Some(password), _) => peer.log_in(&login.user, password),
             // The process itself knows who it is.
@@ -178,10 +178,10 @@ impl Connection {
         if broker.topology().vhost(&vhost).is_none() {
             return self.open_refused(BrokerError::VhostNotFound(vhost), now, out);
         }
-        self.shared.vhost = vhost.clone();
-        let user = self.shared.user_name.clone();
+        self.shared.client.vhost = vhost.clone();
+        let user = self.shared.client.user_name.clone();
         self.phase = Phase::OpenAsked;
-        if let Some(answer) = broker.call(self.shared.key(), Call::Open { vhost, user }) {
+        if let Some(answer) = broker.call(self.shared.client.key(), Call::Open { vhost, user }) {
             self.open_answered(answer, now, broker, out);
         }
     }
@@ -195,7 +195,8 @@ impl Connection {
         out: &mut Output,
     ) {
         let Answer::Opened(result) = answer else { return };
-        let permitted = result.and_then(|()| self.check_vhost_access(broker));
+        let permitted = result
+            .and_then(|()| Access::new(&self.shared.client, &broker.topology()).check_vhost());
         if let Err(error) = permitted {
             return self.open_refused(error, now, out);
         }
@@ -204,16 +205,8 @@ impl Connection {
         put_method(out.buf(), 0, &AMQPClass::Connection(ok));
     }
 
-    fn check_vhost_access<B: Broker>(&self, broker: &B) -> Result<(), BrokerError> {
-        let vhost = &self.shared.vhost;
-        match &self.shared.user {
-            Some(user) => broker.topology().check_vhost(user, vhost),
-            None => Err(BrokerError::VhostNotFound(vhost.clone())),
-        }
-    }
-
     fn open_refused(&mut self, error: BrokerError, now: Timestamp, out: &mut Output) {
-        self.put_close(&ConnectionError::Refused(error), CONNECTION_OPEN, now, out);
+        self.put_close(&ConnectionError::Refused(error.into()), CONNECTION_OPEN, now, out);
     }
 }
 

@@ -22,7 +22,6 @@ mod error;
 mod handshake;
 pub mod limits;
 mod renamed;
-mod tag_runs;
 #[cfg(feature = "testing")]
 pub mod testing;
 

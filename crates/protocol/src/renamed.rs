@@ -10,8 +10,18 @@ pub use leveret_frontend::{
 pub(crate) mod limits {
     pub use leveret_frontend::limits::{
         BODY_BYTES_CEILING, EXCHANGES_COUNTED, QUEUES_COUNTED, ROUTE_ADDRESS_MAX, ROUTES_CACHED,
-        TURN_COPIES_MAX, UNCONFIRMED_MAX,
+        UNCONFIRMED_MAX,
     };
+
+    /// The old name of [`leveret_frontend::limits::ROUTED_PER_TURN_MAX`].
+    #[deprecated(note = "renamed to `leveret_frontend::limits::ROUTED_PER_TURN_MAX`")]
+    pub const TURN_COPIES_MAX: u64 = leveret_frontend::limits::ROUTED_PER_TURN_MAX;
+}
+
+/// The old paths in [`crate::testing`].
+#[cfg(feature = "testing")]
+pub(crate) mod testing {
+    pub use leveret_frontend::testing::{Deliveries, FakeNode};
 }
 
 // Unreleased

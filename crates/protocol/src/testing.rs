@@ -1,7 +1,6 @@
 //! A world for tests: connections around a node of one thread, with virtual time. What is real is
 //! everything but the node's wiring: the protocol, the topology and the queues.
 
-mod fake_node;
 mod fuzz;
 
 use std::collections::BTreeMap;
@@ -11,7 +10,7 @@ use leveret_engine::{ConnectionId, Timestamp};
 
 use crate::{Connection, ConnectionConfig, Event, Output, Peer};
 
-pub use fake_node::{Deliveries, FakeNode};
+pub use crate::renamed::testing::*;
 pub use fuzz::fuzz_connection;
 
 /// What a client sends to log in as `guest`, without heartbeats, in the parts that wait for an answer.

@@ -2,13 +2,11 @@
 //! Hot path: acks in order trim the oldest run.
 
 use leveret_engine::Settlement;
-use leveret_frontend::Broker;
+use leveret_frontend::{Broker, Delivered, ErrorReply, Run};
 
-use crate::channel::unacked::Delivered;
-use crate::channel::{Channel, Mode};
-use crate::connection::shared::{Context, Shared};
+use crate::channel::Channel;
+use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};
-use crate::tag_runs::Run;
 
 impl Channel {
     /// Acks, returns or rejects one delivery or all up to it. On an error nothing is settled.
@@ -21,19 +19,19 @@ impl Channel {
         how: Settlement,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        if let Mode::Tx(transaction) = &self.mode {
+        if let Some(transaction) = &self.transaction {
             transaction.check_acks()?;
         }
-        let unknown = ChannelError::UnknownDeliveryTag(tag);
+        let unknown = || ErrorReply::unknown_delivery_tag(tag);
         if !multiple {
-            let run = self.unacked.take(tag).ok_or(unknown)?;
+            let run = self.unacked.take(tag).ok_or_else(unknown)?;
             self.settle_run(run, how, context);
         } else if tag == 0 {
             self.settle_through(u64::MAX, how, context);
         } else if self.unacked.contains(tag) {
             self.settle_through(tag, how, context);
         } else {
-            return Err(unknown.into());
+            return Err(unknown().into());
         }
         Ok(())
     }
@@ -64,22 +62,14 @@ impl Channel {
         how: Settlement,
         context: &mut Context<'_, B>,
     ) {
-        if let Mode::Tx(transaction) = &mut self.mode {
+        if let Some(transaction) = &mut self.transaction {
             return transaction.settle(run, how);
         }
         if how == Settlement::Ack {
-            self.count_acks(&run, context.shared);
+            self.stats.record_acks(&mut context.shared.client, run.value.queue, run.n.into());
         }
         self.free_credit(run.value.queue, context.shared);
-        context.settle(run.value.queue, run.value.consumer, run.range(), how);
-    }
-
-    /// Counts messages that were acked.
-    #[inline]
-    pub(super) fn count_acks(&mut self, run: &Run<Delivered>, shared: &mut Shared) {
-        let n = u64::from(run.n);
-        self.count(shared, |counters| counters.ack += n);
-        self.flows.taken(run.value.queue, |stats| stats.ack += n);
+        context.settle(&run, how);
     }
 
     /// Returns everything that is unacked and not part of an open transaction to its queues, consumer by consumer: a quorum
@@ -95,7 +85,7 @@ impl Channel {
             _ => runs.sort_by_key(|run| run.value.consumer),
         }
         for run in runs {
-            context.settle(run.value.queue, run.value.consumer, run.range(), how);
+            context.settle(&run, how);
         }
     }
 

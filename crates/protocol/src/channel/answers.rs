@@ -70,7 +70,10 @@ impl Channel {
             }
             (Waiting::Passive { name, nowait }, Answer::Counts(counts)) => {
                 let gone = || {
-                    BrokerError::NotFound(ResourceName::queue(&context.shared.vhost, name.clone()))
+                    BrokerError::NotFound(ResourceName::queue(
+                        &context.shared.client.vhost,
+                        name.clone(),
+                    ))
                 };
                 let counts = counts?.ok_or_else(gone)?;
                 self.declare_ok(&name, counts, nowait, context);
@@ -98,7 +101,7 @@ impl Channel {
 
     fn opened<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         self.state = State::Open;
-        context.shared.counters.channels_opened += 1;
+        context.shared.client.counters.channels_opened += 1;
         let ok = channel::AMQPMethod::OpenOk(channel::OpenOk {});
         self.reply(AMQPClass::Channel(ok), context);
     }

@@ -2,11 +2,11 @@
 
 use leveret_codec::amqp::{AMQPClass, channel};
 use leveret_codec::short_string;
-use leveret_engine::{HandOver, QueueId, SeqRange, Settlement};
+use leveret_engine::{HandOver, Settlement};
 use leveret_frontend::{Answer, Broker, Call};
 
 use crate::channel::content::Content;
-use crate::channel::{Channel, Mode, State, Waiting};
+use crate::channel::{Channel, State, Waiting};
 use crate::connection::shared::Context;
 use crate::error::ChannelError;
 
@@ -70,20 +70,18 @@ impl Channel {
                 self.cancel_call(call, context);
             }
         }
-        if let Mode::Tx(transaction) = &mut self.mode {
+        if let Some(transaction) = &mut self.transaction {
             transaction.rollback(&mut self.unacked);
         }
         self.credit = None;
         self.requeue_all(Settlement::RequeueFailed, context);
-        if let Mode::Confirm(confirms) = &self.mode {
-            context.shared.unconfirmed -= confirms.outstanding();
-        }
-        self.mode = Mode::Plain;
-        self.flows.tell();
+        self.publisher.close(&mut context.shared.client);
+        self.transaction = None;
+        self.stats.flush();
         if counted {
-            let user = context.shared.user_name.clone();
+            let user = context.shared.client.user_name.clone();
             context.call(self.key, Call::CloseChannel { user, consumers });
-            context.shared.counters.channels_closed += 1;
+            context.shared.client.counters.channels_closed += 1;
         }
     }
 
@@ -105,7 +103,7 @@ impl Channel {
                 }
             }
             Some(Waiting::Get { queue, no_ack: false }) => {
-                context.shared.orphans.push((self.key, queue));
+                context.shared.client.abandon_get(self.key, queue);
             }
             _ => {}
         }
@@ -135,15 +133,4 @@ impl Channel {
             self.finish_close(context);
         }
     }
-}
-
-/// Returns a message that basic.get brought to a channel that is gone.
-pub(crate) fn return_orphan<B: Broker>(
-    queue: QueueId,
-    answer: &Answer,
-    context: &mut Context<'_, B>,
-) {
-    let Answer::Got(Ok(Some((delivery, _)))) = answer else { return };
-    let range = SeqRange { first: delivery.first_seq, n: delivery.n };
-    context.settle(queue, None, range, Settlement::Requeue);
 }

@@ -1,10 +1,11 @@
-//! confirm.select and the telling of confirms: the channel's side of [`Confirms`].
+//! confirm.select and the telling of confirms: the channel's side of [`leveret_frontend::Publisher`].
 
 use leveret_codec::amqp::{AMQPClass, confirm};
+use leveret_codec::{put_ack, put_nack};
 use leveret_engine::Settled;
-use leveret_frontend::{Broker, Output};
+use leveret_frontend::{Broker, Confirmation, Output};
 
-use crate::channel::{Channel, Confirms, Mode};
+use crate::channel::Channel;
 use crate::connection::shared::{Context, Shared};
 use crate::error::{ChannelError, ConnectionError, Fault};
 
@@ -18,11 +19,10 @@ impl Channel {
         let confirm::AMQPMethod::Select(select) = method else {
             return Err(ConnectionError::UnimplementedMethod.into());
         };
-        match self.mode {
-            Mode::Tx(_) => return Err(ChannelError::TxToConfirm.into()),
-            Mode::Confirm(_) => {}
-            Mode::Plain => self.mode = Mode::Confirm(Confirms::default()),
+        if self.transaction.is_some() {
+            return Err(ChannelError::TxToConfirm.into());
         }
+        self.publisher.enable_confirms();
         let ok = confirm::AMQPMethod::SelectOk(confirm::SelectOk {});
         self.reply_unless(select.nowait, AMQPClass::Confirm(ok), context);
         Ok(())
@@ -34,29 +34,19 @@ impl Channel {
         settled: &Settled,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        match &mut self.mode {
-            Mode::Confirm(confirms) => {
-                let flows = &mut self.flows;
-                let answered =
-                    confirms.settled(settled, |exchange, n| flows.confirmed(exchange, n));
-                context.shared.unconfirmed -= answered;
-            }
-            Mode::Tx(transaction) => {
-                let finished = transaction.settled(settled);
-                return if finished { self.commit_settled(context) } else { Ok(()) };
-            }
-            Mode::Plain => return Ok(()),
+        if let Some(transaction) = &mut self.transaction {
+            let finished = transaction.settled(settled);
+            return if finished { self.commit_settled(context) } else { Ok(()) };
         }
+        self.publisher.on_confirm(settled, &mut context.shared.client, &mut self.stats);
         self.mark_confirms(context);
         Ok(())
     }
 
     /// Puts the channel on the connection's list, if there is something to tell.
+    #[inline]
     pub(super) fn mark_confirms<B>(&mut self, context: &mut Context<'_, B>) {
-        if let Mode::Confirm(confirms) = &self.mode
-            && confirms.is_dirty()
-            && !self.dirty
-        {
+        if self.publisher.has_confirms_to_send() && !self.dirty {
             self.dirty = true;
             context.shared.dirty.push(self.key.number);
         }
@@ -65,13 +55,15 @@ impl Channel {
     /// Tells the publisher what is known by now.
     pub(crate) fn flush_confirms(&mut self, shared: &mut Shared, out: &mut Output) {
         self.dirty = false;
-        if let Mode::Confirm(confirms) = &mut self.mode {
-            let flushed = confirms.flush(self.key.number, out);
-            self.count(shared, |counters| {
-                counters.confirm += flushed.acked;
-                counters.nack_published += flushed.nacked;
-            });
-        }
+        let number = self.key.number;
+        self.publisher.flush_confirms(
+            &mut shared.client,
+            &mut self.stats,
+            |confirm| match confirm {
+                Confirmation::Ack { tag, multiple } => put_ack(out.buf(), number, tag, multiple),
+                Confirmation::Nack { tag } => put_nack(out.buf(), number, tag, false, false),
+            },
+        );
     }
 
     /// The same before the channel closes.

@@ -8,7 +8,7 @@ use leveret_engine::{
     ArgumentError, BrokerError, ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, QueueKind,
     QueueMeta, StreamRead, names,
 };
-use leveret_frontend::{Broker, Call, Watchers};
+use leveret_frontend::{Broker, Call};
 
 use crate::channel::deliver::Got;
 use crate::channel::reply_to::REPLY_QUEUE;
@@ -50,7 +50,7 @@ impl Channel {
             return Err(ConnectionError::ConsumerTagReused(tag.to_owned()).into());
         }
         let name = self.queue_name(method.queue.as_str())?;
-        let queue = self.readable_queue(&name, context)?;
+        let queue = context.access(&context.broker.topology()).readable_queue(&name)?;
         if let Some(max) = context.shared.config.consumer_max_per_channel
             && self.consumers.len() >= max as usize
         {
@@ -59,7 +59,7 @@ impl Channel {
         let arguments = Table::from(method.arguments.clone());
         let read = StreamRead::from_arguments(&arguments, queue.kind, &queue.resource())?;
         self.check_queue_kind(&queue, method.no_ack)?;
-        self.flows.make_room(context.broker);
+        self.stats.evict_deleted_queues(context.broker);
         let consumer = self.new_consumer(method, &queue, context);
         let spec = self.consumer_spec(&consumer, read, &queue, context)?;
         let waiting = Waiting::Consume { consumer: Box::new(consumer), nowait: method.nowait };
@@ -130,7 +130,7 @@ impl Channel {
             channel_credit: self.credit.clone(),
             read,
             arguments: consumer.arguments.clone(),
-            user: context.shared.user_name.clone(),
+            user: context.shared.client.user_name.clone(),
         })
     }
 
@@ -196,8 +196,8 @@ impl Channel {
             let Some(consumer) = context.shared.consumers.get(&delivery.consumer) else { continue };
             let queue = consumer.queue;
             let counted = self.deliver(consumer, delivery, minute, frame_max, context.out);
-            context.shared.counters.messages.add(&counted);
-            self.tap_handed_out(queue, delivery, context);
+            context.shared.client.counters.messages.add(&counted);
+            context.shared.client.tap_if_watched(self.key.number, queue, delivery, context.broker);
         }
         if let Some(consumer) = context.shared.consumers.remove(&id) {
             self.cancel_ok(&consumer.tag, nowait, context);
@@ -248,16 +248,8 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let name = self.queue_name(method.queue.as_str())?;
-        let queue = self.readable_queue(&name, context)?;
-        if queue.kind == QueueKind::Stream {
-            let text = format!("basic.get not supported by stream queues {}", queue.resource());
-            return Err(BrokerError::NotImplemented(Arc::from(text)).into());
-        }
-        if queue.kind == QueueKind::Quorum && queue.settings.single_active_consumer {
-            let (queue, kind) = (queue.resource(), queue.kind);
-            return Err(BrokerError::GetWithSingleActiveConsumer { queue, kind }.into());
-        }
-        self.flows.make_room(context.broker);
+        let queue = context.access(&context.broker.topology()).queue_for_get(&name)?;
+        self.stats.evict_deleted_queues(context.broker);
         let (queue, no_ack) = (queue.id, method.no_ack);
         self.ask(Call::Get { queue, no_ack }, Waiting::Get { queue, no_ack }, context)
     }
@@ -270,29 +262,15 @@ impl Channel {
         found: Option<&(Delivery, u64)>,
         context: &mut Context<'_, B>,
     ) {
+        let delivery = found.map(|(delivery, _)| delivery);
+        self.stats.record_get(&mut context.shared.client, queue, delivery, no_ack);
         let Some((delivery, left)) = found else {
-            self.count(context.shared, |counters| counters.get_empty += 1);
-            self.flows.taken(queue, |stats| stats.get_empty += 1);
             let empty = basic::AMQPMethod::GetEmpty(basic::GetEmpty {});
             self.reply(AMQPClass::Basic(empty), context);
             return;
         };
         self.put_got(&Got { queue, delivery, left: *left, no_ack }, context.shared, context.out);
-        self.tap_handed_out(queue, delivery, context);
-    }
-
-    /// Tells those who watch messages of some that were handed out as an answer.
-    fn tap_handed_out<B: Broker>(
-        &self,
-        queue: QueueId,
-        delivery: &Delivery,
-        context: &mut Context<'_, B>,
-    ) {
-        let firehose = context.shared.is_traced(&context.broker.topology());
-        let watchers = Watchers { firehose, traces: context.broker.followed() };
-        if !watchers.is_none() {
-            self.tap_delivered(queue, delivery, watchers, (context.shared, context.broker));
-        }
+        context.shared.client.tap_if_watched(self.key.number, queue, delivery, context.broker);
     }
 }
 

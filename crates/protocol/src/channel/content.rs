@@ -2,9 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 use leveret_codec::{BASIC_CLASS, ContentHeader, Frame, FrameKind, Publish, decode_content_header};
+use leveret_frontend::check_body_size;
 
-use crate::error::{ChannelError, ConnectionError, Fault};
-use crate::limits::BODY_BYTES_CEILING;
+use crate::error::{ConnectionError, Fault};
 
 /// What is due on the channel.
 #[derive(Debug, Default)]
@@ -57,13 +57,7 @@ pub(crate) fn expect_header<'a>(
     if header.weight != 0 {
         return Err(ConnectionError::ExpectedHeader.into());
     }
-    if header.body_size > BODY_BYTES_CEILING {
-        return Err(ConnectionError::BodyOverCeiling(header.body_size).into());
-    }
-    if header.body_size > body_max {
-        let (size, max) = (header.body_size, body_max);
-        return Err(ChannelError::MessageTooLarge { size, max }.into());
-    }
+    check_body_size(header.body_size, body_max)?;
     Ok(header)
 }
 

@@ -3,17 +3,15 @@
 
 use bytes::Bytes;
 use leveret_codec::{
-    DeliveryFrames, FRAME_END, FRAME_OVERHEAD, body_frame_head, put_body, put_content_header,
-    put_deliver, put_delivery, put_get_ok,
+    DeliveryFrames, FRAME_END, FRAME_OVERHEAD, ReplyCode, body_frame_head, put_body,
+    put_content_header, put_deliver, put_delivery, put_get_ok, put_return,
 };
-use leveret_engine::{Block, Body, Delivery, QueueId, Record, Returns};
-use leveret_frontend::{MessageCounters, Output, with_returns};
+use leveret_engine::{Block, Body, Delivery, NewRecord, QueueId, Record, Returns};
+use leveret_frontend::{Delivered, MessageCounters, Output, Run, with_returns};
 
 use crate::channel::stream_offset::WithOffset;
-use crate::channel::unacked::Delivered;
 use crate::channel::{Channel, Consumer};
 use crate::connection::shared::Shared;
-use crate::tag_runs::Run;
 
 /// Where a delivery goes on the wire.
 struct Line<'a> {
@@ -50,8 +48,8 @@ impl Channel {
             };
             self.unacked.push(Run { first: first_tag, n: delivery.n, value });
         }
-        self.counters.add(&counted);
-        self.flows.taken(consumer.queue, |stats| {
+        self.stats.totals.add(&counted);
+        self.stats.record_queue(consumer.queue, |stats| {
             stats.deliver += counted.deliver;
             stats.deliver_no_ack += counted.deliver_no_ack;
             stats.redeliver += counted.redeliver;
@@ -149,12 +147,12 @@ impl Channel {
             self.next_delivery_tag += 1;
         }
         let n = u64::from(block.len());
-        self.count(shared, |counters| counters.deliver_no_ack += n);
-        shared.counters.replies += n;
+        self.stats.count(&mut shared.client, |counters| counters.deliver_no_ack += n);
+        shared.client.counters.replies += n;
     }
 
     /// basic.get-ok with its content.
-    pub(crate) fn put_got(&mut self, got: &Got<'_>, shared: &mut Shared, out: &mut Output) {
+    pub(crate) fn put_got(&mut self, got: &Got<'_>, shared: &Shared, out: &mut Output) {
         let record = got.delivery.block.record(got.delivery.first);
         let redelivered = got.delivery.redelivered || record.redelivered();
         let (number, tag) = (self.key.number, self.next_delivery_tag);
@@ -163,18 +161,6 @@ impl Channel {
         put_get_ok(out.buf(), number, tag, redelivered, record.address(), left);
         let properties = with_returns(record.properties(), got.delivery.returns);
         put_content(number, shared.frame_max, &properties, record.body(), out);
-        let (again, bytes) = (u64::from(redelivered), record.body_len() as u64);
-        self.count(shared, |counters| {
-            counters.redeliver += again;
-            counters.deliver_bytes += bytes;
-            let got = if got.no_ack { &mut counters.get_no_ack } else { &mut counters.get };
-            *got += 1;
-        });
-        self.flows.taken(got.queue, |stats| {
-            stats.redeliver += again;
-            let got = if got.no_ack { &mut stats.get_no_ack } else { &mut stats.get };
-            *got += 1;
-        });
         if !got.no_ack {
             let (seq, minute) = (got.delivery.first_seq, shared.minute());
             let value = Delivered { queue: got.queue, consumer: None, seq, minute, minutes_max: 0 };
@@ -254,14 +240,22 @@ fn put_record(
     }
 }
 
-/// A content header and its body.
-pub(crate) fn put_content(
+/// Encodes basic.return with its content for a mandatory message that reached no queue.
+// rabbitmq: mandatory
+pub(crate) fn put_unroutable(
     channel: u16,
     frame_max: u32,
-    properties: &[u8],
-    body: Body<'_>,
+    address: &[u8],
+    record: &NewRecord<'_>,
     out: &mut Output,
 ) {
+    let code = ReplyCode::NO_ROUTE;
+    put_return(out.buf(), channel, code.0, code.name(), address);
+    put_content(channel, frame_max, record.properties, record.body, out);
+}
+
+/// A content header and its body.
+fn put_content(channel: u16, frame_max: u32, properties: &[u8], body: Body<'_>, out: &mut Output) {
     put_content_header(out.buf(), channel, body.len() as u64, properties);
     match body {
         Body::Inline(body) => put_body(out.buf(), channel, frame_max, body),

@@ -42,14 +42,14 @@ impl Channel {
         }
         let arguments = Table::from(method.arguments.clone());
         let declare = ExchangeDeclare {
-            vhost: context.shared.vhost.clone(),
+            vhost: context.shared.client.vhost.clone(),
             name: Arc::from(&*name),
             kind: Arc::from(method.kind.as_str()),
             durable: method.durable,
             auto_delete: method.auto_delete,
             internal: method.internal,
             arguments,
-            user: context.shared.user_name.clone(),
+            user: context.shared.client.user_name.clone(),
         };
         let examined = {
             let topology = context.broker.topology();
@@ -71,7 +71,7 @@ impl Channel {
         not_default(name)?;
         let topology = context.broker.topology();
         let access = context.access(&topology);
-        let missing = || BrokerError::NotFound(ResourceName::exchange(access.vhost(), name));
+        let missing = || BrokerError::NotFound(ResourceName::exchange(access.vhost_name(), name));
         access.find_exchange(name).map(drop).ok_or_else(missing)
     }
 
@@ -84,12 +84,12 @@ impl Channel {
         let name = names::strip(method.exchange.as_str()).into_owned();
         not_default(&name)?;
         if names::is_reserved(&name) {
-            let exchange = ResourceName::exchange(&context.shared.vhost, &*name);
+            let exchange = ResourceName::exchange(&context.shared.client.vhost, &*name);
             return Err(BrokerError::SystemExchange(exchange).into());
         }
-        context.access(&context.broker.topology()).exchange(Permission::Configure, &name)?;
+        context.access(&context.broker.topology()).check_exchange(Permission::Configure, &name)?;
         let command = Command::DeleteExchange {
-            vhost: context.shared.vhost.clone(),
+            vhost: context.shared.client.vhost.clone(),
             name: Arc::from(name),
             if_unused: method.if_unused,
         };
@@ -103,7 +103,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let spec = BindingSpec {
-            vhost: context.shared.vhost.clone(),
+            vhost: context.shared.client.vhost.clone(),
             source: stripped(method.source.as_str()),
             destination: Destination::Exchange(stripped(method.destination.as_str())),
             key: Arc::from(method.routing_key.as_str().as_bytes()),
@@ -119,7 +119,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let spec = BindingSpec {
-            vhost: context.shared.vhost.clone(),
+            vhost: context.shared.client.vhost.clone(),
             source: stripped(method.source.as_str()),
             destination: Destination::Exchange(stripped(method.destination.as_str())),
             key: Arc::from(method.routing_key.as_str().as_bytes()),
@@ -171,7 +171,7 @@ impl Channel {
         if let Destination::Queue(name) = &spec.destination
             && let Some(queue) = access.find_queue(name)
         {
-            queue.check_owner(context.shared.id)?;
+            queue.check_owner(context.shared.client.id)?;
         }
         Ok(exists)
     }

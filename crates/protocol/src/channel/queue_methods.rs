@@ -6,8 +6,7 @@ use leveret_codec::amqp::{AMQPClass, queue};
 use leveret_codec::{Table, declare_arguments};
 use leveret_engine::view::DeleteOnly;
 use leveret_engine::{
-    BindingSpec, BrokerError, Destination, Permission, QueueDeclare, QueueKind, QueueMeta,
-    ResourceName, names,
+    BindingSpec, BrokerError, Destination, Permission, QueueDeclare, QueueKind, ResourceName, names,
 };
 use leveret_frontend::{Broker, Call, Counts};
 
@@ -35,14 +34,14 @@ impl Channel {
         let server_named = name.is_empty();
         let name = if server_named { names::server_named(context.broker.random()) } else { name };
         let declare = QueueDeclare {
-            vhost: context.shared.vhost.clone(),
+            vhost: context.shared.client.vhost.clone(),
             name: Arc::from(name),
             server_named,
             durable: method.durable,
-            exclusive_owner: method.exclusive.then_some(context.shared.id),
+            exclusive_owner: method.exclusive.then_some(context.shared.client.id),
             auto_delete: method.auto_delete,
             arguments: declare_arguments(payload),
-            user: context.shared.user_name.clone(),
+            user: context.shared.client.user_name.clone(),
             id: None,
         };
         {
@@ -62,7 +61,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         if !alive {
-            let queue = ResourceName::queue(&context.shared.vhost, name);
+            let queue = ResourceName::queue(&context.shared.client.vhost, name);
             return Err(BrokerError::NotFound(queue).into());
         }
         self.declare_ok(&Arc::from(name), Counts { ready: 0, consumers: 1 }, nowait, context);
@@ -107,7 +106,7 @@ impl Channel {
         let key = method.routing_key.as_str();
         let (queue, key) = self.bound_queue(method.queue.as_str(), key)?;
         let spec = BindingSpec {
-            vhost: context.shared.vhost.clone(),
+            vhost: context.shared.client.vhost.clone(),
             source: Arc::from(names::strip(method.exchange.as_str())),
             destination: Destination::Queue(queue),
             key,
@@ -125,7 +124,7 @@ impl Channel {
         let key = method.routing_key.as_str();
         let (queue, key) = self.bound_queue(method.queue.as_str(), key)?;
         let spec = BindingSpec {
-            vhost: context.shared.vhost.clone(),
+            vhost: context.shared.client.vhost.clone(),
             source: Arc::from(names::strip(method.exchange.as_str())),
             destination: Destination::Queue(queue),
             key,
@@ -161,7 +160,7 @@ impl Channel {
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         let name = self.queue_name(method.queue.as_str())?;
-        let queue = self.readable_queue(&name, context)?;
+        let queue = context.access(&context.broker.topology()).readable_queue(&name)?;
         if queue.kind == QueueKind::Stream {
             let text = format!("queue.purge not supported by stream queues {}", queue.resource());
             return Err(BrokerError::NotImplemented(Arc::from(text)).into());
@@ -180,14 +179,14 @@ impl Channel {
         let found = {
             let topology = context.broker.topology();
             let access = context.access(&topology);
-            access.queue(Permission::Configure, &name)?;
+            access.check_queue(Permission::Configure, &name)?;
             access.find_queue(&name).cloned()
         };
         let Some(queue) = found else {
             self.delete_ok(0, method.nowait, context);
             return Ok(());
         };
-        queue.check_owner(context.shared.id)?;
+        queue.check_owner(context.shared.client.id)?;
         let asked = DeleteOnly { if_unused: method.if_unused, if_empty: method.if_empty };
         let DeleteOnly { if_unused, if_empty } = queue.check_delete(asked)?;
         let waiting = Waiting::DeleteQueue { nowait: method.nowait };
@@ -216,17 +215,5 @@ impl Channel {
         let message_count = u32::try_from(messages).unwrap_or(u32::MAX);
         let ok = queue::PurgeOk { message_count };
         self.reply_unless(nowait, AMQPClass::Queue(queue::AMQPMethod::PurgeOk(ok)), context);
-    }
-
-    /// A queue that the user may read and that is not another connection's.
-    pub(super) fn readable_queue<B: Broker>(
-        &self,
-        name: &str,
-        context: &Context<'_, B>,
-    ) -> Result<Arc<QueueMeta>, BrokerError> {
-        let topology = context.broker.topology();
-        let access = context.access(&topology);
-        access.queue(Permission::Read, name)?;
-        access.usable_queue(name)
     }
 }

@@ -3,26 +3,22 @@
 
 use std::sync::Arc;
 
-use leveret_codec::Summary;
 use leveret_codec::amqp::basic;
 use leveret_engine::names;
-use leveret_frontend::Broker;
+use leveret_frontend::{Broker, REPLY_PREFIX};
 
-use crate::channel::{Channel, message};
+use crate::channel::Channel;
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, ConnectionError, Fault};
 
 /// The pseudo queue.
 pub(crate) const REPLY_QUEUE: &str = names::REPLY_TO;
 
-/// What comes before the token in a reply address.
-pub(crate) const REPLY_PREFIX: &str = "amq.rabbitmq.reply-to.";
-
 /// The reply consumer of a channel.
 #[derive(Debug)]
 pub(crate) struct ReplyConsumer {
     pub(crate) tag: Arc<str>,
-    token: Arc<str>,
+    pub(crate) token: Arc<str>,
 }
 
 impl Channel {
@@ -65,17 +61,6 @@ impl Channel {
         if self.reply.take().is_some() {
             context.broker.close_reply(self.key);
         }
-    }
-
-    /// A publish with the pseudo queue as reply-to needs its consumer on the same channel.
-    pub(crate) fn check_reply_consumer(&self) -> Result<(), ChannelError> {
-        if self.reply.is_some() { Ok(()) } else { Err(ChannelError::ReplyConsumerMissing) }
-    }
-
-    /// The address that takes the place of the pseudo queue in reply-to.
-    pub(crate) fn reply_address(&self, summary: &Summary<'_>) -> Option<String> {
-        let reply = self.reply.as_ref()?;
-        message::wants_direct_reply(summary).then(|| format!("{REPLY_PREFIX}{}", reply.token))
     }
 }
 

@@ -2,23 +2,19 @@
 //! A message for a deduplication or recent-history exchange is routed again at the commit, since a
 //! transaction that rolls back must leave no trace in the exchange.
 
-use leveret_codec::Properties;
 use leveret_codec::amqp::{AMQPClass, tx};
 use leveret_engine::queue::effects::Outcome;
-use leveret_engine::{
-    Block, Exchange, NewRecord, QueueId, Record, Routable, Settled, Settlement, Timestamp,
+use leveret_engine::{Block, NewRecord, QueueId, Record, Settled, Settlement, Timestamp};
+use leveret_frontend::{
+    Broker, ConfirmTracker, Delivered, Run, Screening, Staged, Unacked, message_ttl, route_deferred,
 };
-use leveret_frontend::{Broker, Screening};
 use smallvec::SmallVec;
 
-use crate::channel::confirm::Confirms;
-use crate::channel::message::{Scratch, expiration, split_address};
-use crate::channel::unacked::{Delivered, Unacked};
-use crate::channel::{Channel, Mode};
+use crate::channel::Channel;
+use crate::channel::deliver::put_unroutable;
 use crate::connection::shared::Context;
 use crate::error::{ChannelError, Fault};
 use crate::limits::{TRANSACTION_ACKS_MAX, TRANSACTION_BYTES_MAX};
-use crate::tag_runs::Run;
 
 /// What a transactional channel has not committed.
 #[derive(Debug, Default)]
@@ -32,11 +28,11 @@ pub(crate) struct Transaction {
     /// Set when the limit was passed; the commit fails.
     too_large: bool,
     /// The publishes of a commit that wait for their queues.
-    committing: Option<Confirms>,
+    committing: Option<ConfirmTracker>,
     refused: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pending {
     targets: SmallVec<[QueueId; 2]>,
     mandatory: bool,
@@ -49,34 +45,16 @@ struct Pending {
 }
 
 impl Pending {
-    fn new(targets: &[QueueId], mandatory: bool, screening: Screening) -> Self {
-        let (targets, is_deferred) = (SmallVec::from_slice(targets), screening.is_deferred);
-        Self { targets, mandatory, waits: false, reply: None, is_deferred }
-    }
-
-    /// Routes a deferred message for good. If its exchange is gone, the earlier route stands.
+    /// Routes a deferred message again. If its exchange has been deleted, the earlier route stands.
     fn route_again<B: Broker>(
         &mut self,
         (stored, record): (&Record<'_>, &NewRecord<'_>),
         context: &mut Context<'_, B>,
     ) -> Screening {
-        let mut screening = Screening::default();
-        let scratch = context.shared.scratch.take();
-        let mut scratch =
-            scratch.unwrap_or_else(|| Box::new(Scratch::new(context.broker.random())));
-        let name = String::from_utf8_lossy(split_address(stored.address()).0);
-        let keys = stored.routing_keys();
-        let (routable, routed) = (Routable::of_record(stored, &keys), &mut scratch.routed);
-        let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
-        let topology = context.broker.topology();
-        let vhost = topology.vhost(&context.shared.vhost);
-        if vhost.is_some_and(|vhost| vhost.route(&name, &routable, pass, routed)) {
+        route_deferred(stored, record, &mut context.shared.client, context.broker, |routed| {
             self.targets = SmallVec::from_slice(routed.queues());
             self.waits = routed.only_waits();
-        }
-        drop(topology);
-        context.shared.scratch = Some(scratch);
-        screening
+        })
     }
 
     /// Whether the message is to come back: also when its queues were deleted before the commit.
@@ -91,40 +69,22 @@ impl Pending {
 }
 
 impl Transaction {
-    /// Keeps a routed message.
-    pub(crate) fn publish(
-        &mut self,
-        record: &NewRecord<'_>,
-        targets: &[QueueId],
-        mandatory: bool,
-        screening: Screening,
-    ) {
-        self.keep(record, Pending::new(targets, mandatory, screening));
-    }
-
-    /// Keeps a message that will only be in its exchange's own queue.
-    pub(crate) fn wait(
-        &mut self,
-        record: &NewRecord<'_>,
-        targets: &[QueueId],
-        mandatory: bool,
-        screening: Screening,
-    ) {
-        self.keep(record, Pending { waits: true, ..Pending::new(targets, mandatory, screening) });
-    }
-
-    /// A message was refused; the commit fails.
-    pub(crate) fn refuse(&mut self) {
-        self.refused = true;
-    }
-
-    /// Keeps a message for a direct reply-to consumer.
-    pub(crate) fn reply(&mut self, record: &NewRecord<'_>, token: &str) {
-        let reply = Some(Box::from(token));
-        self.keep(record, Pending { reply, ..Pending::new(&[], false, Screening::default()) });
-    }
-
-    fn keep(&mut self, record: &NewRecord<'_>, pending: Pending) {
+    /// Buffers a routed message until the commit. A refused message makes the commit fail.
+    pub(crate) fn stage(&mut self, record: &NewRecord<'_>, staged: Staged<'_>) {
+        let pending = match staged {
+            Staged::Routed { targets, mandatory, only_delayed, screening } => Pending {
+                targets: SmallVec::from_slice(targets),
+                mandatory,
+                waits: only_delayed,
+                reply: None,
+                is_deferred: screening.is_deferred,
+            },
+            Staged::Reply(token) => Pending { reply: Some(token.into()), ..Pending::default() },
+            Staged::Refused => {
+                self.refused = true;
+                return;
+            }
+        };
         self.bytes += record.stored_len() + record.body.len();
         if self.bytes > TRANSACTION_BYTES_MAX {
             self.too_large = true;
@@ -170,7 +130,7 @@ impl Transaction {
     pub(crate) fn settled(&mut self, settled: &Settled) -> bool {
         self.refused |= settled.outcome == Outcome::Rejected;
         let Some(confirms) = &mut self.committing else { return false };
-        confirms.settled(settled, |_, _| ());
+        confirms.apply(settled, |_, _| ());
         confirms.outstanding() == 0
     }
 
@@ -186,11 +146,10 @@ impl Channel {
         &mut self,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        match self.mode {
-            Mode::Confirm(_) => return Err(ChannelError::ConfirmToTx.into()),
-            Mode::Tx(_) => {}
-            Mode::Plain => self.mode = Mode::Tx(Box::default()),
+        if self.publisher.is_confirming() {
+            return Err(ChannelError::ConfirmToTx.into());
         }
+        self.transaction.get_or_insert_default();
         self.reply(AMQPClass::Tx(tx::AMQPMethod::SelectOk(tx::SelectOk {})), context);
         Ok(())
     }
@@ -201,7 +160,7 @@ impl Channel {
         &mut self,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let Mode::Tx(slot) = &mut self.mode else {
+        let Some(slot) = &mut self.transaction else {
             return Err(ChannelError::NotTransactional.into());
         };
         if slot.too_large {
@@ -211,9 +170,8 @@ impl Channel {
             return Err(ChannelError::PartialTx.into());
         }
         let mut transaction = std::mem::take(slot);
-        let mut confirms = Confirms::default();
+        let mut confirms = ConfirmTracker::default();
         for (stored, pending) in transaction.records() {
-            let address = stored.address();
             let record = copy_of(&stored, context.now);
             let screening = if pending.is_deferred {
                 pending.route_again((&stored, &record), context)
@@ -221,18 +179,23 @@ impl Channel {
                 Screening::default()
             };
             if pending.comes_back(context.broker) {
-                self.return_message(address, &record, context);
+                let (number, frame_max) = (self.key.number, context.shared.frame_max);
+                put_unroutable(number, frame_max, stored.address(), &record, context.out);
             }
             let is_dropped = match &pending.reply {
                 Some(token) => !context.broker.reply(token, &record),
                 None => pending.targets.is_empty() && !pending.mandatory,
             };
             if is_dropped {
-                let (exchange, _) = split_address(address);
-                context.broker.dropped(&context.shared.vhost, exchange, screening.drop_cause());
+                let exchange = stored.exchange();
+                context.broker.dropped(
+                    &context.shared.client.vhost,
+                    exchange,
+                    screening.drop_cause(),
+                );
             }
             let n_answers = screening.n_answers(pending.targets.len());
-            let mut confirm = (n_answers > 0).then(|| (self.key, confirms.publish(0, n_answers)));
+            let mut confirm = (n_answers > 0).then(|| (self.key, confirms.register(0, n_answers)));
             if let Some(ticket) = screening.ticket {
                 confirm = context.broker.track(ticket, pending.targets.len(), confirm);
             }
@@ -245,7 +208,7 @@ impl Channel {
             self.commit_ok(context);
             return Ok(());
         }
-        if let Mode::Tx(slot) = &mut self.mode {
+        if let Some(slot) = &mut self.transaction {
             slot.committing = Some(confirms);
         }
         self.waiting = Some(crate::channel::Waiting::Commit);
@@ -264,10 +227,10 @@ impl Channel {
         }
         for (run, how) in &*settles {
             if *how == Settlement::Ack {
-                self.count_acks(run, context.shared);
+                self.stats.record_acks(&mut context.shared.client, run.value.queue, run.n.into());
             }
             self.free_credit(run.value.queue, context.shared);
-            context.settle(run.value.queue, run.value.consumer, run.range(), *how);
+            context.settle(run, *how);
         }
     }
 
@@ -276,7 +239,7 @@ impl Channel {
         &mut self,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let Mode::Tx(transaction) = &mut self.mode else { return Ok(()) };
+        let Some(transaction) = &mut self.transaction else { return Ok(()) };
         let refused = std::mem::take(&mut transaction.refused);
         transaction.committing = None;
         self.waiting = None;
@@ -296,7 +259,7 @@ impl Channel {
         &mut self,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
-        let Mode::Tx(transaction) = &mut self.mode else {
+        let Some(transaction) = &mut self.transaction else {
             return Err(ChannelError::NotTransactional.into());
         };
         transaction.rollback(&mut self.unacked);
@@ -308,14 +271,12 @@ impl Channel {
 /// A kept message as it is published now: its time to live begins with the commit.
 // rabbitmq: seen with 4.3 and 3.10
 fn copy_of<'a>(record: &Record<'a>, now: Timestamp) -> NewRecord<'a> {
-    let ttl = Properties::new(record.properties()).expiration();
-    let ttl = ttl.and_then(|text| expiration(text).ok());
     NewRecord {
         address: record.whole_address(),
         properties: record.properties(),
         persistent: record.persistent(),
         priority: record.priority(),
-        expires_at: ttl.map(|ttl| now.plus(ttl)),
+        expires_at: message_ttl(record.properties()).map(|ttl| now.plus(ttl)),
         body: record.body(),
     }
 }

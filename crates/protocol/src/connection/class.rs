@@ -72,8 +72,8 @@ impl Connection {
         self.batch_end(out);
         self.release_channels(now, broker, out);
         self.phase = Phase::Leaving;
-        let command = Command::DeleteOwned { connection: self.shared.id };
-        if broker.call(self.shared.key(), Call::Command(command)).is_some() {
+        let command = Command::DeleteOwned { connection: self.shared.client.id };
+        if broker.call(self.shared.client.key(), Call::Command(command)).is_some() {
             self.left(now, out);
         }
     }

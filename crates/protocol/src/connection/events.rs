@@ -2,10 +2,10 @@
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ReplyCode, put_method, short_string};
-use leveret_engine::{ChannelKey, QueueId, Timestamp};
+use leveret_engine::{ChannelKey, Timestamp};
 use leveret_frontend::{Answer, Broker, ConnectionEnd, Event, Output, Put};
 
-use crate::channel::{Channel, return_orphan};
+use crate::channel::Channel;
 use crate::connection::shared::Context;
 use crate::connection::{Connection, Phase};
 use crate::error::{ConnectionError, Fault};
@@ -31,15 +31,13 @@ impl Connection {
             Event::Answer { channel, answer } if channel.number == 0 => {
                 self.own_answer(answer, now, broker, out);
             }
-            Event::Answer { channel, answer } => match self.take_orphan(channel, &answer) {
-                None => self.on_channel(channel, now, broker, out, |channel, context| {
-                    channel.answered(answer, context)
-                }),
-                Some(queue) => {
-                    let shared = &mut self.shared;
-                    return_orphan(queue, &answer, &mut Context { shared, broker, out, now });
+            Event::Answer { channel, answer } => {
+                if !self.shared.client.requeue_abandoned(channel, &answer, broker) {
+                    self.on_channel(channel, now, broker, out, |channel, context| {
+                        channel.answered(answer, context)
+                    });
                 }
-            },
+            }
             Event::Cancelled { channel, consumer } => {
                 self.on_channel(channel, now, broker, out, |channel, context| {
                     channel.cancelled_by_queue(consumer, context);
@@ -104,15 +102,6 @@ impl Connection {
         self.forget_if_gone(key.number);
     }
 
-    /// The queue of a basic.get whose channel went before the answer came.
-    fn take_orphan(&mut self, key: ChannelKey, answer: &Answer) -> Option<QueueId> {
-        if !matches!(answer, Answer::Got(_)) {
-            return None;
-        }
-        let at = self.shared.orphans.iter().position(|(orphan, _)| *orphan == key)?;
-        Some(self.shared.orphans.swap_remove(at).1)
-    }
-
     fn own_answer<B: Broker>(
         &mut self,
         answer: Answer,
@@ -130,7 +119,7 @@ impl Connection {
     /// Content has come: under an alarm the connection is not read any more.
     // rabbitmq: connection.blocked
     pub(super) fn content_came(&mut self, out: &mut Output) {
-        let Some(reason) = self.alarm.content() else { return };
+        let Some(reason) = self.alarm.on_publish() else { return };
         self.heartbeat.pause(true, self.shared.now);
         if self.shared.capabilities.connection_blocked {
             let blocked = connection::Blocked { reason: short_string(&reason) };

@@ -3,12 +3,12 @@
 use leveret_codec::amqp::{AMQPClass, channel, connection};
 use leveret_codec::{Frame, FrameKind, Method, decode_method, method_id};
 use leveret_engine::Timestamp;
-use leveret_frontend::{Broker, Output};
+use leveret_frontend::{Broker, Output, format_octets};
 
 use crate::channel::{Channel, State, held};
 use crate::connection::shared::Context;
 use crate::connection::{Connection, Expects, Phase};
-use crate::error::{ConnectionError, Fault, Scope, octets};
+use crate::error::{ConnectionError, Fault, Scope};
 
 /// Class and method of a method, and the fixed fields of a content header. Less than that is a frame of no
 /// known kind to RabbitMQ.
@@ -25,8 +25,11 @@ impl Connection {
         out: &mut Output,
     ) -> usize {
         let mut used = 0;
-        self.shared.copies.begin_turn();
-        while self.wants_read() && !Self::output_is_full(out) && self.shared.copies.left() > 0 {
+        self.shared.client.budget.begin_turn();
+        while self.wants_read()
+            && !Self::output_is_full(out)
+            && self.shared.client.budget.remaining() > 0
+        {
             if self.is_deaf() {
                 return input.len();
             }
@@ -35,7 +38,7 @@ impl Connection {
                 Ok(None) => break,
                 Ok(Some((frame, len))) => {
                     used += len;
-                    self.shared.counters.frames_received += 1;
+                    self.shared.client.counters.frames_received += 1;
                     let after = rest.get(len..).unwrap_or_default();
                     used += self.frame(&frame, after, now, broker, out);
                 }
@@ -144,9 +147,9 @@ impl Connection {
         let kind = frame.kind.0;
         let error = match frame.kind {
             FrameKind::HEARTBEAT if frame.payload.is_empty() => {
-                ConnectionError::UnexpectedFrame { kind, octets: octets(frame.payload) }
+                ConnectionError::UnexpectedFrame { kind, octets: format_octets(frame.payload) }
             }
-            _ => ConnectionError::UnknownFrame { kind, octets: octets(frame.payload) },
+            _ => ConnectionError::UnknownFrame { kind, octets: format_octets(frame.payload) },
         };
         self.fail(error, (0, 0), now, broker, out);
     }
@@ -265,8 +268,9 @@ impl Connection {
         }
         let kind = frame.kind.0;
         let unexpected =
-            || ConnectionError::UnexpectedFrame { kind, octets: octets(frame.payload) };
-        let unknown = || ConnectionError::UnknownFrame { kind, octets: octets(frame.payload) };
+            || ConnectionError::UnexpectedFrame { kind, octets: format_octets(frame.payload) };
+        let unknown =
+            || ConnectionError::UnknownFrame { kind, octets: format_octets(frame.payload) };
         let error = match frame.kind {
             _ if frame.channel != 0 => unexpected(),
             FrameKind::METHOD if frame.payload.len() >= METHOD_MIN => {

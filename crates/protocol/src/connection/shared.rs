@@ -4,14 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_engine::{
-    ChannelKey, ConnectionId, ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp, User,
+use leveret_engine::{ChannelKey, ConnectionId, ConsumerId, Settlement, Timestamp, Topology};
+use leveret_frontend::{
+    Access, Answer, Broker, Call, ClientState, ConnectionConfig, Delivered, Output, Peer, Run,
 };
-use leveret_frontend::{Answer, Broker, Call, ConnectionConfig, ConnectionCounters, Output, Peer};
 
 use crate::channel::Consumer;
-use crate::channel::copies::Copies;
-use crate::channel::message::Scratch;
 
 /// What the client said it can do.
 // rabbitmq: client capabilities
@@ -25,13 +23,8 @@ pub(crate) struct Capabilities {
 /// The state that belongs to the connection and that its channels read.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) id: ConnectionId,
+    pub(crate) client: ClientState,
     pub(crate) config: Arc<ConnectionConfig>,
-    pub(crate) peer: Peer,
-    /// The user once authenticated.
-    pub(crate) user: Option<Arc<User>>,
-    pub(crate) user_name: Arc<str>,
-    pub(crate) vhost: Arc<str>,
     pub(crate) capabilities: Capabilities,
     /// As negotiated; 0 is unlimited.
     pub(crate) frame_max: u32,
@@ -41,20 +34,10 @@ pub(crate) struct Shared {
     pub(crate) consumers: BTreeMap<ConsumerId, Consumer>,
     /// Bytes of frames held on all channels.
     pub(crate) held_bytes: usize,
-    /// Publishes of all channels that wait for a confirm.
-    pub(crate) unconfirmed: u64,
-    /// basic.get calls of channels that are gone, by the channel that made them.
-    pub(crate) orphans: Vec<(ChannelKey, QueueId)>,
     /// Whether any consumer had a timeout for its acks.
     pub(crate) ack_timeouts: bool,
     /// Channels with confirms to tell at the end of the batch.
     pub(crate) dirty: Vec<u16>,
-    /// The run of acks that may still grow.
-    settling: Option<(QueueId, Settle)>,
-    /// Boxed, since it is taken out while it is used.
-    pub(crate) scratch: Option<Box<Scratch>>,
-    pub(crate) counters: ConnectionCounters,
-    pub(crate) copies: Copies,
     /// When the connection last did something; the time of deliveries.
     pub(crate) now: Timestamp,
 }
@@ -67,32 +50,17 @@ impl Shared {
         now: Timestamp,
     ) -> Self {
         Self {
-            id,
+            client: ClientState::new(id, peer),
             config,
-            peer,
-            user: None,
-            user_name: Arc::from(""),
-            vhost: Arc::from(""),
             capabilities: Capabilities::default(),
             frame_max: crate::limits::INITIAL_FRAME_MAX,
             channel_max: 0,
             consumers: BTreeMap::new(),
             held_bytes: 0,
-            unconfirmed: 0,
-            orphans: Vec::new(),
             ack_timeouts: false,
             dirty: Vec::new(),
-            settling: None,
-            scratch: None,
-            copies: Copies::default(),
-            counters: ConnectionCounters::default(),
             now,
         }
-    }
-
-    /// The key for calls of the connection itself.
-    pub(crate) fn key(&self) -> ChannelKey {
-        ChannelKey { connection: self.id, number: 0, incarnation: 0 }
     }
 
     /// Whole minutes since the epoch, rounded up so that a timeout is never early.
@@ -112,40 +80,24 @@ pub(crate) struct Context<'a, B> {
 impl<B: Broker> Context<'_, B> {
     /// Asks the node, after everything settled so far.
     pub(crate) fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
-        self.flush_settles();
-        self.broker.call(channel, call)
+        self.shared.client.call(channel, call, self.broker)
     }
 
-    /// Settles a run. Runs that follow one another become one before the node sees them.
+    /// Settles a run of deliveries. Adjacent runs are merged before they reach the node.
     #[inline]
-    pub(crate) fn settle(
-        &mut self,
-        queue: QueueId,
-        consumer: Option<ConsumerId>,
-        range: SeqRange,
-        how: Settlement,
-    ) {
-        if let Some((last_queue, last)) = &mut self.shared.settling
-            && *last_queue == queue
-            && last.consumer == consumer
-            && last.how == how
-            && last.range.end() == range.first
-            && let Some(n) = last.range.n.checked_add(range.n)
-        {
-            last.range.n = n;
-            return;
-        }
-        self.flush_settles();
-        self.shared.settling = Some((queue, Settle { consumer, range, how }));
+    pub(crate) fn settle(&mut self, run: &Run<Delivered>, how: Settlement) {
+        let Delivered { queue, consumer, .. } = run.value;
+        self.shared.client.settle(queue, consumer, run.range(), how, self.broker);
     }
 
-    /// Hands the last run of settles to the node.
+    /// Passes the pending settlement to the node.
     #[inline]
     pub(crate) fn flush_settles(&mut self) {
-        if self.shared.settling.is_some()
-            && let Some((queue, settle)) = self.shared.settling.take()
-        {
-            self.broker.settle(queue, settle);
-        }
+        self.shared.client.flush_settles(self.broker);
+    }
+
+    /// Returns the client's view of the topology.
+    pub(crate) fn access<'t>(&'t self, topology: &'t Topology) -> Access<'t> {
+        Access::new(&self.shared.client, topology)
     }
 }

@@ -38,7 +38,7 @@ impl Connection {
             Phase::Closed | Phase::Leaving => None,
             Phase::Running => {
                 let acks = self.has_ack_timeouts().then_some(self.next_ack_check);
-                [heartbeat, acks, self.token_deadline()].into_iter().flatten().min()
+                [heartbeat, acks, self.shared.client.token_deadline()].into_iter().flatten().min()
             }
             _ => {
                 let deadline = self.handshake_deadline();
@@ -55,7 +55,7 @@ impl Connection {
         // A connection that is not read for reasons of its own is not the peer's fault.
         let paused = !self.wants_read() || Self::output_is_full(out);
         self.heartbeat.pause(paused, now);
-        let due = self.heartbeat.tick(now, out.total(), self.shared.counters.bytes_received);
+        let due = self.heartbeat.tick(now, out.total(), self.shared.client.counters.bytes_received);
         if due.lost {
             let seconds = self.heartbeat.seconds();
             self.end_with(ConnectionEnd::HeartbeatTimeout { seconds });

@@ -4,7 +4,7 @@
 use leveret_codec::ReplyCode;
 use leveret_engine::auth::TokenError;
 use leveret_engine::{AuthError, Timestamp};
-use leveret_frontend::{Broker, Output};
+use leveret_frontend::{Broker, ErrorReply, Output};
 
 use super::Connection;
 use crate::error::ConnectionError;
@@ -17,32 +17,27 @@ impl Connection {
         now: Timestamp,
         broker: &B,
     ) -> Result<(), ConnectionError> {
-        if self.shared.user.as_ref().is_none_or(|user| user.grant.is_none()) {
+        if self.shared.client.user.as_ref().is_none_or(|user| user.grant.is_none()) {
             return Ok(());
         }
-        let login = self.shared.peer.log_in(&self.shared.user_name, secret);
+        let login = self.shared.client.peer.log_in(&self.shared.client.user_name, secret);
         let refused = |text: String| ConnectionError::Forced { code: ReplyCode::NOT_ALLOWED, text };
         match broker.log_in(&login, now) {
-            Ok(user) if user.grant.is_some() && user.name == self.shared.user_name => {
-                self.shared.user = Some(user);
-                self.channels.iter_mut().for_each(|channel| channel.forget_routes());
+            Ok(user) if user.grant.is_some() && user.name == self.shared.client.user_name => {
+                self.shared.client.user = Some(user);
+                self.channels.iter_mut().for_each(|channel| channel.clear_routes());
                 Ok(())
             }
             Err(AuthError::Token(TokenError::Expired { at, now })) => Err(refused(format!(
                 "access to vhost '{}' refused for user '{}', backend rabbit_auth_backend_oauth2 returned an error: \
                  \"Provided JWT token has expired at timestamp {at} (validated at {now})\"",
-                self.shared.vhost, self.shared.user_name
+                self.shared.client.vhost, self.shared.client.user_name
             ))),
             Err(AuthError::InvalidCredentials | AuthError::Token(TokenError::Malformed)) => {
                 Err(refused("Secret update failed".to_owned()))
             }
             _ => Err(refused("New secret was refused by one of the backends".to_owned())),
         }
-    }
-
-    /// When the token's time is over.
-    pub(super) fn token_deadline(&self) -> Option<Timestamp> {
-        self.shared.user.as_ref()?.expires_at()
     }
 
     /// Closes the connection when the token's time is over.
@@ -52,9 +47,9 @@ impl Connection {
         broker: &mut B,
         out: &mut Output,
     ) {
-        if self.token_deadline().is_some_and(|at| now >= at) {
-            let (code, text) = (ReplyCode::CONNECTION_FORCED, "credential expired".to_owned());
-            self.fail(ConnectionError::Forced { code, text }, (0, 0), now, broker, out);
+        if self.shared.client.token_deadline().is_some_and(|at| now >= at) {
+            let error = ConnectionError::Refused(ErrorReply::credential_expired());
+            self.fail(error, (0, 0), now, broker, out);
         }
     }
 }

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::limits::{ROUTE_ADDRESS_MAX, ROUTES_CACHED};
 
-/// Routes that share a hash, so that a few keys of a publisher do not drive each other out.
+/// RouteCache that share a hash, so that a few keys of a publisher do not drive each other out.
 const WAYS: usize = 4;
 const SETS: usize = ROUTES_CACHED / WAYS;
 
@@ -25,7 +25,7 @@ struct Route {
 
 /// The place of a route in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct RouteSlot {
     set: usize,
     way: usize,
 }
@@ -39,17 +39,17 @@ struct Set {
 
 /// A small table, indexed by a hash of the address; empty until the first route is stored.
 #[derive(Debug, Default)]
-pub(crate) struct Routes {
+pub(crate) struct RouteCache {
     version: u64,
     sets: Vec<Set>,
     /// The exchange that was checked last: it exists and the user may publish to it.
     exchange: Option<(Vec<u8>, Arc<ExchangeCounters>)>,
 }
 
-impl Routes {
+impl RouteCache {
     /// Forgets everything that was found under another version.
     #[inline]
-    pub(crate) fn at_version(&mut self, version: u64) {
+    pub(crate) fn validate(&mut self, version: u64) {
         if version != self.version {
             self.sets.clear();
             self.exchange = None;
@@ -59,7 +59,7 @@ impl Routes {
 
     /// The place of the route of this address, if it is known.
     #[inline]
-    pub(crate) fn find(&self, address: &[u8]) -> Option<Place> {
+    pub(crate) fn find(&self, address: &[u8]) -> Option<RouteSlot> {
         if self.sets.is_empty() {
             return None;
         }
@@ -67,30 +67,30 @@ impl Routes {
         let set = set_of(hash);
         let routes = &self.sets.get(set)?.routes;
         let way = routes.iter().position(|route| route.hash == hash && route.address == address)?;
-        Some(Place { set, way })
+        Some(RouteSlot { set, way })
     }
 
     /// The queues of a route that was found.
     #[inline]
-    pub(crate) fn targets(&self, place: Place) -> &[QueueId] {
-        let route = self.sets.get(place.set).and_then(|set| set.routes.get(place.way));
+    pub(crate) fn targets(&self, slot: RouteSlot) -> &[QueueId] {
+        let route = self.sets.get(slot.set).and_then(|set| set.routes.get(slot.way));
         route.map_or(&[], |route| &route.targets)
     }
 
     /// The counters of the exchange that a message goes to: by its route, or else that which was checked last.
     #[inline]
-    pub(crate) fn counters(&self, place: Option<Place>) -> Option<&Arc<ExchangeCounters>> {
-        match place {
-            Some(place) => {
-                let set = self.sets.get(place.set)?;
-                set.routes.get(place.way).map(|route| &route.counters)
+    pub(crate) fn counters(&self, slot: Option<RouteSlot>) -> Option<&Arc<ExchangeCounters>> {
+        match slot {
+            Some(slot) => {
+                let set = self.sets.get(slot.set)?;
+                set.routes.get(slot.way).map(|route| &route.counters)
             }
             None => self.exchange.as_ref().map(|(_, counters)| counters),
         }
     }
 
     /// Remembers a route.
-    pub(crate) fn put(
+    pub(crate) fn insert(
         &mut self,
         address: &[u8],
         targets: &[QueueId],
@@ -125,11 +125,12 @@ impl Routes {
     }
 
     /// Remembers that the exchange was checked.
-    pub(crate) fn checked(&mut self, exchange: &[u8], counters: Arc<ExchangeCounters>) {
+    pub(crate) fn mark_checked(&mut self, exchange: &[u8], counters: Arc<ExchangeCounters>) {
         self.exchange = Some((exchange.to_vec(), counters));
     }
 }
 
+#[inline]
 fn set_of(hash: u64) -> usize {
     hash as usize % SETS
 }
@@ -153,39 +154,39 @@ mod tests {
 
     #[test]
     fn a_route_holds_until_the_version_changes() {
-        let mut routes = Routes::default();
+        let mut routes = RouteCache::default();
         assert!(routes.find(b"\0\x01q").is_none());
-        routes.at_version(7);
+        routes.validate(7);
         let counters = Arc::new(ExchangeCounters::default());
-        routes.put(b"\0\x01q", &[QueueId(1)], &counters);
-        let place = routes.find(b"\0\x01q").unwrap();
-        assert_eq!(routes.targets(place), [QueueId(1)]);
+        routes.insert(b"\0\x01q", &[QueueId(1)], &counters);
+        let slot = routes.find(b"\0\x01q").unwrap();
+        assert_eq!(routes.targets(slot), [QueueId(1)]);
         assert!(routes.find(b"\0\x01r").is_none());
-        assert!(Arc::ptr_eq(routes.counters(Some(place)).unwrap(), &counters));
+        assert!(Arc::ptr_eq(routes.counters(Some(slot)).unwrap(), &counters));
         assert!(routes.counters(None).is_none());
-        routes.checked(b"x", counters);
-        routes.at_version(7);
+        routes.mark_checked(b"x", counters);
+        routes.validate(7);
         assert!(routes.find(b"\0\x01q").is_some() && routes.is_checked(b"x"));
-        routes.at_version(8);
+        routes.validate(8);
         assert!(routes.find(b"\0\x01q").is_none() && !routes.is_checked(b"x"));
     }
 
     #[test]
     fn the_table_stays_small_and_holds_the_routes_of_a_usual_publisher() {
-        let mut routes = Routes::default();
+        let mut routes = RouteCache::default();
         let address = |key: u32| format!("\u{6}events\u{9}user.{key:04}").into_bytes();
         let counters = Arc::default();
         for key in 0..12 {
-            routes.put(&address(key), &[QueueId(key.into())], &counters);
+            routes.insert(&address(key), &[QueueId(key.into())], &counters);
         }
         let known = (0..12).filter(|key| routes.find(&address(*key)).is_some()).count();
         assert!(known >= 11, "{known} of 12 routes are known");
         for key in 0..1000 {
-            routes.put(&address(key), &[], &counters);
+            routes.insert(&address(key), &[], &counters);
             assert!(routes.find(&address(key)).is_some());
         }
         assert!(routes.sets.iter().map(|set| set.routes.len()).sum::<usize>() <= ROUTES_CACHED);
-        routes.put(&[b'x'; ROUTE_ADDRESS_MAX + 1], &[], &counters);
+        routes.insert(&[b'x'; ROUTE_ADDRESS_MAX + 1], &[], &counters);
         assert!(routes.find(&[b'x'; ROUTE_ADDRESS_MAX + 1]).is_none());
     }
 }

@@ -4,27 +4,55 @@
 
 use std::collections::BTreeMap;
 
-use leveret_codec::{put_ack, put_nack};
 use leveret_engine::Settled;
 use leveret_engine::queue::effects::Outcome;
-use leveret_frontend::Output;
 
-use crate::channel::flows::ExchangeIndex;
+use crate::stats::ExchangeIndex;
 use crate::tag_runs::{Run, RunValue, TagRuns};
+
+/// A publisher confirm. Tags are the sequence numbers of a channel's publishes, counted from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirmation {
+    /// All target queues accepted the message.
+    Ack {
+        /// The publish.
+        tag: u64,
+        /// Whether all earlier unconfirmed publishes are confirmed too.
+        multiple: bool,
+    },
+    /// A queue or an exchange refused the message.
+    Nack {
+        /// The publish.
+        tag: u64,
+    },
+}
+
+impl Confirmation {
+    /// Returns whether this confirm applies to the unconfirmed publish `publish`.
+    #[must_use]
+    pub fn covers(self, publish: u64) -> bool {
+        match self {
+            Self::Ack { tag, multiple: true } => publish <= tag,
+            Self::Ack { tag, multiple: false } | Self::Nack { tag } => publish == tag,
+        }
+    }
+}
 
 /// What the publishes of one run share: their exchange, and whether there is one queue to answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Targets {
     One(ExchangeIndex),
-    /// The number is in `Confirms::counts`.
+    /// The number is in `ConfirmTracker::counts`.
     Many(ExchangeIndex),
 }
 
 impl RunValue for Targets {
+    #[inline]
     fn advanced(self, _n: u32) -> Self {
         self
     }
 
+    #[inline]
     fn continued_by(self, _n: u32, next: Self) -> bool {
         self == next
     }
@@ -32,7 +60,7 @@ impl RunValue for Targets {
 
 /// The confirms of one channel.
 #[derive(Debug, Default)]
-pub(crate) struct Confirms {
+pub struct ConfirmTracker {
     published: u64,
     outstanding: TagRuns<Targets>,
     /// For publishes with several queues: how many have not answered.
@@ -42,10 +70,10 @@ pub(crate) struct Confirms {
     nacked: Vec<u64>,
 }
 
-impl Confirms {
+impl ConfirmTracker {
     /// Gives the next publish its tag and notes for how many queues it waits.
     #[inline]
-    pub(crate) fn publish(&mut self, exchange: ExchangeIndex, targets: usize) -> u64 {
+    pub fn register(&mut self, exchange: ExchangeIndex, targets: usize) -> u64 {
         self.published += 1;
         let tag = self.published;
         match targets {
@@ -60,24 +88,26 @@ impl Confirms {
     }
 
     /// Gives the next publish its tag and refuses it.
-    pub(crate) fn refuse(&mut self) {
+    pub(crate) fn register_refused(&mut self) {
         self.published += 1;
         self.nacked.push(self.published);
     }
 
     /// How many publishes wait for a queue.
-    pub(crate) fn outstanding(&self) -> u64 {
+    #[must_use]
+    pub fn outstanding(&self) -> u64 {
         self.outstanding.len()
     }
 
-    /// Whether [`Confirms::flush`] has something to say.
+    /// Whether [`ConfirmTracker::flush`] has something to say.
+    #[inline]
     pub(crate) fn is_dirty(&self) -> bool {
         !self.acked.is_empty() || !self.nacked.is_empty()
     }
 
     /// A queue has answered for a run of publishes; returns how many are not outstanding any more. `confirmed` is told of those
     /// that are to be acked.
-    pub(crate) fn settled(
+    pub fn apply(
         &mut self,
         settled: &Settled,
         mut confirmed: impl FnMut(ExchangeIndex, u64),
@@ -117,7 +147,7 @@ impl Confirms {
     /// Tells the publisher. As RabbitMQ: everything below the lowest tag that is outstanding or
     /// refused in one ack, the rest one by one, acks before nacks.
     // rabbitmq: confirms
-    pub(crate) fn flush(&mut self, channel: u16, out: &mut Output) -> FlushedConfirms {
+    pub(crate) fn flush(&mut self, mut send: impl FnMut(Confirmation)) -> FlushedConfirms {
         let mut flushed = FlushedConfirms::default();
         if self.acked.len() > 1 {
             self.acked.sort_unstable();
@@ -139,14 +169,14 @@ impl Confirms {
             single.extend(first.max(cutoff)..=last);
         }
         if let Some((last, count)) = below {
-            put_ack(out.buf(), channel, last, count > 1);
+            send(Confirmation::Ack { tag: last, multiple: count > 1 });
         }
         for tag in single {
-            put_ack(out.buf(), channel, tag, false);
+            send(Confirmation::Ack { tag, multiple: false });
         }
         flushed.nacked = self.nacked.len() as u64;
         for tag in self.nacked.drain(..) {
-            put_nack(out.buf(), channel, tag, false, false);
+            send(Confirmation::Nack { tag });
         }
         flushed
     }
@@ -159,6 +189,7 @@ pub(crate) struct FlushedConfirms {
     pub(crate) nacked: u64,
 }
 
+#[inline]
 fn push_run(runs: &mut Vec<(u64, u32)>, first: u64, n: u32) {
     if let Some((last_first, last_n)) = runs.last_mut()
         && *last_first + u64::from(*last_n) == first

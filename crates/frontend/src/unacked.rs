@@ -6,34 +6,39 @@ use crate::tag_runs::{Run, RunValue, TagRuns};
 
 /// What the deliveries of one run share; their positions in the queue follow one another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Delivered {
+pub struct Delivered {
     /// Where they came from.
-    pub(crate) queue: QueueId,
+    pub queue: QueueId,
     /// For whom; `None` is basic.get.
-    pub(crate) consumer: Option<ConsumerId>,
+    pub consumer: Option<ConsumerId>,
     /// The position of the first in its queue.
-    pub(crate) seq: Seq,
+    pub seq: Seq,
     /// When, in whole minutes: runs of different minutes do not merge, so that the oldest is known.
-    pub(crate) minute: u32,
+    pub minute: u32,
     /// Minutes they may stay unacked; 0 is for ever.
-    pub(crate) minutes_max: u32,
+    pub minutes_max: u32,
 }
 
 impl RunValue for Delivered {
+    #[inline]
     fn advanced(self, n: u32) -> Self {
         Self { seq: self.seq.plus(u64::from(n)), ..self }
     }
 
+    #[inline]
     fn continued_by(self, n: u32, next: Self) -> bool {
         self.advanced(n) == next
     }
 }
 
-pub(crate) type Unacked = TagRuns<Delivered>;
+/// The unacknowledged deliveries of a channel, by delivery tag.
+pub type Unacked = TagRuns<Delivered>;
 
 impl Run<Delivered> {
     /// The messages of the run, as their queue knows them.
-    pub(crate) fn range(&self) -> SeqRange {
+    #[inline]
+    #[must_use]
+    pub fn range(&self) -> SeqRange {
         SeqRange { first: self.value.seq, n: self.n }
     }
 }

@@ -2,37 +2,105 @@
 //! Hot path.
 
 use leveret_codec::{
-    ArrayView, Change, Properties, PropertyChanges, SHORT_STRING_MAX, Summary, TableView,
-    TableWriter, ValueView, rewrite,
+    ArrayView, Change, DecodeError, Properties, PropertyChanges, SHORT_STRING_MAX, Summary,
+    TableView, TableWriter, ValueView, rewrite,
 };
-use leveret_engine::{Body, Routed, Timestamp};
+use leveret_engine::{Body, Routed, Timestamp, names};
 
-use crate::channel::reply_to::REPLY_QUEUE;
-use crate::error::{ChannelError, ConnectionError, Fault};
+use crate::error::{ErrorReply, PublishError};
+use crate::limits::BODY_BYTES_CEILING;
+
+/// The prefix of a direct reply-to address. The token follows it.
+pub const REPLY_PREFIX: &str = "amq.rabbitmq.reply-to.";
+
+/// The encoding of an empty property list.
+pub(crate) const NO_PROPERTIES: &[u8] = &[0, 0];
 
 /// Ten years, RabbitMQ's bound.
 const EXPIRATION_MS_MAX: u64 = leveret_engine::limits::TTL_MS_MAX;
 
-/// A publish with everything that came with it.
+/// A complete published message in AMQP 0-9-1 encoding, borrowed from the protocol's buffers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Message<'a> {
-    /// Exchange and routing key with their length bytes.
-    pub(crate) address: &'a [u8],
-    pub(crate) mandatory: bool,
-    pub(crate) immediate: bool,
-    /// Property flags and values as received.
-    pub(crate) properties: &'a [u8],
-    pub(crate) body: Body<'a>,
+pub struct Message<'a> {
+    /// The exchange and routing key, each prefixed with a length byte.
+    pub address: &'a [u8],
+    /// Whether the message is returned if it reaches no queue.
+    pub mandatory: bool,
+    /// The encoded property flags and values, as received.
+    pub properties: &'a [u8],
+    /// The payload. From [`leveret_engine::BODY_BY_REFERENCE`] bytes on it is [`Body::Shared`].
+    pub body: Body<'a>,
 }
 
 impl<'a> Message<'a> {
-    /// Exchange and routing key. The address was cut from a decoded method, so it is whole.
+    /// Returns the exchange and routing key.
+    #[inline]
     pub(crate) fn names(&self) -> (&'a [u8], &'a [u8]) {
         split_address(self.address)
     }
+
+    /// Returns the token if the message is addressed to a well-formed direct reply-to address.
+    #[inline]
+    pub(crate) fn reply_token(&self) -> Option<&'a str> {
+        let (exchange, routing_key) = self.names();
+        if !exchange.is_empty() {
+            return None;
+        }
+        let token = str::from_utf8(routing_key).ok()?.strip_prefix(REPLY_PREFIX);
+        token.filter(|token| names::is_reply_token(token))
+    }
+}
+
+/// A small message that the broker can store without interpreting its properties; the input of
+/// [`Publisher::publish_run`](crate::Publisher::publish_run).
+#[derive(Clone, Copy, Debug)]
+pub struct PlainMessage<'a> {
+    pub(super) properties: &'a [u8],
+    pub(super) persistent: bool,
+    pub(super) priority: u8,
+    /// The payload; shorter than [`leveret_engine::BODY_BY_REFERENCE`].
+    pub body: &'a [u8],
+}
+
+impl<'a> PlainMessage<'a> {
+    /// Returns `None` if the properties are malformed or need processing.
+    #[inline]
+    #[must_use]
+    pub fn new(properties: &'a [u8], body: &'a [u8]) -> Option<Self> {
+        let summary = if properties == NO_PROPERTIES {
+            Summary::default()
+        } else {
+            Properties::new(properties).summary().ok().filter(|it| !needs_processing(it))?
+        };
+        let (persistent, priority) = (summary.is_persistent(), summary.priority());
+        Some(Self { properties, persistent, priority, body })
+    }
+}
+
+/// Returns whether any property that the broker interprets is present.
+#[inline]
+pub(crate) fn needs_processing(summary: &Summary<'_>) -> bool {
+    let Summary { headers, reply_to, expiration, user_id, .. } = summary;
+    headers.is_some() || reply_to.is_some() || expiration.is_some() || user_id.is_some()
+}
+
+/// Checks a body size against the configured `max` and against [`BODY_BYTES_CEILING`].
+///
+/// # Errors
+/// The body is too large.
+#[inline]
+pub fn check_body_size(size: u64, max: u64) -> Result<(), Box<PublishError>> {
+    if size > BODY_BYTES_CEILING {
+        return Err(PublishError::BodyOverCeiling(size).into());
+    }
+    if size > max {
+        return Err(PublishError::MessageTooLarge { size, max }.into());
+    }
+    Ok(())
 }
 
 /// Exchange and routing key of an address; empty where it is damaged.
+#[inline]
 pub(crate) fn split_address(address: &[u8]) -> (&[u8], &[u8]) {
     let Some((len, rest)) = address.split_first() else { return (&[], &[]) };
     let Some((exchange, rest)) = rest.split_at_checked(usize::from(*len)) else {
@@ -60,20 +128,31 @@ impl Scratch {
 }
 
 /// The properties of a publish, checked.
-pub(crate) fn summary<'a>(properties: &'a [u8]) -> Result<Summary<'a>, Fault> {
-    Properties::new(properties)
-        .summary()
-        .map_err(|error| ConnectionError::decode(error, properties).into())
+#[inline]
+pub(crate) fn summary<'a>(properties: &'a [u8]) -> Result<Summary<'a>, Box<PublishError>> {
+    Properties::new(properties).summary().map_err(|error| malformed(error, properties))
+}
+
+#[cold]
+fn malformed(error: DecodeError, properties: &[u8]) -> Box<PublishError> {
+    PublishError::MalformedProperties(ErrorReply::undecodable(error, properties)).into()
+}
+
+/// Returns the per-message TTL in milliseconds, if the `expiration` property is present and valid.
+#[must_use]
+pub fn message_ttl(properties: &[u8]) -> Option<u64> {
+    parse_expiration(Properties::new(properties).expiration()?).ok()
 }
 
 /// When the message expires by its own expiration.
 // rabbitmq: basic.publish, expiration
+#[inline]
 pub(crate) fn expires_at(
     summary: &Summary<'_>,
     now: Timestamp,
-) -> Result<Option<Timestamp>, ChannelError> {
+) -> Result<Option<Timestamp>, Box<PublishError>> {
     let Some(text) = summary.expiration else { return Ok(None) };
-    let ms = expiration(text).map_err(|reason| ChannelError::Expiration {
+    let ms = parse_expiration(text).map_err(|reason| PublishError::Expiration {
         text: String::from_utf8_lossy(text).into_owned(),
         reason,
     })?;
@@ -81,7 +160,7 @@ pub(crate) fn expires_at(
 }
 
 /// Erlang's `string:to_integer`, whose words RabbitMQ repeats.
-pub(crate) fn expiration(text: &[u8]) -> Result<u64, String> {
+fn parse_expiration(text: &[u8]) -> Result<u64, String> {
     let (sign, digits) = match text {
         [b'-', rest @ ..] => ("-", rest),
         [b'+', rest @ ..] => ("", rest),
@@ -108,7 +187,7 @@ pub(crate) fn expiration(text: &[u8]) -> Result<u64, String> {
 
 /// Whether the headers name further routing keys. A walk over the keys of the table.
 #[inline]
-pub(crate) fn selects_receivers(headers: Option<TableView<'_>>) -> bool {
+pub(crate) fn has_cc_or_bcc(headers: Option<TableView<'_>>) -> bool {
     headers.is_some_and(|table| {
         table.fields().map_while(Result::ok).any(|field| matches!(field.key, b"CC" | b"BCC"))
     })
@@ -116,13 +195,15 @@ pub(crate) fn selects_receivers(headers: Option<TableView<'_>>) -> bool {
 
 /// The arrays of CC and BCC.
 // rabbitmq: sender-selected distribution
-pub(crate) fn selected<'a>(
+pub(crate) fn cc_and_bcc<'a>(
     headers: Option<TableView<'a>>,
-) -> Result<[ArrayView<'a>; 2], ChannelError> {
+) -> Result<[ArrayView<'a>; 2], Box<PublishError>> {
     let array = |name: &'static str| match headers.and_then(|table| table.get(name)) {
         None => Ok(ArrayView::default()),
         Some(ValueView::Array(array)) => Ok(array),
-        Some(other) => Err(ChannelError::SenderSelectedHeader { name, kind: other.kind().name() }),
+        Some(other) => {
+            Err(Box::new(PublishError::SenderSelectedHeader { name, kind: other.kind().name() }))
+        }
     };
     Ok([array("CC")?, array("BCC")?])
 }
@@ -136,11 +217,11 @@ pub(crate) fn strings<'a>(array: ArrayView<'a>) -> impl Iterator<Item = &'a [u8]
 /// Whether the publisher asks for replies on its own channel.
 #[inline]
 pub(crate) fn wants_direct_reply(summary: &Summary<'_>) -> bool {
-    summary.reply_to == Some(REPLY_QUEUE.as_bytes())
+    summary.reply_to == Some(names::REPLY_TO.as_bytes())
 }
 
 /// The address with the keys of BCC behind it, which a queue keeps and shows nobody.
-pub(crate) fn hidden_address<'a>(
+pub(crate) fn address_with_bcc<'a>(
     address: &'a [u8],
     bcc: ArrayView<'_>,
     out: &'a mut Vec<u8>,
@@ -158,13 +239,13 @@ pub(crate) fn hidden_address<'a>(
 }
 
 /// The properties as they are stored, into `out`: without BCC, with the full reply address.
-pub(crate) fn rewritten(
+pub(crate) fn rewrite_properties(
     properties: &[u8],
     summary: &Summary<'_>,
     reply_to: Option<&str>,
     headers: &mut Vec<u8>,
     out: &mut Vec<u8>,
-) -> Result<(), Fault> {
+) -> Result<(), Box<PublishError>> {
     headers.clear();
     out.clear();
     let mut changes = PropertyChanges::default();
@@ -180,8 +261,7 @@ pub(crate) fn rewritten(
     if let Some(address) = reply_to {
         changes.reply_to = Change::Set(address.as_bytes());
     }
-    rewrite(properties, &changes, out)
-        .map_err(|error| ConnectionError::decode(error, properties).into())
+    rewrite(properties, &changes, out).map_err(|error| malformed(error, properties))
 }
 
 #[cfg(test)]
@@ -205,7 +285,7 @@ mod tests {
             ("10s", Err("{leftover_string,\"s\"}")),
             ("1.5", Err("{leftover_string,\".5\"}")),
         ] {
-            assert_eq!(expiration(text.as_bytes()), result.map_err(str::to_owned), "{text}");
+            assert_eq!(parse_expiration(text.as_bytes()), result.map_err(str::to_owned), "{text}");
         }
     }
 

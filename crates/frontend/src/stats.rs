@@ -5,55 +5,106 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use leveret_engine::QueueId;
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::view::MessageStats;
-use leveret_frontend::{Broker, FlowsInfo};
+use leveret_engine::{Delivery, QueueId};
 
+use crate::broker::Broker;
+use crate::client::ClientState;
+use crate::info::{FlowsInfo, MessageCounters};
 use crate::limits::{EXCHANGES_COUNTED, QUEUES_COUNTED};
 
 /// An exchange among those that the channel has published to.
-pub(crate) type ExchangeIndex = u8;
+pub type ExchangeIndex = u8;
 
 /// The counters of one channel.
 #[derive(Debug, Default)]
-pub(crate) struct Flows {
-    exchanges: Vec<ToExchange>,
+pub struct ChannelStats {
+    /// The channel's totals.
+    pub totals: MessageCounters,
+    exchanges: Vec<ExchangeStats>,
     /// The exchange of the last publish.
     last: ExchangeIndex,
     queues: BTreeMap<QueueId, MessageStats>,
 }
 
 #[derive(Debug, Default)]
-struct ToExchange {
+struct ExchangeStats {
     /// The exchange's own counters, which all connections write and which are told now and then.
     counters: Arc<ExchangeCounters>,
     counted: MessageStats,
     told: MessageStats,
     /// Copies that queues were given, as far as the exchange does not know of them.
     copies: u64,
-    queues: BTreeMap<QueueId, Given>,
+    queues: BTreeMap<QueueId, RoutedCount>,
 }
 
 /// Messages that a queue was given.
 #[derive(Clone, Copy, Debug, Default)]
-struct Given {
+struct RoutedCount {
     n: u64,
     /// How many of them the exchange knows of.
     told: u64,
 }
 
-impl Flows {
-    /// Counts publishes to an exchange; what comes of them follows.
+impl ChannelStats {
+    /// Applies `add` to the totals of both the channel and its connection.
     #[inline]
-    pub(crate) fn published(&mut self, exchange: &Arc<ExchangeCounters>, n: u64) {
-        if !self.counters().is_some_and(|last| Arc::ptr_eq(last, exchange)) {
-            self.change_exchange(exchange);
-        }
-        self.count(|last| last.counted.publish += n);
+    pub fn count(&mut self, client: &mut ClientState, add: impl Fn(&mut MessageCounters)) {
+        add(&mut self.totals);
+        add(&mut client.counters.messages);
     }
 
-    fn change_exchange(&mut self, exchange: &Arc<ExchangeCounters>) {
+    /// Counts `n` acknowledged messages of a queue.
+    #[inline]
+    pub fn record_acks(&mut self, client: &mut ClientState, queue: QueueId, n: u64) {
+        self.count(client, |counters| counters.ack += n);
+        self.record_queue(queue, |stats| stats.ack += n);
+    }
+
+    /// Counts the result of a [`Call::Get`](crate::Call::Get); `None` means the queue was empty.
+    pub fn record_get(
+        &mut self,
+        client: &mut ClientState,
+        queue: QueueId,
+        delivery: Option<&Delivery>,
+        no_ack: bool,
+    ) {
+        let Some(delivery) = delivery else {
+            self.count(client, |counters| counters.get_empty += 1);
+            return self.record_queue(queue, |stats| stats.get_empty += 1);
+        };
+        let record = delivery.block.record(delivery.first);
+        let redelivered = u64::from(delivery.redelivered || record.redelivered());
+        self.count(client, |counters| {
+            counters.redeliver += redelivered;
+            counters.deliver_bytes += record.body_len() as u64;
+            counters.get += u64::from(!no_ack);
+            counters.get_no_ack += u64::from(no_ack);
+        });
+        self.record_queue(queue, |stats| {
+            stats.redeliver += redelivered;
+            stats.get += u64::from(!no_ack);
+            stats.get_no_ack += u64::from(no_ack);
+        });
+    }
+
+    /// Counts a message that reached no queue and was either returned or dropped.
+    pub(crate) fn record_unroutable(&mut self, client: &mut ClientState, returned: bool) {
+        self.count(client, |counters| counters.note_unroutable(returned));
+        self.record_exchange_unroutable(returned);
+    }
+
+    /// Counts publishes to an exchange; what comes of them follows.
+    #[inline]
+    pub(crate) fn record_published(&mut self, exchange: &Arc<ExchangeCounters>, n: u64) {
+        if !self.exchange_counters().is_some_and(|last| Arc::ptr_eq(last, exchange)) {
+            self.switch_exchange(exchange);
+        }
+        self.update_exchange(|last| last.counted.publish += n);
+    }
+
+    fn switch_exchange(&mut self, exchange: &Arc<ExchangeCounters>) {
         let mut known = self.exchanges.iter();
         let at = known.position(|one| one.counters.name() == exchange.name());
         // Without room for another one the next is forgotten.
@@ -62,13 +113,13 @@ impl Flows {
             n => (usize::from(self.last) + 1) % n,
         });
         self.last = at as ExchangeIndex;
-        let new = || ToExchange { counters: Arc::clone(exchange), ..ToExchange::default() };
+        let new = || ExchangeStats { counters: Arc::clone(exchange), ..ExchangeStats::default() };
         match self.exchanges.get_mut(at) {
             None => self.exchanges.push(new()),
             Some(one) if Arc::ptr_eq(&one.counters, exchange) => {}
             // Another one, or it was deleted and declared again.
             Some(one) => {
-                one.tell();
+                one.flush();
                 *one = new();
             }
         }
@@ -76,28 +127,28 @@ impl Flows {
 
     /// The counters of the exchange of the last publish.
     #[inline]
-    pub(crate) fn counters(&self) -> Option<&Arc<ExchangeCounters>> {
+    pub(crate) fn exchange_counters(&self) -> Option<&Arc<ExchangeCounters>> {
         self.exchanges.get(usize::from(self.last)).map(|last| &last.counters)
     }
 
     /// Counts something of the last exchange.
     #[inline]
-    fn count(&mut self, add: impl FnOnce(&mut ToExchange)) {
+    fn update_exchange(&mut self, add: impl FnOnce(&mut ExchangeStats)) {
         if let Some(last) = self.exchanges.get_mut(usize::from(self.last)) {
             add(last);
         }
     }
 
-    /// The exchange of the last publish, for [`Self::confirmed`].
+    /// The exchange of the last publish, for [`Self::record_confirmed`].
     #[inline]
-    pub(crate) fn exchange(&self) -> ExchangeIndex {
+    pub(crate) fn current_exchange(&self) -> ExchangeIndex {
         self.last
     }
 
     /// Counts `n` messages that each of these queues was given by the last exchange.
     #[inline]
-    pub(crate) fn routed(&mut self, queues: &[QueueId], n: u64) {
-        self.count(|last| {
+    pub(crate) fn record_routed(&mut self, queues: &[QueueId], n: u64) {
+        self.update_exchange(|last| {
             last.copies += n * queues.len() as u64;
             for queue in queues {
                 if let Some(given) = entry(&mut last.queues, *queue) {
@@ -108,8 +159,8 @@ impl Flows {
     }
 
     /// Counts a message of the last exchange that reached no queue.
-    pub(crate) fn unroutable(&mut self, returned: bool) {
-        self.count(|last| {
+    fn record_exchange_unroutable(&mut self, returned: bool) {
+        self.update_exchange(|last| {
             last.counted.return_unroutable += u64::from(returned);
             last.counted.drop_unroutable += u64::from(!returned);
         });
@@ -117,7 +168,7 @@ impl Flows {
 
     /// Counts confirms.
     #[inline]
-    pub(crate) fn confirmed(&mut self, exchange: ExchangeIndex, n: u64) {
+    pub(crate) fn record_confirmed(&mut self, exchange: ExchangeIndex, n: u64) {
         if let Some(exchange) = self.exchanges.get_mut(usize::from(exchange)) {
             exchange.counted.confirm += n;
         }
@@ -125,19 +176,19 @@ impl Flows {
 
     /// Counts what a queue has handed out, or has got back.
     #[inline]
-    pub(crate) fn taken(&mut self, queue: QueueId, count: impl FnOnce(&mut MessageStats)) {
+    pub fn record_queue(&mut self, queue: QueueId, count: impl FnOnce(&mut MessageStats)) {
         if let Some(stats) = entry(&mut self.queues, queue) {
             count(stats);
         }
     }
 
     /// Forgets queues that are gone, if others would have no room.
-    pub(crate) fn make_room<B: Broker>(&mut self, broker: &B) {
+    pub fn evict_deleted_queues<B: Broker>(&mut self, broker: &B) {
         let mut published = self.exchanges.iter().map(|exchange| exchange.queues.len());
         if self.queues.len() < QUEUES_COUNTED && published.all(|n| n < QUEUES_COUNTED) {
             return;
         }
-        self.tell();
+        self.flush();
         let topology = broker.topology();
         let is_there = |queue: &QueueId| topology.queue_by_id(*queue).is_some();
         self.queues.retain(|queue, _| is_there(queue));
@@ -147,12 +198,13 @@ impl Flows {
     }
 
     /// Tells the exchanges what they do not know yet.
-    pub(crate) fn tell(&mut self) {
-        self.exchanges.iter_mut().for_each(ToExchange::tell);
+    pub fn flush(&mut self) {
+        self.exchanges.iter_mut().for_each(ExchangeStats::flush);
     }
 
     /// What management shows.
-    pub(crate) fn info(&self) -> FlowsInfo {
+    #[must_use]
+    pub fn info(&self) -> FlowsInfo {
         let exchanges = self.exchanges.iter();
         let exchanges = exchanges.map(|one| (one.counters.name().clone(), one.counted));
         let routed = self.exchanges.iter().flat_map(|exchange| {
@@ -167,8 +219,8 @@ impl Flows {
     }
 }
 
-impl ToExchange {
-    fn tell(&mut self) {
+impl ExchangeStats {
+    fn flush(&mut self) {
         let Self { counters, counted, told, copies, queues } = self;
         if counted == told && *copies == 0 {
             return;
@@ -210,17 +262,17 @@ mod tests {
     #[test]
     fn publishes_are_counted_by_exchange_and_queue_and_told_once() {
         let [a, b] = [exchange("a"), exchange("b")];
-        let mut flows = Flows::default();
-        flows.published(&a, 3);
-        flows.routed(&[QueueId(1), QueueId(2)], 3);
-        let to_a = flows.exchange();
-        flows.published(&b, 1);
-        flows.unroutable(true);
-        flows.published(&a, 1);
-        flows.routed(&[QueueId(1)], 1);
-        flows.confirmed(to_a, 4);
-        flows.tell();
-        flows.tell();
+        let mut flows = ChannelStats::default();
+        flows.record_published(&a, 3);
+        flows.record_routed(&[QueueId(1), QueueId(2)], 3);
+        let to_a = flows.current_exchange();
+        flows.record_published(&b, 1);
+        flows.record_exchange_unroutable(true);
+        flows.record_published(&a, 1);
+        flows.record_routed(&[QueueId(1)], 1);
+        flows.record_confirmed(to_a, 4);
+        flows.flush();
+        flows.flush();
         assert_eq!((a.published(), a.routed(), a.confirmed()), (4, 7, 4));
         assert_eq!(a.routed_by_queue(), [(QueueId(1), 4), (QueueId(2), 3)]);
         assert_eq!((b.published(), b.routed(), b.returned(), b.dropped()), (1, 0, 1, 0));
@@ -234,9 +286,9 @@ mod tests {
 
     #[test]
     fn an_exchange_that_is_declared_again_begins_anew() {
-        let mut flows = Flows::default();
+        let mut flows = ChannelStats::default();
         for _ in 0..2 {
-            flows.published(&exchange("a"), 5);
+            flows.record_published(&exchange("a"), 5);
         }
         let exchanges = flows.info().exchanges;
         assert_eq!((exchanges.len(), exchanges[0].1.publish), (1, 5));
@@ -244,16 +296,16 @@ mod tests {
 
     #[test]
     fn with_more_exchanges_and_queues_than_there_is_room_for_all_are_told() {
-        let mut flows = Flows::default();
+        let mut flows = ChannelStats::default();
         let exchanges = (0..=EXCHANGES_COUNTED).map(|n| exchange(&n.to_string()));
         let exchanges: Vec<_> = exchanges.collect();
         let queues: Vec<_> = (0..=QUEUES_COUNTED as u64).map(QueueId).collect();
         for exchange in exchanges.iter().chain(&exchanges) {
-            flows.published(exchange, 1);
-            flows.routed(&queues, 1);
+            flows.record_published(exchange, 1);
+            flows.record_routed(&queues, 1);
         }
-        queues.iter().for_each(|queue| flows.taken(*queue, |stats| stats.ack += 1));
-        flows.tell();
+        queues.iter().for_each(|queue| flows.record_queue(*queue, |stats| stats.ack += 1));
+        flows.flush();
         let copies = 2 * queues.len() as u64;
         assert!(exchanges.iter().all(|one| (one.published(), one.routed()) == (2, copies)));
         let info = flows.info();

@@ -8,16 +8,19 @@ use leveret_codec::SHORT_STRING_MAX;
 const SHOWN: usize = 16;
 
 /// `all octets = <<...>>`, or the first 16 of them.
-pub(crate) fn octets(payload: &[u8]) -> String {
+#[must_use]
+pub fn format_octets(payload: &[u8]) -> String {
     match payload.get(..SHOWN) {
-        Some(first) if payload.len() > SHOWN => format!("first 16 octets = {}", binary(first)),
-        _ => format!("all octets = {}", binary(payload)),
+        Some(first) if payload.len() > SHOWN => {
+            format!("first 16 octets = {}", format_binary(first))
+        }
+        _ => format!("all octets = {}", format_binary(payload)),
     }
 }
 
 /// `<<"text">>` where every byte is printable, otherwise `<<1,2,3>>`. What no reply text has room for is
 /// not printed.
-pub(super) fn binary(bytes: &[u8]) -> String {
+pub(super) fn format_binary(bytes: &[u8]) -> String {
     let mut text = String::from("<<");
     let printable = !bytes.is_empty() && bytes.iter().all(|byte| is_printable(*byte));
     let bytes = bytes.get(..SHORT_STRING_MAX).unwrap_or(bytes);
@@ -63,13 +66,13 @@ mod tests {
 
     #[test]
     fn binaries_print_as_in_erlang() {
-        assert_eq!(binary(b""), "<<>>");
-        assert_eq!(binary(b"abc"), "<<\"abc\">>");
-        assert_eq!(binary(b"a\"\\\n"), "<<\"a\\\"\\\\\\n\">>");
-        assert_eq!(binary(&[0, 20, 255]), "<<0,20,255>>");
-        assert_eq!(octets(b"x"), "all octets = <<\"x\">>");
+        assert_eq!(format_binary(b""), "<<>>");
+        assert_eq!(format_binary(b"abc"), "<<\"abc\">>");
+        assert_eq!(format_binary(b"a\"\\\n"), "<<\"a\\\"\\\\\\n\">>");
+        assert_eq!(format_binary(&[0, 20, 255]), "<<0,20,255>>");
+        assert_eq!(format_octets(b"x"), "all octets = <<\"x\">>");
         let long: Vec<u8> = (0..40).collect();
         let shown = "first 16 octets = <<0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15>>";
-        assert_eq!(octets(&long), shown);
+        assert_eq!(format_octets(&long), shown);
     }
 }

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 /// What a run carries besides its tags.
-pub(crate) trait RunValue: Copy {
+pub trait RunValue: Copy {
     /// The value of the run that begins `n` tags later.
+    #[must_use]
     fn advanced(self, n: u32) -> Self;
 
     /// Whether a run with `next`, which begins `n` tags after this one, merely continues it.
@@ -15,10 +16,13 @@ pub(crate) trait RunValue: Copy {
 
 /// `n` consecutive tags from `first`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Run<V> {
-    pub(crate) first: u64,
-    pub(crate) n: u32,
-    pub(crate) value: V,
+pub struct Run<V> {
+    /// The first tag.
+    pub first: u64,
+    /// The number of tags.
+    pub n: u32,
+    /// The value of the first tag.
+    pub value: V,
 }
 
 impl<V: RunValue> Run<V> {
@@ -50,7 +54,7 @@ impl<V: RunValue> Run<V> {
 /// Invariant: every tag of `front` is below those of `rest`, and those are below `back`; `rest` and
 /// `back` are empty if `front` is.
 #[derive(Debug)]
-pub(crate) struct TagRuns<V> {
+pub struct TagRuns<V> {
     front: Option<Run<V>>,
     rest: BTreeMap<u64, Run<V>>,
     back: Option<Run<V>>,
@@ -65,12 +69,14 @@ impl<V> Default for TagRuns<V> {
 
 impl<V: RunValue> TagRuns<V> {
     /// How many tags are in the set.
-    pub(crate) fn len(&self) -> u64 {
+    #[must_use]
+    pub fn len(&self) -> u64 {
         self.tags
     }
 
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Returns whether the set has no tags.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.tags == 0
     }
 
@@ -81,18 +87,20 @@ impl<V: RunValue> TagRuns<V> {
     }
 
     /// The lowest tag.
-    pub(crate) fn lowest(&self) -> Option<u64> {
+    #[must_use]
+    pub fn lowest(&self) -> Option<u64> {
         self.front.map(|run| run.first)
     }
 
     /// The run with the lowest tags.
-    pub(crate) fn front(&self) -> Option<&Run<V>> {
+    #[must_use]
+    pub fn front(&self) -> Option<&Run<V>> {
         self.front.as_ref()
     }
 
     /// Adds a run above all others.
     #[inline]
-    pub(crate) fn push(&mut self, run: Run<V>) {
+    pub fn push(&mut self, run: Run<V>) {
         if run.n == 0 {
             return;
         }
@@ -115,7 +123,7 @@ impl<V: RunValue> TagRuns<V> {
     }
 
     /// Puts back a run that was taken out.
-    pub(crate) fn restore(&mut self, run: Run<V>) {
+    pub fn restore(&mut self, run: Run<V>) {
         if run.n == 0 {
             return;
         }
@@ -138,13 +146,14 @@ impl<V: RunValue> TagRuns<V> {
     }
 
     /// Whether the tag is in the set.
-    pub(crate) fn contains(&self, tag: u64) -> bool {
+    #[must_use]
+    pub fn contains(&self, tag: u64) -> bool {
         self.at_or_above(tag).is_some_and(|run| run.contains(tag))
     }
 
     /// Takes one tag out.
     #[inline]
-    pub(crate) fn take(&mut self, tag: u64) -> Option<Run<V>> {
+    pub fn take(&mut self, tag: u64) -> Option<Run<V>> {
         let front = self.front.as_mut()?;
         if tag == front.first {
             let part = front.part(tag, tag);
@@ -158,7 +167,7 @@ impl<V: RunValue> TagRuns<V> {
     }
 
     /// Takes every tag from the lowest up to and including `tag`, run by run.
-    pub(crate) fn take_through(&mut self, tag: u64, mut take: impl FnMut(Run<V>)) {
+    pub fn take_through(&mut self, tag: u64, mut take: impl FnMut(Run<V>)) {
         while let Some(front) = self.front {
             if front.first > tag {
                 break;
@@ -171,7 +180,7 @@ impl<V: RunValue> TagRuns<V> {
     }
 
     /// Takes every tag from `first` on that lies within the `n` tags, run by run.
-    pub(crate) fn take_range(&mut self, first: u64, n: u32, mut take: impl FnMut(Run<V>)) {
+    pub fn take_range(&mut self, first: u64, n: u32, mut take: impl FnMut(Run<V>)) {
         let last = first + u64::from(n).saturating_sub(1);
         if self.front.is_some_and(|front| front.first >= first) {
             return self.take_through(last, take);
@@ -190,7 +199,7 @@ impl<V: RunValue> TagRuns<V> {
     }
 
     /// Takes everything out.
-    pub(crate) fn take_all(&mut self, take: impl FnMut(Run<V>)) {
+    pub fn take_all(&mut self, take: impl FnMut(Run<V>)) {
         self.take_through(u64::MAX, take);
     }
 

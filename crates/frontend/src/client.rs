@@ -1,0 +1,171 @@
+//! Protocol-neutral state of one client connection: identity, counters and pending settlements.
+
+use std::sync::Arc;
+
+use leveret_engine::{
+    ChannelKey, ConnectionId, ConsumerId, QueueId, SeqRange, Settle, Settlement, Timestamp, User,
+};
+
+use crate::broker::{Answer, Broker, Call};
+use crate::config::Peer;
+use crate::info::ConnectionCounters;
+use crate::publisher::message::Scratch;
+use crate::turn_budget::TurnBudget;
+
+/// The state that all channels of a connection share, whatever its protocol.
+#[derive(Debug)]
+pub struct ClientState {
+    /// The connection's id.
+    pub id: ConnectionId,
+    /// The remote end of the connection.
+    pub peer: Peer,
+    /// The user, once authenticated.
+    pub user: Option<Arc<User>>,
+    /// The user's name; empty before authentication.
+    pub user_name: Arc<str>,
+    /// The vhost; empty until the client opens one.
+    pub vhost: Arc<str>,
+    /// The connection's counters, except `routed`; read them with [`Self::counters`].
+    pub counters: ConnectionCounters,
+    /// Limits the routed messages per turn.
+    pub budget: TurnBudget,
+    /// The number of publishes, over all channels, that wait for a publisher confirm.
+    pub(crate) unconfirmed: u64,
+    /// Unanswered [`Call::Get`] requests of channels that have closed.
+    abandoned_gets: Vec<(ChannelKey, QueueId)>,
+    /// The latest settlement, buffered because the next one may extend it.
+    pending_settle: Option<(QueueId, Settle)>,
+    /// Boxed, because it is moved out while in use.
+    scratch: Option<Box<Scratch>>,
+}
+
+impl ClientState {
+    /// Creates the state of a client that has not authenticated yet.
+    #[must_use]
+    pub fn new(id: ConnectionId, peer: Peer) -> Self {
+        Self {
+            id,
+            peer,
+            user: None,
+            user_name: Arc::from(""),
+            vhost: Arc::from(""),
+            counters: ConnectionCounters::default(),
+            budget: TurnBudget::default(),
+            unconfirmed: 0,
+            abandoned_gets: Vec::new(),
+            pending_settle: None,
+            scratch: None,
+        }
+    }
+
+    /// Records the authenticated user.
+    pub fn set_user(&mut self, user: Arc<User>) {
+        self.user_name = user.name.clone();
+        self.user = Some(user);
+    }
+
+    /// Returns the channel key for calls that the connection itself makes.
+    #[must_use]
+    pub fn key(&self) -> ChannelKey {
+        ChannelKey { connection: self.id, number: 0, incarnation: 0 }
+    }
+
+    /// Returns when the user's token expires, if the user logged in with one.
+    #[must_use]
+    pub fn token_deadline(&self) -> Option<Timestamp> {
+        self.user.as_ref()?.expires_at()
+    }
+
+    /// Returns a copy of the connection's counters.
+    #[inline]
+    #[must_use]
+    pub fn counters(&self) -> ConnectionCounters {
+        ConnectionCounters { routed: self.budget.routed(), ..self.counters }
+    }
+
+    /// Returns whether so many publishes wait for a confirm that the client must not be read.
+    #[inline]
+    #[must_use]
+    pub fn has_too_many_unconfirmed(&self) -> bool {
+        self.unconfirmed >= crate::limits::UNCONFIRMED_MAX
+    }
+
+    /// Calls the node, after flushing the pending settlement so that the two stay in order.
+    pub fn call<B: Broker>(
+        &mut self,
+        channel: ChannelKey,
+        call: Call,
+        broker: &mut B,
+    ) -> Option<Answer> {
+        self.flush_settles(broker);
+        broker.call(channel, call)
+    }
+
+    /// Settles a range of deliveries. Adjacent ranges are merged before they reach the node, so
+    /// [`Self::flush_settles`] must be called before the turn ends.
+    #[inline]
+    pub fn settle<B: Broker>(
+        &mut self,
+        queue: QueueId,
+        consumer: Option<ConsumerId>,
+        range: SeqRange,
+        how: Settlement,
+        broker: &mut B,
+    ) {
+        if let Some((last_queue, last)) = &mut self.pending_settle
+            && *last_queue == queue
+            && last.consumer == consumer
+            && last.how == how
+            && last.range.end() == range.first
+            && let Some(n) = last.range.n.checked_add(range.n)
+        {
+            last.range.n = n;
+            return;
+        }
+        self.flush_settles(broker);
+        self.pending_settle = Some((queue, Settle { consumer, range, how }));
+    }
+
+    /// Passes the pending settlement to the node.
+    #[inline]
+    pub fn flush_settles<B: Broker>(&mut self, broker: &mut B) {
+        if self.pending_settle.is_some()
+            && let Some((queue, settle)) = self.pending_settle.take()
+        {
+            broker.settle(queue, settle);
+        }
+    }
+
+    /// Records that `channel` closed while its [`Call::Get`] on `queue` was unanswered.
+    pub fn abandon_get(&mut self, channel: ChannelKey, queue: QueueId) {
+        self.abandoned_gets.push((channel, queue));
+    }
+
+    /// If `answer` belongs to an abandoned get, requeues its message and returns `true`.
+    pub fn requeue_abandoned<B: Broker>(
+        &mut self,
+        channel: ChannelKey,
+        answer: &Answer,
+        broker: &mut B,
+    ) -> bool {
+        let Answer::Got(result) = answer else { return false };
+        let Some(at) = self.abandoned_gets.iter().position(|(key, _)| *key == channel) else {
+            return false;
+        };
+        let (_, queue) = self.abandoned_gets.swap_remove(at);
+        if let Ok(Some((delivery, _))) = result {
+            let range = SeqRange { first: delivery.first_seq, n: delivery.n };
+            self.settle(queue, None, range, Settlement::Requeue, broker);
+        }
+        true
+    }
+
+    /// Takes the routing buffers, allocating them on first use. Pair with [`Self::put_scratch`].
+    pub(crate) fn take_scratch<B: Broker>(&mut self, broker: &mut B) -> Box<Scratch> {
+        self.scratch.take().unwrap_or_else(|| Box::new(Scratch::new(broker.random())))
+    }
+
+    pub(crate) fn put_scratch(&mut self, scratch: Box<Scratch>) {
+        self.scratch = Some(scratch);
+    }
+}

@@ -1,0 +1,250 @@
+//! The slow path of a publish, which a cached route skips: permission checks, routing, property
+//! rewriting, refusals and direct replies.
+
+use leveret_engine::drops::DropCause;
+use leveret_engine::{
+    BrokerError, Exchange, NewRecord, Permission, QueueId, Record, ResourceName, Routable, Routed,
+};
+use smallvec::SmallVec;
+
+use super::message::{self, Message, REPLY_PREFIX, Scratch};
+use super::{CheckedProperties, PublishContext, PublishHooks, Publisher, Staged};
+use crate::access::Access;
+use crate::broker::{Broker, Screening, Watchers};
+use crate::client::ClientState;
+use crate::error::PublishError;
+
+impl Publisher {
+    /// Checks, in order: write permission, that the exchange exists, that it is not internal, and
+    /// the topic permission.
+    // rabbitmq: basic.publish
+    pub(super) fn check_exchange<B: Broker, H>(
+        &mut self,
+        message: &Message<'_>,
+        context: &PublishContext<'_, B, H>,
+    ) -> Result<(), Box<PublishError>> {
+        let (exchange, routing_key) = message.names();
+        let name = String::from_utf8_lossy(exchange);
+        let topology = context.broker.topology();
+        let access = Access::new(context.client, &topology);
+        if !self.routes.is_checked(exchange) {
+            let resource = || ResourceName::exchange(access.vhost_name(), &*name);
+            access.check_exchange(Permission::Write, &name)?;
+            let found = access.find_exchange(&name);
+            let found = found.ok_or_else(|| BrokerError::NotFound(resource()))?;
+            if found.internal {
+                return Err(BrokerError::InternalExchange(resource()).into());
+            }
+            let counters = context.broker.exchange_counters(access.vhost_name(), found);
+            self.routes.mark_checked(exchange, counters);
+        }
+        access.check_topic(&name, routing_key)?;
+        Ok(())
+    }
+
+    /// Routes a message by all its keys and enqueues it. Caches the route if it depends only on the
+    /// address.
+    pub(super) fn route_and_enqueue<B: Broker, H: PublishHooks>(
+        &mut self,
+        message: &Message<'_>,
+        checked: &CheckedProperties<'_>,
+        context: &mut PublishContext<'_, B, H>,
+    ) -> Result<(), Box<PublishError>> {
+        let mut scratch = context.client.take_scratch(context.broker);
+        let result = self.route_with(message, checked, &mut scratch, context);
+        context.client.put_scratch(scratch);
+        result
+    }
+
+    fn route_with<B: Broker, H: PublishHooks>(
+        &mut self,
+        message: &Message<'_>,
+        checked: &CheckedProperties<'_>,
+        scratch: &mut Scratch,
+        context: &mut PublishContext<'_, B, H>,
+    ) -> Result<(), Box<PublishError>> {
+        let Scratch { routed, properties, headers, address } = scratch;
+        let mut record = checked.record(message);
+        if checked.needs_rewrite {
+            let summary = &checked.summary;
+            let token =
+                context.hooks.reply_token().filter(|_| message::wants_direct_reply(summary));
+            let reply_to = token.map(|token| format!("{REPLY_PREFIX}{token}"));
+            let reply_to = reply_to.as_deref();
+            message::rewrite_properties(
+                message.properties,
+                summary,
+                reply_to,
+                headers,
+                properties,
+            )?;
+            let [_, bcc] = message::cc_and_bcc(summary.headers)?;
+            record.properties = properties;
+            record.address = message::address_with_bcc(message.address, bcc, address);
+        }
+        let (traced, screening) = route(message, checked, &record, routed, context)?;
+        let targets = SmallVec::<[_; 4]>::from_slice(routed.queues());
+        if traced || checked.is_sampled {
+            let watchers = Watchers { firehose: traced, traces: context.broker.followed() };
+            let channel = self.key.number;
+            context.client.tap_published(channel, &record, &targets, watchers, context.broker);
+        }
+        // While the firehose is on, routes are not cached, so that every message takes this path.
+        let is_new = !traced && self.routes.find(message.address).is_none();
+        if is_new {
+            context.stats.evict_deleted_queues(context.broker);
+        }
+        if is_new
+            && !checked.has_extra_keys
+            && routed.by_key_alone()
+            && let Some(exchange) = context.stats.exchange_counters()
+        {
+            self.routes.insert(message.address, &targets, exchange);
+        }
+        if routed.is_refused() {
+            if let Some(ticket) = screening.ticket {
+                context.broker.track(ticket, 0, None);
+            }
+            self.refuse(message, &record, context);
+        } else if routed.only_waits() {
+            self.enqueue_delayed(message, &record, &targets, screening, context);
+        } else {
+            context.client.budget.spend(targets.len() as u64);
+            context.stats.record_routed(&targets, 1);
+            self.enqueue(message, &record, &targets, screening, context);
+        }
+        Ok(())
+    }
+
+    /// Enqueues a message whose only target is the internal queue of a delayed-message exchange.
+    /// The publisher sees it as unroutable.
+    // rabbitmq: x-delayed-message
+    fn enqueue_delayed<B: Broker, H: PublishHooks>(
+        &mut self,
+        message: &Message<'_>,
+        record: &NewRecord<'_>,
+        targets: &[QueueId],
+        screening: Screening,
+        context: &mut PublishContext<'_, B, H>,
+    ) {
+        let mandatory = message.mandatory;
+        if context.hooks.is_transactional() {
+            let staged = Staged::Routed { targets, mandatory, only_delayed: true, screening };
+            return context.hooks.stage(record, staged);
+        }
+        if mandatory {
+            context.hooks.return_message(message.address, record);
+        }
+        let message = Message { mandatory: false, ..*message };
+        self.enqueue(&message, record, targets, screening, context);
+    }
+
+    /// Rejects a message for which an exchange has no room. It reaches no queue, is returned if
+    /// mandatory, and is nacked in confirm mode.
+    fn refuse<B: Broker, H: PublishHooks>(
+        &mut self,
+        message: &Message<'_>,
+        record: &NewRecord<'_>,
+        context: &mut PublishContext<'_, B, H>,
+    ) {
+        context.stats.record_unroutable(context.client, message.mandatory);
+        if context.hooks.is_transactional() {
+            return context.hooks.stage(record, Staged::Refused);
+        }
+        if message.mandatory {
+            context.hooks.return_message(message.address, record);
+        }
+        if let Some(confirms) = &mut self.confirms {
+            confirms.register_refused();
+        } else if !message.mandatory {
+            context.broker.dropped(&context.client.vhost, message.names().0, DropCause::Refused);
+        }
+    }
+
+    /// Publishes to a direct reply-to consumer. The message is confirmed at once and never
+    /// returned, even if the consumer is gone.
+    // rabbitmq: direct reply-to
+    pub(super) fn publish_reply<B: Broker, H: PublishHooks>(
+        &mut self,
+        message: &Message<'_>,
+        token: &str,
+        context: &mut PublishContext<'_, B, H>,
+    ) -> Result<(), Box<PublishError>> {
+        self.check_exchange(message, context)?;
+        let mut checked = CheckedProperties::default();
+        checked.check(message.properties, context)?;
+        context.count_publish(message);
+        let record = checked.record(message);
+        if context.hooks.is_transactional() {
+            context.hooks.stage(&record, Staged::Reply(token));
+            return Ok(());
+        }
+        if !context.broker.reply(token, &record) {
+            context.stats.count(context.client, |counters| counters.drop_unroutable += 1);
+            context.broker.dropped(&context.client.vhost, b"", DropCause::Unroutable);
+        }
+        if let Some(confirms) = &mut self.confirms {
+            confirms.register(context.stats.current_exchange(), 0);
+        }
+        Ok(())
+    }
+}
+
+/// Writes a message's target queues to `routed`. Returns whether the vhost's firehose is on, and
+/// the decisions of the stateful exchanges.
+fn route<B: Broker, H: PublishHooks>(
+    message: &Message<'_>,
+    checked: &CheckedProperties<'_>,
+    record: &NewRecord<'_>,
+    routed: &mut Routed,
+    context: &PublishContext<'_, B, H>,
+) -> Result<(bool, Screening), Box<PublishError>> {
+    let (exchange, routing_key) = message.names();
+    let mut keys = SmallVec::<[&[u8]; 4]>::new();
+    keys.push(routing_key);
+    let topology = context.broker.topology();
+    let access = Access::new(context.client, &topology);
+    let name = String::from_utf8_lossy(exchange);
+    if checked.has_extra_keys {
+        for array in message::cc_and_bcc(checked.summary.headers)? {
+            keys.extend(message::strings(array));
+        }
+        for key in keys.iter().skip(1) {
+            access.check_topic(&name, key)?;
+        }
+    }
+    let (headers, properties) = (checked.summary.headers, message.properties);
+    let routable = Routable { routing_keys: &keys, headers, properties };
+    let is_preview = context.hooks.is_transactional();
+    let mut screening = Screening { is_preview, ..Screening::default() };
+    let pass = |exchange: &Exchange| context.broker.screen(exchange, record, &mut screening);
+    if let Some(vhost) = access.vhost() {
+        vhost.route(&name, &routable, pass, routed);
+    }
+    Ok((context.client.is_traced(&topology), screening))
+}
+
+/// Routes a staged message again at commit, because a stateful exchange deferred its decision
+/// ([`Screening::is_deferred`]). `stored` is the staged message and `record` the form in which it
+/// is published. Calls `on_routed` with the result, unless the exchange has been deleted.
+pub fn route_deferred<B: Broker>(
+    stored: &Record<'_>,
+    record: &NewRecord<'_>,
+    client: &mut ClientState,
+    broker: &mut B,
+    on_routed: impl FnOnce(&Routed),
+) -> Screening {
+    let mut screening = Screening::default();
+    let mut scratch = client.take_scratch(broker);
+    let name = String::from_utf8_lossy(stored.exchange());
+    let keys = stored.routing_keys();
+    let (routable, routed) = (Routable::of_record(stored, &keys), &mut scratch.routed);
+    let pass = |exchange: &Exchange| broker.screen(exchange, record, &mut screening);
+    let topology = broker.topology();
+    let vhost = topology.vhost(&client.vhost);
+    if vhost.is_some_and(|vhost| vhost.route(&name, &routable, pass, routed)) {
+        on_routed(routed);
+    }
+    client.put_scratch(scratch);
+    screening
+}
