@@ -10,6 +10,8 @@
 //!                                            └→ Output → socket
 //! ```
 //!
+//! There are two implementations: `leveret_protocol::Connection` for AMQP 0-9-1, and
+//! [`InternalClient`] for requests from within the process.
 //! Messages are stored in AMQP 0-9-1 encoding; other protocols convert at the edge.
 //!
 //! An implementation of [`Protocol`] is built from these parts, so that permissions, limits, error
@@ -35,11 +37,11 @@ mod confirms;
 mod error;
 mod firehose;
 mod info;
+pub mod internal;
 pub mod limits;
 mod output;
 mod protocol;
 mod publisher;
-mod returns;
 mod route_cache;
 mod stats;
 mod tag_runs;
@@ -61,12 +63,14 @@ pub use info::{
     ChannelInfo, ConnectionCounters, ConnectionEnd, ConnectionInfo, ConnectionState, ConsumerInfo,
     FlowsInfo, MessageCounters,
 };
+pub use internal::InternalClient;
 pub use output::Output;
 pub use protocol::{Protocol, Put};
-pub use publisher::message::{Message, PlainMessage, REPLY_PREFIX, check_body_size, message_ttl};
+pub use publisher::message::{
+    Message, PlainMessage, REPLY_PREFIX, check_body_size, encode_address, message_ttl,
+};
 pub use publisher::route::route_deferred;
 pub use publisher::{PublishContext, PublishHooks, Publisher, Staged};
-pub use returns::with_returns;
 pub use stats::{ChannelStats, ExchangeIndex};
 pub use tag_runs::{Run, RunValue, TagRuns};
 pub use turn_budget::TurnBudget;

@@ -34,6 +34,8 @@ pub struct FakeNode {
     pub now: Timestamp,
     /// Whether calls are kept until [`FakeNode::answer_calls`].
     pub defer: bool,
+    /// The number of messages reported to the firehose.
+    pub n_tapped: usize,
     topology: Topology,
     version: Arc<AtomicU64>,
     queues: BTreeMap<QueueId, Queue>,
@@ -62,6 +64,7 @@ impl FakeNode {
         let mut node = Self {
             now,
             defer: false,
+            n_tapped: 0,
             topology,
             version,
             queues: BTreeMap::new(),
@@ -501,7 +504,7 @@ impl Broker for FakeNode {
     }
 
     fn tap(&mut self, _tap: &Tap<'_>) {
-        // Where the copies go is a matter of the real node.
+        self.n_tapped += 1;
     }
 
     fn followed(&self) -> TraceShare {

@@ -1,9 +1,10 @@
 //! Paths of release 0.1.0 whose items have moved to `leveret_frontend` or `leveret_engine`.
 
+pub use leveret_engine::with_returns;
 pub use leveret_frontend::{
     Answer, Broker, Call, ChannelInfo, ConnectionConfig, ConnectionCounters, ConnectionEnd,
     ConnectionInfo, ConnectionState, ConsumerInfo, Counts, Declared, Event, FlowsInfo, Mechanism,
-    MessageCounters, Output, PRODUCT_VERSION, Peer, Put, Tap, TapEvent, Watchers, with_returns,
+    MessageCounters, Output, PRODUCT_VERSION, Peer, Put, Tap, TapEvent, Watchers,
 };
 
 /// The old paths in [`crate::limits`].

@@ -99,6 +99,18 @@ pub fn check_body_size(size: u64, max: u64) -> Result<(), Box<PublishError>> {
     Ok(())
 }
 
+/// Encodes an exchange and a routing key as a message address. Each is cut to 255 bytes.
+#[must_use]
+pub fn encode_address(exchange: &[u8], routing_key: &[u8]) -> Vec<u8> {
+    let mut address = Vec::with_capacity(exchange.len() + routing_key.len() + 2);
+    for name in [exchange, routing_key] {
+        let name = name.get(..SHORT_STRING_MAX).unwrap_or(name);
+        address.push(name.len() as u8);
+        address.extend_from_slice(name);
+    }
+    address
+}
+
 /// Exchange and routing key of an address; empty where it is damaged.
 #[inline]
 pub(crate) fn split_address(address: &[u8]) -> (&[u8], &[u8]) {

@@ -6,8 +6,8 @@ use leveret_codec::{
     DeliveryFrames, FRAME_END, FRAME_OVERHEAD, ReplyCode, body_frame_head, put_body,
     put_content_header, put_deliver, put_delivery, put_get_ok, put_return,
 };
-use leveret_engine::{Block, Body, Delivery, NewRecord, QueueId, Record, Returns};
-use leveret_frontend::{Delivered, MessageCounters, Output, Run, with_returns};
+use leveret_engine::{Block, Body, Delivery, NewRecord, QueueId, Record, Returns, with_returns};
+use leveret_frontend::{Delivered, MessageCounters, Output, Run};
 
 use crate::channel::stream_offset::WithOffset;
 use crate::channel::{Channel, Consumer};
