@@ -5,14 +5,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use leveret_codec::ReplyCode;
-use leveret_engine::auth::LogIn;
+use leveret_engine::auth::LoginRequest;
 use leveret_engine::command::Outcome;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::ExchangeCounters;
 use leveret_engine::{
-    AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, ConsumerId, ConsumerSpec,
-    Delivery, Exchange, HandOver, NewRecord, Passage, QueueDeclare, QueueId, QueueMeta, Record,
-    Settle, Settled, Timestamp, Topology, TraceContext, TraceShare, User,
+    AuthError, Block, BrokerError, ChannelCredit, ChannelKey, Command, Confirm, ConsumerId,
+    ConsumerSpec, Delivery, Exchange, HandOver, NewRecord, QueueDeclare, QueueId, QueueMeta,
+    Record, RouteDecision, Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
 
 /// A node, as one connection sees it. All methods return at once; none blocks.
@@ -37,7 +37,7 @@ pub trait Broker {
     ///
     /// # Errors
     /// Why not; the client is not told.
-    fn log_in(&self, login: &LogIn<'_>, now: Timestamp) -> Result<Arc<User>, AuthError>;
+    fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError>;
 
     /// Changes whenever a route or a permission may have changed. Costs no lock.
     fn routing_version(&self) -> u64;
@@ -53,7 +53,7 @@ pub trait Broker {
 
     /// Asks an exchange that keeps something of its messages whether it lets this one through. Called
     /// while a message is routed.
-    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> Passage;
+    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision;
 
     /// Like [`pass`](Broker::pass), for a node that lets the state of an exchange depend on the
     /// outcome of the publish. One `screening` serves all exchanges on the route of a message.
@@ -62,7 +62,7 @@ pub trait Broker {
         exchange: &Exchange,
         record: &NewRecord<'_>,
         _screening: &mut Screening,
-    ) -> Passage {
+    ) -> RouteDecision {
         self.pass(exchange, record)
     }
 
@@ -89,7 +89,7 @@ pub trait Broker {
     fn tap(&mut self, tap: &Tap<'_>);
 
     /// The traces that somebody follows. Costs no lock.
-    fn followed(&self) -> TraceShare;
+    fn followed(&self) -> TraceSampler;
 
     /// Tells of a message that is part of a trace which is followed.
     fn follow(&mut self, context: TraceContext, tap: &Tap<'_>);
@@ -153,7 +153,7 @@ pub struct Watchers {
     /// Whether the vhost's messages are copied to its firehose.
     pub firehose: bool,
     /// The traces that somebody follows.
-    pub traces: TraceShare,
+    pub traces: TraceSampler,
 }
 
 impl Watchers {
@@ -340,7 +340,7 @@ pub enum Event {
         answer: Answer,
     },
     /// Publishes that a queue has taken or refused.
-    Settled(Settled),
+    Settled(Confirm),
     /// A queue is gone, and its consumer with it.
     Cancelled {
         /// The consumer's channel.

@@ -1,6 +1,6 @@
 //! What a connection is configured with, and what the listener knows of its peer.
 
-use leveret_engine::auth::{LogIn, LoginProof, LoginProtocol, User};
+use leveret_engine::auth::{Credentials, LoginProtocol, LoginRequest, User};
 use std::sync::Arc;
 
 /// The version that is advertised unless something else is configured: `docs/decisions/003-advertised-version.md`.
@@ -105,11 +105,11 @@ pub struct Peer {
 impl Peer {
     /// A login of it with a password.
     #[must_use]
-    pub fn log_in<'a>(&'a self, user: &'a str, password: &'a [u8]) -> LogIn<'a> {
-        LogIn {
+    pub fn log_in<'a>(&'a self, user: &'a str, password: &'a [u8]) -> LoginRequest<'a> {
+        LoginRequest {
             protocol: LoginProtocol::Amqp,
             user,
-            proof: LoginProof::Password(password),
+            proof: Credentials::Password(password),
             address: self.address.rsplit_once(':').map_or(&*self.address, |(host, _)| host),
             loopback: self.loopback,
         }

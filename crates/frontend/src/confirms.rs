@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::Settled;
-use leveret_engine::queue::effects::Outcome;
+use leveret_engine::{Confirm, ConfirmOutcome};
 
 use crate::stats::ExchangeIndex;
 use crate::tag_runs::{Run, RunValue, TagRuns};
@@ -109,12 +108,12 @@ impl ConfirmTracker {
     /// that are to be acked.
     pub fn apply(
         &mut self,
-        settled: &Settled,
+        settled: &Confirm,
         mut confirmed: impl FnMut(ExchangeIndex, u64),
     ) -> u64 {
         let before = self.outstanding.len();
         let Self { outstanding, counts, acked, nacked, .. } = self;
-        let accepted = settled.outcome == Outcome::Accepted;
+        let accepted = settled.outcome == ConfirmOutcome::Accepted;
         let mut unfinished = Vec::new();
         outstanding.take_range(settled.first_tag, settled.n, |run| match (run.value, accepted) {
             (Targets::One(exchange), true) => {

@@ -10,7 +10,7 @@ pub(crate) mod route;
 
 use bytes::Bytes;
 use leveret_codec::Summary;
-use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, NewRecord, QueueId, Settled, Timestamp};
+use leveret_engine::{BODY_BY_REFERENCE, Body, ChannelKey, Confirm, NewRecord, QueueId, Timestamp};
 use smallvec::SmallVec;
 
 use crate::broker::{Broker, Screening};
@@ -334,7 +334,7 @@ impl Publisher {
     #[inline]
     pub fn on_confirm(
         &mut self,
-        response: &Settled,
+        response: &Confirm,
         client: &mut ClientState,
         stats: &mut ChannelStats,
     ) {

@@ -7,16 +7,18 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_engine::auth::{HashAlgorithm, LogIn, LoginProof, PasswordHash, PeerAddress, User};
+use leveret_engine::auth::{
+    Credentials, HashAlgorithm, LoginRequest, PasswordHash, PeerAddress, User,
+};
 use leveret_engine::command::{Change, Outcome};
-use leveret_engine::exchange::{ExchangeCounters, Kept};
+use leveret_engine::exchange::{ExchangeCounters, RetainedMessage};
 use leveret_engine::topology::default_commands;
 use leveret_engine::{
-    AuthError, BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, ConfirmRun,
+    AuthError, BindingSpec, Block, BrokerError, Budget, ChannelKey, Command, Confirm, ConfirmRun,
     ConnectionId, ConnectionLimit, ConsumerId, DeadLetter, Delivery, Destination, Effects,
-    Exchange, ExchangeState, HandOver, Incoming, NewRecord, Passage, Queue, QueueId, ResourceName,
-    Routable, Routed, SeqRange, Settle, Settled, Settlement, Timestamp, Topology, TopologyConfig,
-    TraceContext, TraceShare,
+    Exchange, ExchangeState, HandOver, NewRecord, PublishBatch, Queue, QueueId, ResourceName,
+    Routable, RouteDecision, Routed, SeqRange, Settle, Settlement, Timestamp, Topology,
+    TopologyConfig, TraceContext, TraceSampler,
 };
 
 use crate::{Answer, Broker, Call, Counts, Declared, Event, Tap};
@@ -41,7 +43,7 @@ pub struct FakeNode {
     queues: BTreeMap<QueueId, Queue>,
     /// By vhost and name.
     exchanges: BTreeMap<(Arc<str>, Arc<str>), RefCell<ExchangeState>>,
-    incoming: BTreeMap<QueueId, Incoming>,
+    incoming: BTreeMap<QueueId, PublishBatch>,
     settles: BTreeMap<QueueId, Vec<Settle>>,
     replies: BTreeMap<Arc<str>, ChannelKey>,
     events: VecDeque<(ConnectionId, Event)>,
@@ -138,10 +140,10 @@ impl FakeNode {
         self.exchanges.get(&(exchange.vhost.clone(), exchange.name.clone()))
     }
 
-    fn pass_block(&self, exchange: &Exchange, block: &Block) -> Passage {
-        let Some(state) = self.exchange_state(exchange) else { return Passage::Route };
+    fn pass_block(&self, exchange: &Exchange, block: &Block) -> RouteDecision {
+        let Some(state) = self.exchange_state(exchange) else { return RouteDecision::Route };
         let properties = block.record(0).properties();
-        state.borrow_mut().pass(properties, self.now, || block.clone())
+        state.borrow_mut().admit(properties, self.now, || block.clone())
     }
 
     fn with<R>(
@@ -170,7 +172,9 @@ impl FakeNode {
         for due in &fx.due {
             let (block, keys, now) = (due.released(self.now), due.routing_keys(), self.now);
             self.send(&due.vhost, &due.exchange, &keys, &block);
-            self.with(due.source, |queue, fx| queue.letter_answered(due.position, true, now, fx));
+            self.with(due.source, |queue, fx| {
+                queue.confirm_dead_letter(due.position, true, now, fx)
+            });
         }
         if fx.delete.is_some()
             && let Some(meta) = self.topology.queue_by_id(id).cloned()
@@ -193,12 +197,12 @@ impl FakeNode {
     fn send(&mut self, vhost: &str, exchange: &str, keys: &[&[u8]], block: &Block) {
         let (now, mut routed) = (self.now, Routed::new(0));
         if let Some(vhost) = self.topology.vhost(vhost) {
-            let routable = Routable::of_record(&block.record(0), keys);
+            let routable = Routable::from_record(&block.record(0), keys);
             let pass = |exchange: &Exchange| self.pass_block(exchange, block);
             vhost.route(exchange, &routable, pass, &mut routed);
         }
         for id in routed.queues().to_vec() {
-            let incoming = Incoming { block: block.clone(), confirms: Default::default() };
+            let incoming = PublishBatch { block: block.clone(), confirms: Default::default() };
             self.with(id, |queue, fx| queue.publish(incoming, now, fx));
         }
     }
@@ -210,10 +214,10 @@ impl FakeNode {
         };
         let state = state.borrow();
         let messages = state.history().map(|history| history.messages().cloned().collect());
-        let messages: Vec<Kept> = messages.unwrap_or_default();
+        let messages: Vec<RetainedMessage> = messages.unwrap_or_default();
         drop(state);
         for message in messages {
-            let (block, keys) = (message.renewed(self.now), message.routing_keys());
+            let (block, keys) = (message.to_replay_block(self.now), message.routing_keys());
             match &spec.destination {
                 Destination::Exchange(name) => self.send(&spec.vhost, name, &keys, &block),
                 Destination::Queue(name) => {
@@ -415,7 +419,7 @@ impl FakeNode {
                 let mut last = Vec::new();
                 self.with(queue, |queue, fx| {
                     if hand_over == HandOver::AtOnce {
-                        queue.take_last(consumer, now, &mut last, fx);
+                        queue.take_remaining(consumer, now, &mut last, fx);
                     }
                     queue.cancel(consumer, hand_over, now, fx);
                 });
@@ -467,13 +471,13 @@ impl Broker for FakeNode {
         Arc::default()
     }
 
-    fn log_in(&self, login: &LogIn<'_>, _now: Timestamp) -> Result<Arc<User>, AuthError> {
+    fn log_in(&self, login: &LoginRequest<'_>, _now: Timestamp) -> Result<Arc<User>, AuthError> {
         let peer = PeerAddress { loopback: login.loopback };
         match login.proof {
-            LoginProof::Password(password) => {
+            Credentials::Password(password) => {
                 self.topology().authenticate(login.user, password, peer)
             }
-            LoginProof::Certificate => self.topology().authenticate_external(login.user, peer),
+            Credentials::Certificate => self.topology().authenticate_external(login.user, peer),
         }
     }
 
@@ -489,8 +493,8 @@ impl Broker for FakeNode {
     ) {
         if !self.queues.contains_key(&queue) {
             if let Some((channel, first_tag)) = confirm {
-                let outcome = leveret_engine::queue::effects::Outcome::Accepted;
-                let settled = Settled { channel, first_tag, n: 1, outcome };
+                let outcome = leveret_engine::ConfirmOutcome::Accepted;
+                let settled = Confirm { channel, first_tag, n: 1, outcome };
                 self.post(channel.connection, Event::Settled(settled));
             }
             return;
@@ -507,15 +511,15 @@ impl Broker for FakeNode {
         self.n_tapped += 1;
     }
 
-    fn followed(&self) -> TraceShare {
-        TraceShare::default()
+    fn followed(&self) -> TraceSampler {
+        TraceSampler::default()
     }
 
     fn follow(&mut self, _: TraceContext, _: &Tap<'_>) {}
 
-    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> Passage {
-        let Some(state) = self.exchange_state(exchange) else { return Passage::Route };
-        state.borrow_mut().pass(record.properties, self.now, || {
+    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
+        let Some(state) = self.exchange_state(exchange) else { return RouteDecision::Route };
+        state.borrow_mut().admit(record.properties, self.now, || {
             let mut block = Block::new();
             block.push(record);
             block

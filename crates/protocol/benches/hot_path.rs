@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use leveret_codec::{put_ack, put_body, put_content_header, put_publish};
-use leveret_engine::queue::effects::Outcome;
+use leveret_engine::ConfirmOutcome;
 use leveret_engine::{
-    Block, Body, ChannelKey, ConnectionId, ConsumerId, Delivery, Exchange, NewRecord, Passage,
-    QueueId, Returns, Seq, Settle, Settled, Timestamp,
+    Block, Body, ChannelKey, Confirm, ConnectionId, ConsumerId, Delivery, Exchange, NewRecord,
+    QueueId, ReturnCounts, RouteDecision, Seq, Settle, Timestamp,
 };
 use leveret_protocol::testing::{FakeNode, login};
 use leveret_protocol::{Answer, Broker, Call, Connection, ConnectionConfig, Output, Peer};
@@ -42,7 +42,7 @@ impl Broker for Sink {
 
     fn log_in(
         &self,
-        login: &leveret_engine::auth::LogIn<'_>,
+        login: &leveret_engine::auth::LoginRequest<'_>,
         now: Timestamp,
     ) -> Result<Arc<leveret_engine::User>, leveret_engine::AuthError> {
         self.node.log_in(login, now)
@@ -71,13 +71,13 @@ impl Broker for Sink {
 
     fn tap(&mut self, _: &leveret_protocol::Tap<'_>) {}
 
-    fn followed(&self) -> leveret_engine::TraceShare {
-        leveret_engine::TraceShare::default()
+    fn followed(&self) -> leveret_engine::TraceSampler {
+        leveret_engine::TraceSampler::default()
     }
 
     fn follow(&mut self, _: leveret_engine::TraceContext, _: &leveret_protocol::Tap<'_>) {}
 
-    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> Passage {
+    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
         self.node.pass(exchange, record)
     }
 
@@ -235,7 +235,7 @@ fn confirms() {
     let mut first_tag = 1;
     measure("publish and confirm, one answer for the batch", || {
         bench.receive(&input);
-        let settled = Settled { channel, first_tag, n: BATCH, outcome: Outcome::Accepted };
+        let settled = Confirm { channel, first_tag, n: BATCH, outcome: ConfirmOutcome::Accepted };
         let event = leveret_protocol::Event::Settled(settled);
         bench.connection.event(event, NOW, &mut bench.sink, &mut bench.out);
         bench.end_batch();
@@ -275,7 +275,7 @@ fn deliveries() {
         n: BATCH,
         first_seq: Seq(at),
         redelivered: false,
-        returns: Returns::default(),
+        returns: ReturnCounts::default(),
         from_stream: false,
     };
     let mut bench = Bench::new(&[&consume(true)]);

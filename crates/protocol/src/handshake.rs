@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, connection};
 use leveret_codec::{ProtocolHeader, REFUSAL, Table, put_method};
-use leveret_engine::auth::{LogIn, LoginProof};
+use leveret_engine::auth::{Credentials, LoginRequest};
 use leveret_engine::{BrokerError, Timestamp, User};
 use leveret_frontend::{Access, Answer, Broker, Call, ConnectionEnd, Mechanism, Output};
 
@@ -17,7 +17,7 @@ use crate::connection::{Connection, Phase};
 use crate::error::ConnectionError;
 use crate::limits::FRAME_MIN;
 
-pub(crate) use sasl::{Credentials, credentials};
+pub(crate) use sasl::{SaslLogin, credentials};
 pub(crate) use start::start;
 
 /// Ids of connection.open, which its refusals name.
@@ -97,7 +97,7 @@ impl Connection {
 
     fn authenticate<B: Broker>(
         &self,
-        login: &Credentials,
+        login: &SaslLogin,
         now: Timestamp,
         broker: &B,
     ) -> Result<Arc<User>, String> {
@@ -107,8 +107,8 @@ impl Connection {
             // The process itself knows who it is.
             (None, Some(user)) => return Ok(Arc::clone(user)),
             (None, None) => {
-                let proof = LoginProof::Certificate;
-                LogIn { proof, ..peer.log_in(&login.user, &[]) }
+                let proof = Credentials::Certificate;
+                LoginRequest { proof, ..peer.log_in(&login.user, &[]) }
             }
         };
         broker.log_in(&login, now).map_err(|error| error.to_string())

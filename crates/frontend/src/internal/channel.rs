@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use leveret_codec::short_string;
 use leveret_engine::{
-    BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, Delivery, NewRecord, QueueId, Settled,
+    BODY_BY_REFERENCE, Body, BrokerError, ChannelKey, Confirm, Delivery, NewRecord, QueueId,
     Settlement, Timestamp,
 };
 
@@ -198,7 +198,7 @@ impl Channel {
         Response::Message(FetchedMessage { tag, remaining, delivery })
     }
 
-    pub(super) fn on_confirm(&mut self, response: &Settled, client: &mut ClientState) {
+    pub(super) fn on_confirm(&mut self, response: &Confirm, client: &mut ClientState) {
         self.publisher.on_confirm(response, client, &mut self.stats);
     }
 

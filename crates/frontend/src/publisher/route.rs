@@ -96,7 +96,7 @@ impl Publisher {
         }
         if is_new
             && !checked.has_extra_keys
-            && routed.by_key_alone()
+            && routed.depends_only_on_keys()
             && let Some(exchange) = context.stats.exchange_counters()
         {
             self.routes.insert(message.address, &targets, exchange);
@@ -106,7 +106,7 @@ impl Publisher {
                 context.broker.track(ticket, 0, None);
             }
             self.refuse(message, &record, context);
-        } else if routed.only_waits() {
+        } else if routed.is_only_delayed() {
             self.enqueue_delayed(message, &record, &targets, screening, context);
         } else {
             context.client.budget.spend(targets.len() as u64);
@@ -238,7 +238,7 @@ pub fn route_deferred<B: Broker>(
     let mut scratch = client.take_scratch(broker);
     let name = String::from_utf8_lossy(stored.exchange());
     let keys = stored.routing_keys();
-    let (routable, routed) = (Routable::of_record(stored, &keys), &mut scratch.routed);
+    let (routable, routed) = (Routable::from_record(stored, &keys), &mut scratch.routed);
     let pass = |exchange: &Exchange| broker.screen(exchange, record, &mut screening);
     let topology = broker.topology();
     let vhost = topology.vhost(&client.vhost);

@@ -2,7 +2,7 @@
 
 use leveret_codec::amqp::{AMQPClass, confirm};
 use leveret_codec::{put_ack, put_nack};
-use leveret_engine::Settled;
+use leveret_engine::Confirm;
 use leveret_frontend::{Broker, Confirmation, Output};
 
 use crate::channel::Channel;
@@ -31,7 +31,7 @@ impl Channel {
     /// A queue has answered for publishes.
     pub(crate) fn settled<B: Broker>(
         &mut self,
-        settled: &Settled,
+        settled: &Confirm,
         context: &mut Context<'_, B>,
     ) -> Result<(), Fault> {
         if let Some(transaction) = &mut self.transaction {

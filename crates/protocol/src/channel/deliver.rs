@@ -6,7 +6,9 @@ use leveret_codec::{
     DeliveryFrames, FRAME_END, FRAME_OVERHEAD, ReplyCode, body_frame_head, put_body,
     put_content_header, put_deliver, put_delivery, put_get_ok, put_return,
 };
-use leveret_engine::{Block, Body, Delivery, NewRecord, QueueId, Record, Returns, with_returns};
+use leveret_engine::{
+    Block, Body, Delivery, NewRecord, QueueId, Record, ReturnCounts, with_returns,
+};
 use leveret_frontend::{Delivered, MessageCounters, Output, Run};
 
 use crate::channel::stream_offset::WithOffset;
@@ -63,7 +65,7 @@ impl Channel {
         delivery: &Delivery,
         out: &mut Output,
     ) -> MessageCounters {
-        if delivery.returns != Returns::default() {
+        if delivery.returns != ReturnCounts::default() {
             return self.put_returned(line, delivery, out);
         }
         if delivery.from_stream {
@@ -188,7 +190,7 @@ impl<'b> Alike<'b> {
         record: &Record<'b>,
         properties: &[u8],
     ) -> Option<(&mut DeliveryFrames, &'b [u8])> {
-        if !self.before.is_some_and(|before| record.is_like(&before)) {
+        if !self.before.is_some_and(|before| record.has_same_metadata(&before)) {
             *self = Self { before: Some(*record), frames: None };
             return None;
         }

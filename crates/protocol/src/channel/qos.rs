@@ -79,7 +79,7 @@ impl Channel {
         let turn = self.credit_turn as usize % self.consumers.len().max(1);
         let next = self.consumers.values().nth(turn).and_then(|id| shared.consumers.get(id));
         // Among its own consumers a queue decides.
-        credit.keep_for(next.filter(|next| next.queue != queue).map(|next| next.id));
+        credit.reserve_for(next.filter(|next| next.queue != queue).map(|next| next.id));
     }
 
     /// Tells the queues of the channel's consumers that its credit may have room again. Done for
@@ -87,9 +87,9 @@ impl Channel {
     pub(crate) fn spread_credit<B: Broker>(&mut self, context: &mut Context<'_, B>) {
         self.credit_changed = false;
         let Some(credit) = &self.credit else { return };
-        if let Some(first) = credit.kept_for() {
+        if let Some(first) = credit.reserved_for() {
             self.offer_credit(first, context);
-            credit.keep_for(None);
+            credit.reserve_for(None);
         }
         self.consumers.values().for_each(|id| self.offer_credit(*id, context));
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_codec::amqp::{AMQPClass, queue};
 use leveret_codec::{Table, declare_arguments};
-use leveret_engine::view::DeleteOnly;
+use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BindingSpec, BrokerError, Destination, Permission, QueueDeclare, QueueKind, ResourceName, names,
 };
@@ -187,8 +187,8 @@ impl Channel {
             return Ok(());
         };
         queue.check_owner(context.shared.client.id)?;
-        let asked = DeleteOnly { if_unused: method.if_unused, if_empty: method.if_empty };
-        let DeleteOnly { if_unused, if_empty } = queue.check_delete(asked)?;
+        let asked = DeleteConditions { if_unused: method.if_unused, if_empty: method.if_empty };
+        let DeleteConditions { if_unused, if_empty } = queue.check_delete(asked)?;
         let waiting = Waiting::DeleteQueue { nowait: method.nowait };
         self.ask(Call::DeleteQueue { queue, if_unused, if_empty }, waiting, context)
     }

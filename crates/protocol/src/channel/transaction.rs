@@ -3,8 +3,9 @@
 //! transaction that rolls back must leave no trace in the exchange.
 
 use leveret_codec::amqp::{AMQPClass, tx};
-use leveret_engine::queue::effects::Outcome;
-use leveret_engine::{Block, NewRecord, QueueId, Record, Settled, Settlement, Timestamp};
+use leveret_engine::{
+    Block, Confirm, ConfirmOutcome, NewRecord, QueueId, Record, Settlement, Timestamp,
+};
 use leveret_frontend::{
     Broker, ConfirmTracker, Delivered, Run, Screening, Staged, Unacked, message_ttl, route_deferred,
 };
@@ -53,7 +54,7 @@ impl Pending {
     ) -> Screening {
         route_deferred(stored, record, &mut context.shared.client, context.broker, |routed| {
             self.targets = SmallVec::from_slice(routed.queues());
-            self.waits = routed.only_waits();
+            self.waits = routed.is_only_delayed();
         })
     }
 
@@ -127,8 +128,8 @@ impl Transaction {
     }
 
     /// A queue has answered for publishes of the commit. True when none is left.
-    pub(crate) fn settled(&mut self, settled: &Settled) -> bool {
-        self.refused |= settled.outcome == Outcome::Rejected;
+    pub(crate) fn settled(&mut self, settled: &Confirm) -> bool {
+        self.refused |= settled.outcome == ConfirmOutcome::Rejected;
         let Some(confirms) = &mut self.committing else { return false };
         confirms.apply(settled, |_, _| ());
         confirms.outstanding() == 0

@@ -6,30 +6,26 @@ use leveret_frontend::{Mechanism, Peer};
 
 /// Who wants to log in and with what.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Credentials {
+pub(crate) struct SaslLogin {
     pub(crate) user: String,
     /// `None`: the name is proved by the TLS certificate.
     pub(crate) password: Option<Vec<u8>>,
 }
 
 /// Reads a response; `None` if it is malformed.
-pub(crate) fn credentials(
-    mechanism: Mechanism,
-    response: &[u8],
-    peer: &Peer,
-) -> Option<Credentials> {
+pub(crate) fn credentials(mechanism: Mechanism, response: &[u8], peer: &Peer) -> Option<SaslLogin> {
     match mechanism {
         Mechanism::Plain => plain(response),
         Mechanism::AmqPlain => amqplain(response),
         Mechanism::External => {
             let user = peer.certificate_name.as_deref()?.to_owned();
-            Some(Credentials { user, password: None })
+            Some(SaslLogin { user, password: None })
         }
     }
 }
 
 /// `\0user\0password`; an authorization identity in front, or a further NUL, is refused.
-fn plain(response: &[u8]) -> Option<Credentials> {
+fn plain(response: &[u8]) -> Option<SaslLogin> {
     let mut parts = response.split(|byte| *byte == 0);
     let (authorization, user, password) = (parts.next()?, parts.next()?, parts.next()?);
     if !authorization.is_empty() || parts.next().is_some() {
@@ -39,15 +35,15 @@ fn plain(response: &[u8]) -> Option<Credentials> {
 }
 
 /// The inside of a table with LOGIN and PASSWORD.
-fn amqplain(response: &[u8]) -> Option<Credentials> {
+fn amqplain(response: &[u8]) -> Option<SaslLogin> {
     let table = TableView::new(response);
     table.check().ok()?;
     new(table.get("LOGIN")?.as_bytes()?, table.get("PASSWORD")?.as_bytes()?)
 }
 
-fn new(user: &[u8], password: &[u8]) -> Option<Credentials> {
+fn new(user: &[u8], password: &[u8]) -> Option<SaslLogin> {
     let user = str::from_utf8(user).ok()?.to_owned();
-    Some(Credentials { user, password: Some(password.to_vec()) })
+    Some(SaslLogin { user, password: Some(password.to_vec()) })
 }
 
 #[cfg(test)]
@@ -82,6 +78,6 @@ mod tests {
     fn external_takes_the_name_of_the_certificate() {
         let peer = Peer { certificate_name: Some("cn".into()), ..Peer::default() };
         let found = credentials(Mechanism::External, b"", &peer).unwrap();
-        assert_eq!(found, Credentials { user: "cn".to_owned(), password: None });
+        assert_eq!(found, SaslLogin { user: "cn".to_owned(), password: None });
     }
 }
