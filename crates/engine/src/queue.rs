@@ -42,6 +42,7 @@ use features::deduplication::SeenKeys;
 use features::parked::Held;
 use features::stream::{Segments, StreamOffset};
 use latency::Followed;
+use replica::ReplicaState;
 use stats::{Amount, Discarded, QueueCounts, QueueResidence, QueueStats};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -101,15 +102,7 @@ pub struct Queue {
     last_used: Timestamp,
     /// What is published has this position of its priority or a later one.
     begins_at: u64,
-    may_deliver: bool,
-    /// Whether this copy leads; see `passive`.
-    leads: bool,
-    /// Whether it once did not: messages may still be settled that somebody had before.
-    rested: bool,
-    /// Whether the queue has other copies, so that its chunks may be on their way to one.
-    copied: bool,
-    /// Whether dead letters stay until their targets have them, whatever the strategy.
-    letters_stay: bool,
+    replica: ReplicaState,
     /// Whether other nodes may have consumers that are not known here yet.
     consumer_wait: ConsumerWait,
     /// Whether the last known consumer has left while others may be missing.
@@ -166,11 +159,7 @@ impl Queue {
             stream,
             last_used: now,
             begins_at: 0,
-            may_deliver: true,
-            leads: true,
-            rested: false,
-            copied: false,
-            letters_stay: false,
+            replica: ReplicaState::STANDALONE,
             consumer_wait: ConsumerWait::None,
             consumer_left: false,
             closed: false,
@@ -209,7 +198,7 @@ impl Queue {
         fx: &mut Effects,
     ) {
         let before = std::mem::replace(&mut self.settings, settings.into()).overflow;
-        if !self.leads {
+        if !self.replica.is_leader {
             return;
         }
         self.send_letters(fx);
@@ -369,7 +358,7 @@ impl Queue {
     /// Removes all that is ready and says how much that was. Unacknowledged messages stay.
     // rabbitmq: queue.purge
     pub fn purge(&mut self, fx: &mut Effects) -> u64 {
-        if !self.leads {
+        if !self.replica.is_leader {
             return 0;
         }
         if self.settings.delays_for.is_some() {
@@ -403,14 +392,14 @@ impl Queue {
         if let Some(log) = self.log.take() {
             log.settle_all(fx);
         }
-        self.may_deliver = false;
+        self.replica.delivery_enabled = false;
         self.closed = true;
         self.ready.n
     }
 
     /// Lets dead letters stay until their targets have them, whatever the strategy: targets may be on other nodes.
     pub fn always_park_dead_letters(&mut self) {
-        self.letters_stay = true;
+        self.replica.always_parks_dead_letters = true;
     }
 
     /// Restarts the time after which an unused queue goes: for a declare, which is no use of a quorum queue.
@@ -424,7 +413,7 @@ impl Queue {
     /// Allows or forbids that anything is handed to consumers or expires: a replica that does not
     /// lead, or is not sure that it does, must not.
     pub fn set_delivery_enabled(&mut self, may: bool, now: Timestamp, fx: &mut Effects) {
-        self.may_deliver = may && self.leads;
+        self.replica.delivery_enabled = may && self.replica.is_leader;
         self.send_letters(fx);
         self.release_due(now, fx);
         self.expire(now, fx);

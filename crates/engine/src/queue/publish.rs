@@ -37,7 +37,7 @@ fn level_of(block: &Block, at: u32, default: u8) -> u8 {
 impl Queue {
     /// Takes a batch. What can be handed to a consumer at once never counts as ready.
     pub fn publish(&mut self, incoming: PublishBatch, now: Timestamp, fx: &mut Effects) {
-        if !self.leads {
+        if !self.replica.is_leader {
             return self.refuse_records(&incoming.confirms, 0..incoming.block.len(), fx);
         }
         if self.closed {
@@ -114,7 +114,7 @@ impl Queue {
         self.settings.message_ttl == Some(0)
             && self.settings.dead_letter.is_none()
             && !self.settings.quorum_consumers
-            && self.may_deliver
+            && self.replica.delivery_enabled
             && !self.hides_new()
     }
 

@@ -14,24 +14,53 @@ const MESSAGE_BITS: u32 = 40;
 /// The last leader that is counted.
 const LEADER_MAX: u64 = (1 << (Seq::INDEX_BITS - MESSAGE_BITS)) - 1;
 
+/// The replication role of one replica of a queue. The node sets it; the queue only reads it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReplicaState {
+    /// Whether this replica is the queue leader.
+    pub(super) is_leader: bool,
+    /// Whether messages may be delivered, expired or dead-lettered. True only on a leader, and
+    /// false while that leader cannot be sure that it still leads.
+    pub(super) delivery_enabled: bool,
+    /// Whether this replica ever stepped down or paused. Clients may then still settle messages
+    /// that were delivered before the interruption.
+    pub(super) was_interrupted: bool,
+    /// Whether the queue has other replicas. A stored chunk is then never rewritten, because a
+    /// snapshot transfer may be reading it.
+    pub(super) is_replicated: bool,
+    /// Whether dead letters are parked until their targets confirm, whatever the strategy.
+    pub(super) always_parks_dead_letters: bool,
+}
+
+impl ReplicaState {
+    /// The state of a new queue: the leader and only replica.
+    pub(super) const STANDALONE: Self = Self {
+        is_leader: true,
+        delivery_enabled: true,
+        was_interrupted: false,
+        is_replicated: false,
+        always_parks_dead_letters: false,
+    };
+}
+
 impl Queue {
     /// Whether this copy leads: it takes publishes, serves consumers and emits ops. A queue with one copy always does.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.leads
+        self.replica.is_leader
     }
 
     /// What [`Queue::set_delivery_enabled`] has said, unless it has rested or stood down since.
     #[must_use]
     pub fn is_delivery_enabled(&self) -> bool {
-        self.may_deliver
+        self.replica.delivery_enabled
     }
 
     /// Stops leading. What consumers have is ready again, and they are served no more until they are taken elsewhere;
     /// publishers that still wait for an answer are told no: what they published may be there or not.
     pub fn step_down(&mut self, fx: &mut Effects) {
-        self.leads = false;
-        self.may_deliver = false;
+        self.replica.is_leader = false;
+        self.replica.delivery_enabled = false;
         if let Some(log) = &mut self.log {
             log.refuse_all(fx);
         }
@@ -41,13 +70,13 @@ impl Queue {
     /// Nobody leads for a while, and no other copy could: what consumers have is ready again, and nothing is delivered until
     /// [`Queue::set_delivery_enabled`] says so. Publishers are answered as before.
     pub fn pause(&mut self) {
-        self.may_deliver = false;
+        self.replica.delivery_enabled = false;
         self.bring_all_back();
     }
 
     /// Makes everything ready again that anybody has.
     fn bring_all_back(&mut self) {
-        self.rested = true;
+        self.replica.was_interrupted = true;
         self.unassign_all();
         if let Some(mut consumers) = self.consumers.take() {
             // Or one that is handed a message again would have it twice, and settle it once.
@@ -69,7 +98,8 @@ impl Queue {
         let empty = Self::new(self.id, vhost, name, self.settings.clone(), now);
         let before = std::mem::replace(self, empty);
         (self.consumers, self.stats) = (before.consumers, before.stats);
-        (self.last_used, self.letters_stay) = (before.last_used, before.letters_stay);
+        self.last_used = before.last_used;
+        self.replica.always_parks_dead_letters = before.replica.always_parks_dead_letters;
         (self.consumer_wait, self.consumer_left) = (before.consumer_wait, before.consumer_left);
         self.set_log(log, now, fx);
         self.step_down(fx);
@@ -79,10 +109,10 @@ impl Queue {
     /// delivered until [`Queue::set_delivery_enabled`] says so.
     pub fn become_leader(&mut self, last: OpIndex, now: Timestamp, fx: &mut Effects) {
         self.skip_op(last);
-        if self.leads {
+        if self.replica.is_leader {
             return;
         }
-        self.leads = true;
+        self.replica.is_leader = true;
         if !self.is_stream() {
             self.levels.iter_mut().for_each(Level::mark_all_redelivered);
         }
@@ -113,7 +143,7 @@ impl Queue {
     /// Whether there are other copies: they have to know a message before it is delivered, and a chunk that is written stays
     /// as it is, since it may be on its way to one of them.
     pub fn set_replicated(&mut self, copied: bool, now: Timestamp, fx: &mut Effects) {
-        self.copied = copied;
+        self.replica.is_replicated = copied;
         if copied {
             // The records of a copy are another matter.
             self.forget_commit_records();

@@ -18,7 +18,7 @@ impl Queue {
     /// Hands what is ready to whoever is eligible. Nothing that expired by `expired_by` is handed
     /// out; it leaves the queue when it comes to the head.
     pub(in crate::queue) fn assign(&mut self, expired_by: Timestamp, fx: &mut Effects) {
-        if self.ready.n == 0 || !self.may_deliver || self.waits_for_hidden() {
+        if self.ready.n == 0 || !self.replica.delivery_enabled || self.waits_for_hidden() {
             return;
         }
         if self.is_stream() {

@@ -129,7 +129,7 @@ impl Queue {
     /// Takes the ready part of `held` out of the queue as if the consumer had just taken it.
     fn adopt(&mut self, consumer: ConsumerId, resumed: Resumed<'_>) -> Vec<SeqRange> {
         let mut adopted = Vec::new();
-        let may_adopt = self.leads && !self.is_stream();
+        let may_adopt = self.replica.is_leader && !self.is_stream();
         for range in resumed.held.iter().filter(|_| may_adopt) {
             let Some(at) = self.level_index(range.first.level()) else { continue };
             while let Some(part) = self.levels[at].first_ready(positions(*range)) {
@@ -159,7 +159,7 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if ranges.is_empty() || !self.leads {
+        if ranges.is_empty() || !self.replica.is_leader {
             return;
         }
         if self.is_stream() {

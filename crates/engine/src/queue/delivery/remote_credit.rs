@@ -50,7 +50,7 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let may = self.leads && !self.is_stream();
+        let may = self.replica.is_leader && !self.is_stream();
         let Some(mut consumers) = self.consumers.take_if(|_| may) else { return };
         if let Some(key) = consumers.key(consumer) {
             self.take_back(&mut consumers, &[key]);

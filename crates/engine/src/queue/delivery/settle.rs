@@ -53,13 +53,13 @@ fn next_run(settles: &[Settle]) -> Option<(Settle, &[Settle])> {
 impl Queue {
     /// Settles messages that were taken. Parts of a range that are not out are ignored.
     pub fn settle(&mut self, settles: &[Settle], now: Timestamp, fx: &mut Effects) {
-        if !self.leads {
+        if !self.replica.is_leader {
             return;
         }
         if self.is_stream() {
             return self.settle_read(settles, fx);
         }
-        if self.rested && self.are_assigned(settles) {
+        if self.replica.was_interrupted && self.are_assigned(settles) {
             // Somebody had them before, and they are about to go to somebody else.
             self.settle_untaken(settles, fx);
         }
@@ -107,7 +107,7 @@ impl Queue {
     pub fn settle_from_earlier_leader(&mut self, settle: &Settle, fx: &mut Effects) {
         let Some(at) = self.level_index(settle.range.first.level()) else { return };
         let range = positions(settle.range);
-        if self.is_stream() || !self.leads {
+        if self.is_stream() || !self.replica.is_leader {
             return;
         }
         let level = &self.levels[at];

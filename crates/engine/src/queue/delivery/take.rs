@@ -124,12 +124,12 @@ impl Queue {
     /// may be handed out yet.
     #[must_use]
     pub fn should_retry_get(&self) -> bool {
-        self.is_loading() || !self.may_deliver
+        self.is_loading() || !self.replica.delivery_enabled
     }
 
     fn fetch(&mut self, now: Timestamp, fx: &mut Effects) -> Option<Delivery> {
         self.last_used = now;
-        let head = if self.may_deliver { self.head(1, now, fx) } else { None };
+        let head = if self.replica.delivery_enabled { self.head(1, now, fx) } else { None };
         let delivery = head.and_then(|(at, range)| self.fetch_at(at, range));
         // What comes up behind it may have expired already and is not to be counted as left.
         self.expire(now, fx);

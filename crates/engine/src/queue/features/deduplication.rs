@@ -256,7 +256,10 @@ impl Queue {
     /// Writes the deduplication window to the log again, for a follower that has only the ops after `after`. Each call emits
     /// at most one op, and none until the previous one is durable. It is done when [`Self::window_complete_from`] exceeds `after`.
     pub fn repeat_window(&mut self, after: OpIndex, fx: &mut Effects) {
-        let (Some(seen), Some(log), true) = (&mut self.seen, &self.log, self.leads) else { return };
+        let (Some(seen), Some(log), true) = (&mut self.seen, &self.log, self.replica.is_leader)
+        else {
+            return;
+        };
         if !seen.has_window() {
             return;
         }

@@ -53,7 +53,7 @@ impl Queue {
     /// every priority has a head.
     // rabbitmq: ttl, per-message
     pub(in crate::queue) fn expire(&mut self, now: Timestamp, fx: &mut Effects) {
-        if !self.may_deliver || self.is_stream() {
+        if !self.replica.delivery_enabled || self.is_stream() {
             return;
         }
         if self.settings.quorum_consumers {
@@ -94,7 +94,7 @@ impl Queue {
 
     /// Does what is due: expired messages leave, an unused queue asks to be deleted.
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
-        if !self.leads {
+        if !self.replica.is_leader {
             return;
         }
         self.truncate(now, fx);
@@ -108,13 +108,13 @@ impl Queue {
     /// When [`Self::tick`] has something to do next, as far as is known now.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        if !self.leads {
+        if !self.replica.is_leader {
             return None;
         }
         if self.is_stream() {
             return self.truncation_due();
         }
-        let head = if self.may_deliver { self.head_expiry() } else { None };
+        let head = if self.replica.delivery_enabled { self.head_expiry() } else { None };
         head.into_iter().chain(self.unused_until()).chain(self.held_due()).min()
     }
 
@@ -138,7 +138,8 @@ impl Queue {
     fn unused_until(&self) -> Option<Timestamp> {
         let expires = self.settings.expires?;
         // A leader without a lease may have been replaced, and its successor may have consumers.
-        let knows_consumers = self.may_deliver && self.consumer_wait == ConsumerWait::None;
+        let knows_consumers =
+            self.replica.delivery_enabled && self.consumer_wait == ConsumerWait::None;
         (knows_consumers && self.counts().consumers == 0 && !self.owes_letters())
             .then(|| self.last_used.plus(expires))
     }

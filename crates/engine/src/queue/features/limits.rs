@@ -16,7 +16,7 @@ impl Queue {
     }
 
     fn meet_limits(&mut self, overflow: Overflow, fx: &mut Effects) {
-        if !self.leads {
+        if !self.replica.is_leader {
             return;
         }
         if overflow != Overflow::DropHead {
@@ -84,7 +84,7 @@ impl Queue {
     /// What consumers have room for and are handed as soon as the other copies have it; the bytes by their average. Room under
     /// the limit of a whole channel does not count: another queue may take it.
     fn awaited(&self) -> Amount {
-        let waits = self.may_deliver && self.has_ready_consumer();
+        let waits = self.replica.delivery_enabled && self.has_ready_consumer();
         let hidden = if waits { self.n_hidden().min(self.ready.n) } else { 0 };
         if hidden == 0 {
             return Amount::default();

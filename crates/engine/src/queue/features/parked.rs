@@ -176,7 +176,7 @@ impl Queue {
 
     /// Hands dead letters out to be published, as many as may be on their way.
     pub(in crate::queue) fn send_letters(&mut self, fx: &mut Effects) {
-        if !self.may_deliver {
+        if !self.replica.delivery_enabled {
             return;
         }
         if self.settings.delays_for.is_some() {
@@ -228,7 +228,7 @@ impl Queue {
     /// Hands out all waiting dead letters that are in memory, since the queue is being deleted.
     /// Returns how many dead letters are on their way now; the others are lost with the queue.
     pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
-        let owes = self.leads && self.owes_letters();
+        let owes = self.replica.is_leader && self.owes_letters();
         let Some(target) = self.settings.dead_letter.clone().filter(|_| owes) else { return 0 };
         let mut n_lost = 0;
         for letters in self.held.iter().flat_map(|held| &held.letters) {
@@ -387,7 +387,7 @@ impl Queue {
     /// Takes a message out of the queue that waits for its time. `false` if there is none at this position, if its time
     /// has come, or if this copy does not lead.
     pub fn cancel_delayed(&mut self, position: Seq, fx: &mut Effects) -> bool {
-        if !self.leads {
+        if !self.replica.is_leader {
             return false;
         }
         let level = self.level_index(position.level()).and_then(|at| self.levels.get(at));
@@ -433,7 +433,9 @@ impl Queue {
 
     /// Lets go of what is due: messages are ready again in their place, dead letters are sent again.
     pub(in crate::queue) fn release_due(&mut self, now: Timestamp, fx: &mut Effects) {
-        let Some(held) = self.held.as_mut().filter(|_| self.may_deliver) else { return };
+        let Some(held) = self.held.as_mut().filter(|_| self.replica.delivery_enabled) else {
+            return;
+        };
         if held.retry_at.is_some_and(|at| at <= now) {
             held.retry_at = None;
             self.send_letters(fx);

@@ -193,7 +193,7 @@ impl Queue {
     }
 
     fn wake_reader(&mut self, consumer: &mut Consumer, fx: &mut Effects) {
-        let could = self.may_deliver && consumer.could_read();
+        let could = self.replica.delivery_enabled && consumer.could_read();
         if could && matches!(self.ahead(&mut consumer.reader, fx), Ahead::Message) {
             consumer.wake(fx);
         }
@@ -273,7 +273,7 @@ impl Queue {
         fx: &mut Effects,
     ) -> Option<u32> {
         let room = consumer.room();
-        let may = self.may_deliver && room > 0 && !consumer.is_gone();
+        let may = self.replica.delivery_enabled && room > 0 && !consumer.is_gone();
         if !may || !matches!(self.ahead(&mut consumer.reader, fx), Ahead::Message) {
             return None;
         }

@@ -144,7 +144,7 @@ impl Queue {
     pub(super) fn checkpoint_of(&mut self, wanted: impl Fn(u8, &Slot) -> bool) -> Checkpoint {
         let disk = self.disk.get_or_insert_default();
         disk.checkpoints += 1;
-        let may_grow = !self.copied;
+        let may_grow = !self.replica.is_replicated;
         let mut checkpoint = Checkpoint { number: disk.checkpoints, ..Checkpoint::default() };
         for level in &mut self.levels {
             let priority = level.priority;

@@ -247,7 +247,9 @@ impl Queue {
     /// Whether messages are kept whatever their `delivery_mode`. With other copies they are, or one that has started again
     /// would be in sync without them.
     pub(in crate::queue) fn keeps_all(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| self.copied || log.keep == Persistence::All)
+        self.log
+            .as_ref()
+            .is_some_and(|log| self.replica.is_replicated || log.keep == Persistence::All)
     }
 
     /// Applies an op that another copy of this queue emitted: for mirrors. Changes what the queue

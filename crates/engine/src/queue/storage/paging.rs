@@ -255,10 +255,10 @@ impl Queue {
         if here {
             self.disk.get_or_insert_default().reads += 1;
             self.count_again(at, &range, before);
-        } else if self.leads {
+        } else if self.replica.is_leader {
             self.lose(at, range.clone(), fx);
         }
-        if !self.leads {
+        if !self.replica.is_leader {
             return here;
         }
         self.discard_waiting(at, &range, fx);
@@ -344,8 +344,8 @@ impl Queue {
     /// Whether dead letters stay until their targets have them: if that is asked for, and if there are other copies, which
     /// may hear that a message has left before others hear that it has arrived.
     fn holds_letters(&self) -> bool {
-        self.copied
-            || self.letters_stay
+        self.replica.is_replicated
+            || self.replica.always_parks_dead_letters
             || self.settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce
     }
 

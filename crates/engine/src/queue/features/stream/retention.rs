@@ -98,7 +98,7 @@ impl Queue {
     /// Forgets what is too much or too old.
     pub(in crate::queue) fn truncate(&mut self, now: Timestamp, fx: &mut Effects) {
         let (Some(segments), Some(settings), true) =
-            (&self.stream, &self.settings.stream, self.leads)
+            (&self.stream, &self.settings.stream, self.replica.is_leader)
         else {
             return;
         };
