@@ -57,12 +57,12 @@ pub struct TraceMessage {
 impl TraceMessage {
     /// The copy of a message; none of what is a copy itself, and where a name is so long that there is no such key.
     #[must_use]
-    pub fn new(record: &Record<'_>, seen: &Observation<'_>) -> Option<Self> {
-        let (way, place) = match seen.event {
+    pub fn new(record: &Record<'_>, observed: &Observation<'_>) -> Option<Self> {
+        let (prefix, name) = match observed.event {
             Event::Published(_) => (&b"publish."[..], record.exchange()),
             Event::Delivered { queue, .. } => (&b"deliver."[..], queue.as_bytes()),
         };
-        let routing_key = [way, place].concat();
+        let routing_key = [prefix, name].concat();
         if record.exchange() == EXCHANGE.as_bytes() || routing_key.len() > SHORT_STRING_MAX {
             return None;
         }
@@ -72,9 +72,9 @@ impl TraceMessage {
             address.extend_from_slice(name);
         }
         let mut headers = Vec::new();
-        write_headers(&mut TableWriter::new(&mut headers), record, seen);
+        write_headers(&mut TableWriter::new(&mut headers), record, observed);
         let properties = PropertiesWriter { headers: Some(&headers), ..Default::default() };
-        let copy = NewRecord {
+        let traced = NewRecord {
             address: &address,
             properties: &properties.to_bytes().ok()?,
             persistent: false,
@@ -82,28 +82,28 @@ impl TraceMessage {
             expires_at: None,
             body: record.body(),
         };
-        let mut block = Block::with_capacity(copy.stored_len(), 1);
-        block.push(&copy);
+        let mut block = Block::with_capacity(traced.stored_len(), 1);
+        block.push(&traced);
         Some(Self { routing_key, block })
     }
 }
 
 /// In the order of their names, as RabbitMQ has them.
-fn write_headers(table: &mut TableWriter<'_>, record: &Record<'_>, seen: &Observation<'_>) {
-    table.value("channel", ValueView::Int(seen.channel.into()));
-    table.string("connection", seen.connection);
+fn write_headers(table: &mut TableWriter<'_>, record: &Record<'_>, observed: &Observation<'_>) {
+    table.value("channel", ValueView::Int(observed.channel.into()));
+    table.string("connection", observed.connection);
     table.string("exchange_name", record.exchange());
-    table.string("node", seen.node);
+    table.string("node", observed.node);
     table.table("properties", |table| write_properties(table, record.properties()));
-    if let Event::Delivered { redelivered, .. } = seen.event {
+    if let Event::Delivered { redelivered, .. } = observed.event {
         table.value("redelivered", ValueView::Int(redelivered.into()));
     }
-    if let Event::Published(queues) = seen.event {
+    if let Event::Published(queues) = observed.event {
         table.array("routed_queues", |array| write_strings(array, queues.iter().copied()));
     }
     table.array("routing_keys", |array| write_strings(array, record.routing_keys()));
-    table.string("user", seen.user);
-    table.string("vhost", seen.vhost);
+    table.string("user", observed.user);
+    table.string("vhost", observed.vhost);
 }
 
 fn write_strings(array: &mut ArrayWriter<'_>, texts: impl IntoIterator<Item = impl AsRef<[u8]>>) {
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::record::Body;
 
-    fn seen(exchange: &str, event: Event<'_>) -> Option<TraceMessage> {
+    fn observed(exchange: &str, event: Event<'_>) -> Option<TraceMessage> {
         let address = [&[exchange.len() as u8], exchange.as_bytes(), b"\x03key"].concat();
         let mut block = Block::new();
         block.push(&NewRecord {
@@ -166,9 +166,9 @@ mod tests {
 
     #[test]
     fn the_copy_says_where_it_was_seen_and_is_a_plain_message() {
-        let copy = seen("x", Event::Published(&["q", "r"])).expect("a copy");
-        assert_eq!(copy.routing_key, b"publish.x");
-        let record = copy.block.record(0);
+        let traced = observed("x", Event::Published(&["q", "r"])).expect("a copy");
+        assert_eq!(traced.routing_key, b"publish.x");
+        let record = traced.block.record(0);
         assert_eq!(
             (record.exchange(), record.routing_key()),
             (EXCHANGE.as_bytes(), &b"publish.x"[..])
@@ -185,9 +185,9 @@ mod tests {
 
     #[test]
     fn copies_are_not_copied_and_neither_is_what_has_no_key() {
-        assert!(seen(EXCHANGE, Event::Published(&[])).is_none());
-        assert!(seen(&"x".repeat(255), Event::Published(&[])).is_none());
+        assert!(observed(EXCHANGE, Event::Published(&[])).is_none());
+        assert!(observed(&"x".repeat(255), Event::Published(&[])).is_none());
         let delivered = Event::Delivered { queue: "q", redelivered: true };
-        assert_eq!(seen("", delivered).expect("a copy").routing_key, b"deliver.q");
+        assert_eq!(observed("", delivered).expect("a copy").routing_key, b"deliver.q");
     }
 }

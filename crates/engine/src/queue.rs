@@ -38,10 +38,10 @@ use delivery::consumers::{Consumer, ConsumerSpec, Consumers, HandOver};
 use delivery::credit::ChannelCredit;
 use delivery::failover::ConsumerWait;
 use effects::{ConfirmOutcome, DeleteCause, Effects};
-use features::deduplication::SeenKeys;
-use features::parked::Held;
+use features::deduplication::DeduplicationWindow;
+use features::parked::Parked;
 use features::stream::{Segments, StreamOffset};
-use latency::Followed;
+use latency::LatencySampler;
 use replica::ReplicaState;
 use stats::{Amount, Discarded, QueueCounts, QueueResidence, QueueStats};
 use std::cmp::Reverse;
@@ -51,7 +51,7 @@ use std::sync::Arc;
 use storage::level::Level;
 use storage::log::LogState;
 use storage::ops::{DropReason, Op, ReturnCounts};
-use storage::paging::QueueDisk;
+use storage::paging::DiskState;
 
 pub use crate::renamed::queue::*;
 pub use delivery::settle::{Settle, Settlement};
@@ -71,19 +71,19 @@ pub struct Queue {
     /// Assigned to consumers that do not acknowledge.
     in_flight: Amount,
     /// How many messages of a quorum queue `basic.get` has and has not settled.
-    got: u32,
+    unsettled_gets: u32,
     /// What came back to a quorum queue, in that order.
     #[expect(
         clippy::box_collection,
         reason = "most queues have none, and a node may have very many"
     )]
-    came_back: Option<Box<VecDeque<SeqRange>>>,
+    requeue_order: Option<Box<VecDeque<SeqRange>>>,
     /// Whether a quorum queue that was too long still refuses what comes.
-    refuses: bool,
+    is_rejecting: bool,
     stats: QueueStats,
     /// `None` until there is something.
     discarded: Option<Box<Discarded>>,
-    followed: Followed,
+    latency: LatencySampler,
     /// How much was finished when [`Queue::needs_backpressure`] last saw it change, and when that was.
     progress: (u64, Timestamp),
     /// `None` while there is no consumer.
@@ -91,17 +91,17 @@ pub struct Queue {
     /// `None` while nobody keeps the ops.
     log: Option<Box<LogState>>,
     /// `None` until something has to do with a disk.
-    disk: Option<Box<QueueDisk>>,
+    disk: Option<Box<DiskState>>,
     /// `None` while nothing is held.
-    held: Option<Box<Held>>,
+    parked: Option<Box<Parked>>,
     /// `None` unless duplicates are left out.
-    seen: Option<Box<SeenKeys>>,
+    dedup: Option<Box<DeduplicationWindow>>,
     /// `None` for everything but a stream.
     stream: Option<Box<Segments>>,
     /// When the queue was last in use, as `x-expires` counts it.
     last_used: Timestamp,
     /// What is published has this position of its priority or a later one.
-    begins_at: u64,
+    min_position: u64,
     replica: ReplicaState,
     /// Whether other nodes may have consumers that are not known here yet.
     consumer_wait: ConsumerWait,
@@ -134,7 +134,10 @@ impl Queue {
     ) -> Self {
         let settings = settings.into();
         let stream = settings.stream.as_ref().map(|_| Box::default());
-        let seen = settings.deduplication.as_ref().map(|window| Box::new(SeenKeys::new(**window)));
+        let dedup = settings
+            .deduplication
+            .as_ref()
+            .map(|window| Box::new(DeduplicationWindow::new(**window)));
         Self {
             id,
             vhost,
@@ -144,21 +147,21 @@ impl Queue {
             ready: Amount::default(),
             unacked: Amount::default(),
             in_flight: Amount::default(),
-            got: 0,
-            came_back: None,
-            refuses: false,
+            unsettled_gets: 0,
+            requeue_order: None,
+            is_rejecting: false,
             stats: QueueStats::default(),
             discarded: None,
-            followed: Followed::default(),
+            latency: LatencySampler::default(),
             progress: (0, now),
             consumers: None,
             log: None,
             disk: None,
-            held: None,
-            seen,
+            parked: None,
+            dedup,
             stream,
             last_used: now,
-            begins_at: 0,
+            min_position: 0,
             replica: ReplicaState::STANDALONE,
             consumer_wait: ConsumerWait::None,
             consumer_left: false,
@@ -201,9 +204,9 @@ impl Queue {
         if !self.replica.is_leader {
             return;
         }
-        self.send_letters(fx);
+        self.send_dead_letters(fx);
         self.truncate(now, fx);
-        self.meet_changed_limits(before, fx);
+        self.enforce_changed_limits(before, fx);
         self.expire(now, fx);
     }
 
@@ -257,11 +260,11 @@ impl Queue {
         let Some(mut consumers) = self.consumers.take() else { return };
         let left = consumers.key(consumer).filter(|key| consumers.leave(*key, hand_over));
         if let Some(key) = left {
-            self.take_back(&mut consumers, &[key]);
+            self.unassign(&mut consumers, &[key]);
             consumers.forget_if_done(key);
         }
         let n_left = consumers.len();
-        self.keep_consumers(consumers);
+        self.restore_consumers(consumers);
         if left.is_none() {
             return;
         }
@@ -281,14 +284,14 @@ impl Queue {
         self.unassign_all();
         let is_stream = self.is_stream();
         let Some(consumers) = self.consumers.take() else { return Vec::new() };
-        let elsewhere = |consumer: &Consumer| {
+        let resume_spec = |consumer: &Consumer| {
             let mut spec = consumer.spec.clone();
             if is_stream {
                 spec.read.from = StreamOffset::At(consumer.reader.next());
             }
             spec
         };
-        let specs = consumers.iter().map(|(consumer, _)| elsewhere(consumer)).collect();
+        let specs = consumers.iter().map(|(consumer, _)| resume_spec(consumer)).collect();
         consumers.give_all_credit_back();
         specs
     }
@@ -298,7 +301,7 @@ impl Queue {
         self.unassign_all();
         let mut ranges = Vec::new();
         for level in self.levels.iter().filter(|_| self.stream.is_none()) {
-            for range in level.taken() {
+            for range in level.unacked_ranges() {
                 push_seq_ranges(level.priority, range, &mut ranges);
             }
         }
@@ -306,7 +309,7 @@ impl Queue {
     }
 
     /// Makes what some consumers have assigned ready again.
-    fn take_back(&mut self, consumers: &mut Consumers, keys: &[u32]) {
+    fn unassign(&mut self, consumers: &mut Consumers, keys: &[u32]) {
         let mut all = Vec::new();
         for key in keys {
             let Some(consumer) = consumers.get_mut(*key) else { continue };
@@ -319,7 +322,7 @@ impl Queue {
             let (range, level) = (positions(assigned), assigned.first.level());
             let Some(at) = self.level_index(level) else { continue };
             let amount = self.levels[at].amount(range.clone());
-            self.levels[at].take_back(range);
+            self.levels[at].unassign(range);
             self.ready += amount;
             if no_ack {
                 self.in_flight -= amount;
@@ -329,7 +332,7 @@ impl Queue {
         }
     }
 
-    fn keep_consumers(&mut self, consumers: Box<Consumers>) {
+    fn restore_consumers(&mut self, consumers: Box<Consumers>) {
         self.consumers = (!consumers.is_vacant()).then_some(consumers);
     }
 
@@ -339,7 +342,7 @@ impl Queue {
         if let Some(consumers) = &mut self.consumers
             && let Some(key) = consumers.key(consumer)
         {
-            consumers.admit(key);
+            consumers.add_to_ring(key);
             self.assign(now, fx);
         }
     }
@@ -412,9 +415,9 @@ impl Queue {
 
     /// Allows or forbids that anything is handed to consumers or expires: a replica that does not
     /// lead, or is not sure that it does, must not.
-    pub fn set_delivery_enabled(&mut self, may: bool, now: Timestamp, fx: &mut Effects) {
-        self.replica.delivery_enabled = may && self.replica.is_leader;
-        self.send_letters(fx);
+    pub fn set_delivery_enabled(&mut self, enabled: bool, now: Timestamp, fx: &mut Effects) {
+        self.replica.delivery_enabled = enabled && self.replica.is_leader;
+        self.send_dead_letters(fx);
         self.release_due(now, fx);
         self.expire(now, fx);
         self.assign(now, fx);
@@ -429,18 +432,18 @@ impl Queue {
             unacked: self.unacked.n,
             unacked_bytes: self.unacked.bytes,
             in_flight: self.in_flight.n,
-            dead: self.held.as_ref().map_or(0, |held| held.dead.n),
-            dead_bytes: self.held.as_ref().map_or(0, |held| held.dead.bytes),
-            delayed: self.held.as_ref().map_or(0, |held| held.delayed.n),
-            delayed_bytes: self.held.as_ref().map_or(0, |held| held.delayed.bytes),
-            consumers: self.consumers_counted(),
+            dead: self.parked.as_ref().map_or(0, |parked| parked.dead.n),
+            dead_bytes: self.parked.as_ref().map_or(0, |parked| parked.dead.bytes),
+            delayed: self.parked.as_ref().map_or(0, |parked| parked.delayed.n),
+            delayed_bytes: self.parked.as_ref().map_or(0, |parked| parked.delayed.bytes),
+            consumers: self.consumer_count(),
         }
     }
 
     /// A quorum queue counts a cancelled consumer until it has settled everything, and what `basic.get` has and has not
     /// settled as a consumer each; where it serves one at a time, those that wait are not counted.
     // rabbitmq: seen with 4.3 and 3.10
-    fn consumers_counted(&self) -> u32 {
+    fn consumer_count(&self) -> u32 {
         let consumers = self.consumers.as_ref();
         if !self.settings.quorum_consumers {
             return consumers.map_or(0, |consumers| consumers.len());
@@ -450,7 +453,7 @@ impl Queue {
                 consumers.all().count() as u32 - consumers.len().saturating_sub(1)
             });
         }
-        consumers.map_or(0, |consumers| consumers.all().count() as u32) + self.got
+        consumers.map_or(0, |consumers| consumers.all().count() as u32) + self.unsettled_gets
     }
 
     /// What happened in the queue.
@@ -476,7 +479,7 @@ impl Queue {
     pub fn consumer(&self, id: ConsumerId) -> Option<ConsumerView<'_>> {
         let consumers = self.consumers.as_ref()?;
         let key = consumers.key(id)?;
-        let consumer = consumers.get(key).filter(|consumer| !consumer.is_gone())?;
+        let consumer = consumers.get(key).filter(|consumer| !consumer.is_cancelled())?;
         Some(consumer.view(consumers.may_be_served(key)))
     }
 
@@ -512,7 +515,7 @@ impl Queue {
     /// Bytes of memory that the messages take, with the lists that hold them.
     #[must_use]
     pub fn memory(&self) -> usize {
-        let seen = self.seen.as_ref().map_or(0, |seen| seen.memory());
+        let seen = self.dedup.as_ref().map_or(0, |seen| seen.memory());
         self.levels.iter().map(Level::memory).sum::<usize>() + seen
     }
 

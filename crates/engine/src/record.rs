@@ -51,7 +51,7 @@ pub(crate) const FLAGS: usize = 22;
 pub(crate) const PRIORITY: usize = 23;
 
 /// What messages with the same address and properties have in common besides those: their lengths, flags and priority.
-const LIKE: std::ops::Range<usize> = 16..24;
+const METADATA: std::ops::Range<usize> = 16..24;
 
 /// What stands for a position whose message is done, so that those behind it keep their places.
 pub(crate) const HOLE_BYTES: [u8; HEAD] = {
@@ -130,7 +130,7 @@ impl NewRecord<'_> {
         if matches!(self.body, Body::Shared(_)) {
             flags |= SHARED;
         }
-        if shown_len(self.address) < self.address.len() {
+        if visible_len(self.address) < self.address.len() {
             flags |= HIDDEN_KEYS;
         }
         head[0..4].copy_from_slice(&(self.stored_len() as u32).to_le_bytes());
@@ -202,7 +202,7 @@ impl<'a> Record<'a> {
     #[must_use]
     #[inline]
     pub fn has_same_metadata(&self, other: &Self) -> bool {
-        self.head[LIKE] == other.head[LIKE]
+        self.head[METADATA] == other.head[METADATA]
             && self.rest.get(..self.body_start()) == other.rest.get(..other.body_start())
     }
 
@@ -214,7 +214,7 @@ impl<'a> Record<'a> {
         if self.head[FLAGS] & HIDDEN_KEYS == 0 {
             return whole;
         }
-        whole.get(..shown_len(whole)).unwrap_or_default()
+        whole.get(..visible_len(whole)).unwrap_or_default()
     }
 
     /// The address and the hidden keys, as [`NewRecord::address`] takes them.
@@ -359,7 +359,7 @@ pub(crate) fn mark_cc_spent(bytes: &mut [u8]) {
 }
 
 /// Bytes of the first two short strings.
-fn shown_len(address: &[u8]) -> usize {
+fn visible_len(address: &[u8]) -> usize {
     let (_, rest) = short_string(address);
     address.len() - short_string(rest).1.len()
 }

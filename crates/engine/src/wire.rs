@@ -53,13 +53,13 @@ impl<'a> Reader<'a> {
     }
 
     /// The error that something is wrong here.
-    pub(crate) fn damaged(&self, what: &'static str) -> Corrupt {
+    pub(crate) fn corrupt(&self, what: &'static str) -> Corrupt {
         Corrupt { what, at: self.position() }
     }
 
     pub(crate) fn byte(&mut self) -> Result<u8, Corrupt> {
         let (first, rest) =
-            self.rest.split_first().ok_or_else(|| self.damaged("a byte is missing"))?;
+            self.rest.split_first().ok_or_else(|| self.corrupt("a byte is missing"))?;
         self.rest = rest;
         Ok(*first)
     }
@@ -78,27 +78,27 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(self.damaged("a number is malformed"))
+        Err(self.corrupt("a number is malformed"))
     }
 
     /// A number that fits 32 bits.
     pub(crate) fn varint_u32(&mut self) -> Result<u32, Corrupt> {
         let value = self.varint()?;
-        u32::try_from(value).map_err(|_| self.damaged("a number is too large"))
+        u32::try_from(value).map_err(|_| self.corrupt("a number is too large"))
     }
 
     /// How many items follow, each of at least `item` bytes.
     pub(crate) fn count(&mut self, item: usize) -> Result<usize, Corrupt> {
         let n = usize::try_from(self.varint()?).ok();
         n.filter(|n| n.saturating_mul(item) <= self.rest.len())
-            .ok_or_else(|| self.damaged("more items are announced than there can be"))
+            .ok_or_else(|| self.corrupt("more items are announced than there can be"))
     }
 
     pub(crate) fn take(&mut self, n: usize) -> Result<&'a [u8], Corrupt> {
         let (front, rest) = self
             .rest
             .split_at_checked(n)
-            .ok_or_else(|| self.damaged("fewer bytes are left than announced"))?;
+            .ok_or_else(|| self.corrupt("fewer bytes are left than announced"))?;
         self.rest = rest;
         Ok(front)
     }
@@ -119,7 +119,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn version_of(&mut self, known: RangeInclusive<u8>) -> Result<u8, Corrupt> {
         let version = self.byte()?;
         let is_known = known.contains(&version);
-        is_known.then_some(version).ok_or_else(|| self.damaged("the format version is unknown"))
+        is_known.then_some(version).ok_or_else(|| self.corrupt("the format version is unknown"))
     }
 }
 

@@ -32,12 +32,12 @@ impl Block {
         let mut reader = Reader::new(bytes);
         let block = Self::read_run(&mut reader)?;
         if block.is_empty() || block.holes() > 0 {
-            return Err(reader.damaged("a message is missing"));
+            return Err(reader.corrupt("a message is missing"));
         }
         if reader.is_at_end() {
             return Ok(block);
         }
-        Err(reader.damaged("there is more than a block"))
+        Err(reader.corrupt("there is more than a block"))
     }
 
     /// Writes the records in `kept`, lowest first and not touching each other, out of `span`.
@@ -88,7 +88,7 @@ impl Block {
         for at in 0..n_parts {
             let (gap, len) = (reader.varint()?, reader.varint()?);
             if len == 0 || (gap == 0 && at > 0) {
-                return Err(reader.damaged("a part is empty"));
+                return Err(reader.corrupt("a part is empty"));
             }
             end = end.saturating_add(gap).saturating_add(len);
             kept = kept.saturating_add(len);
@@ -99,11 +99,11 @@ impl Block {
         let Some(holes) = n.checked_sub(kept).filter(|holes| {
             end <= n && *holes <= HOLES_MAX && kept <= room && n <= u64::from(u32::MAX)
         }) else {
-            return Err(reader.damaged("the parts do not fit the run"));
+            return Err(reader.corrupt("the parts do not fit the run"));
         };
         let total = bytes as u64 + holes * HEAD as u64;
         if total > u64::from(u32::MAX) {
-            return Err(reader.damaged("the run is too long"));
+            return Err(reader.corrupt("the run is too long"));
         }
         let mut block = Self::with_capacity(total as usize, n as usize);
         let mut records = reader.take(bytes)?;
@@ -115,7 +115,7 @@ impl Block {
             };
         }
         if !records.is_empty() {
-            return Err(reader.damaged("there are more records than announced"));
+            return Err(reader.corrupt("there are more records than announced"));
         }
         block.push_holes(n - end);
         Ok(block)
@@ -137,7 +137,7 @@ impl Block {
         let mut shared = Vec::new();
         for _ in 0..n {
             let (record, len) = Record::stored(records.get(at..).unwrap_or_default())
-                .ok_or_else(|| bodies.damaged("a record is not whole"))?;
+                .ok_or_else(|| bodies.corrupt("a record is not whole"))?;
             at += len;
             self.note_priority(record.priority());
             self.expiring += u32::from(record.expires_at().is_some());
@@ -150,7 +150,7 @@ impl Block {
             let before = self.index.last().map_or(0, |last| last.bodies);
             let sum =
                 u32::try_from(record.counted_len()).ok().and_then(|len| before.checked_add(len));
-            let sum = sum.ok_or_else(|| bodies.damaged("the bodies are too long"))?;
+            let sum = sum.ok_or_else(|| bodies.corrupt("the bodies are too long"))?;
             self.index.push(IndexEntry { end: (base + at) as u32, bodies: sum });
         }
         self.bytes.extend_from_slice(&records[..at]);

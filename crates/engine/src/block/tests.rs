@@ -310,11 +310,11 @@ proptest! {
         let from = from.min(block.len() - 1);
         let bytes = block.pack(from..block.len());
         check(&Block::unpack(&bytes).unwrap(), &records[from as usize..])?;
-        let mut damaged = bytes.clone();
-        let at = flip.0 % damaged.len();
-        damaged[at] ^= flip.1;
+        let mut corrupt = bytes.clone();
+        let at = flip.0 % corrupt.len();
+        corrupt[at] ^= flip.1;
         // It is read as something or not at all.
-        let _ = Block::unpack(&damaged);
+        let _ = Block::unpack(&corrupt);
         prop_assert!(Block::unpack(&bytes[..bytes.len() - 1]).is_err());
     }
 }

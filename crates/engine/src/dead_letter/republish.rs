@@ -90,7 +90,7 @@ impl DeadLetter {
         writer.array(X_DEATH, |array| {
             self.write_deaths(array, x_death, record, now, &mut deaths);
         });
-        let died_before = deaths.len() > 1 || self.was_here(x_death);
+        let died_before = deaths.len() > 1 || self.died_here_before(x_death);
         if !died_before || text(headers, "x-first-death-queue").is_some() {
             self.write_first(&mut writer, headers, died_before, record);
             write_facts(&mut writer, LAST, self.facts(record));
@@ -117,14 +117,14 @@ impl DeadLetter {
         [record.exchange(), self.queue.as_bytes(), self.reason.as_str().as_bytes()]
     }
 
-    fn is_this(&self, death: TableView<'_>) -> bool {
+    fn is_same_death(&self, death: TableView<'_>) -> bool {
         text(death, "queue") == Some(self.queue.as_bytes())
             && text(death, "reason") == Some(self.reason.as_str().as_bytes())
     }
 
     /// Whether the message died here for this reason before.
-    fn was_here(&self, x_death: ArrayView<'_>) -> bool {
-        tables(x_death).any(|death| self.is_this(death))
+    fn died_here_before(&self, x_death: ArrayView<'_>) -> bool {
+        tables(x_death).any(|death| self.is_same_death(death))
     }
 
     /// This death comes first: its entry counted up if there is one, or a new one. The others
@@ -138,11 +138,11 @@ impl DeadLetter {
         now: Timestamp,
         deaths: &mut Vec<(Vec<u8>, bool)>,
     ) {
-        match tables(x_death).find(|death| self.is_this(*death)) {
-            Some(death) => array.table(|table| count_up(table, death)),
+        match tables(x_death).find(|death| self.is_same_death(*death)) {
+            Some(death) => array.table(|table| increment_count(table, death)),
             None => array.table(|table| self.write_death(table, record, now)),
         }
-        for death in tables(x_death).filter(|death| !self.is_this(*death)) {
+        for death in tables(x_death).filter(|death| !self.is_same_death(*death)) {
             array.value(ValueView::Table(death));
             let queue = text(death, "queue").unwrap_or_default();
             deaths.push((queue.to_vec(), text(death, "reason") == Some(REJECTED)));
@@ -259,7 +259,7 @@ fn write_facts(writer: &mut TableWriter<'_>, kind: &str, [exchange, queue, reaso
 }
 
 /// Copies an entry with its count one higher.
-fn count_up(table: &mut TableWriter<'_>, death: TableView<'_>) {
+fn increment_count(table: &mut TableWriter<'_>, death: TableView<'_>) {
     let count = death.get("count").and_then(ValueView::as_i64);
     if count.is_none() {
         table.long("count", 1);

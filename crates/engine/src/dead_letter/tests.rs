@@ -196,7 +196,7 @@ fn x_death_that_a_program_made_up_goes_on_alone() {
     assert_eq!(headers(&after), "{x-death=[{count=8, reason='rejected', queue='q'}]}");
 }
 
-fn with_copies() -> Block {
+fn with_cc_and_bcc() -> Block {
     let cc = table(|t| t.insert("CC", Value::Array(vec![Value::LongString("c".into())])));
     message(b"\x00\x01q\x01b", &properties(Some(&cc), None))
 }
@@ -208,9 +208,9 @@ fn keys(letter: &DeadLetter) -> Vec<Vec<u8>> {
 
 #[test]
 fn without_a_key_of_its_own_a_dead_letter_goes_by_all_keys_of_the_message() {
-    let once = letter(with_copies(), "q", DeathReason::Rejected, "dlx", None);
+    let once = letter(with_cc_and_bcc(), "q", DeathReason::Rejected, "dlx", None);
     assert_eq!(keys(&once), [b"q", b"c", b"b"]);
-    let block = die(with_copies(), "q", DeathReason::Rejected, "dlx", None);
+    let block = die(with_cc_and_bcc(), "q", DeathReason::Rejected, "dlx", None);
     assert_eq!(block.record(0).address(), b"\x03dlx\x01q");
     assert!(headers(&block).contains("routing-keys=['q', 'c']"));
     assert_eq!(keys(&letter(block, "d", DeathReason::Rejected, "dlx", None)), [b"q", b"c", b"b"]);
@@ -218,9 +218,9 @@ fn without_a_key_of_its_own_a_dead_letter_goes_by_all_keys_of_the_message() {
 
 #[test]
 fn with_a_key_of_its_own_a_dead_letter_goes_by_that_alone_from_then_on() {
-    let once = letter(with_copies(), "q", DeathReason::Rejected, "dlx", Some("n"));
+    let once = letter(with_cc_and_bcc(), "q", DeathReason::Rejected, "dlx", Some("n"));
     assert_eq!(keys(&once), [b"n"]);
-    let block = die(with_copies(), "q", DeathReason::Rejected, "dlx", Some("n"));
+    let block = die(with_cc_and_bcc(), "q", DeathReason::Rejected, "dlx", Some("n"));
     assert!(headers(&block).starts_with("{CC=['c'], x-death=[{"), "the CC header stays");
     assert_eq!(keys(&letter(block.clone(), "d", DeathReason::Rejected, "dlx", None)), [b"n"]);
     let twice = die(block, "d", DeathReason::Rejected, "dlx", None);

@@ -30,18 +30,18 @@ pub struct LatencySample {
 
 /// The message that is followed.
 #[derive(Debug, Default)]
-pub(super) struct Followed {
+pub(super) struct LatencySampler {
     /// Which, where it is and since when.
     at: Option<(Seq, Stage, Timestamp)>,
     /// How many messages had been handed out when it was, or the one before it.
-    handed_out: u64,
+    n_delivered: u64,
     /// For how many it stands.
     n: u64,
 }
 
-impl Followed {
+impl LatencySampler {
     /// A message came. It is followed if no other is, or one that lets it pass.
-    pub(super) fn published(&mut self, seq: Seq, now: Timestamp) {
+    pub(super) fn on_published(&mut self, seq: Seq, now: Timestamp) {
         let passes = |(other, stage, _): (Seq, Stage, Timestamp)| {
             stage == Stage::Queue && seq.level() > other.level()
         };
@@ -50,37 +50,37 @@ impl Followed {
         }
     }
 
-    /// Messages were handed out: with all before them `handed_out`.
-    pub(super) fn taken(
+    /// Messages were handed out: with all before them `n_delivered`.
+    pub(super) fn on_taken(
         &mut self,
         range: SeqRange,
-        handed_out: u64,
+        n_delivered: u64,
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        if let Some((seq, Stage::Queue, since)) = self.among(range) {
-            self.n = handed_out - std::mem::replace(&mut self.handed_out, handed_out);
+        if let Some((seq, Stage::Queue, since)) = self.sample_in(range) {
+            self.n = n_delivered - std::mem::replace(&mut self.n_delivered, n_delivered);
             self.at = Some((seq, Stage::Consumer, now));
             fx.timed = Some(LatencySample { stage: Stage::Queue, ms: now.since(since), n: self.n });
         }
     }
 
     /// Messages were acknowledged.
-    pub(super) fn acked(&self, range: SeqRange, now: Timestamp, fx: &mut Effects) {
-        if let Some((_, Stage::Consumer, since)) = self.among(range) {
+    pub(super) fn on_acked(&self, range: SeqRange, now: Timestamp, fx: &mut Effects) {
+        if let Some((_, Stage::Consumer, since)) = self.sample_in(range) {
             fx.timed =
                 Some(LatencySample { stage: Stage::Consumer, ms: now.since(since), n: self.n });
         }
     }
 
     /// Messages are done, or come again.
-    pub(super) fn left(&mut self, range: SeqRange) {
-        if self.among(range).is_some() {
+    pub(super) fn on_left(&mut self, range: SeqRange) {
+        if self.sample_in(range).is_some() {
             self.at = None;
         }
     }
 
-    fn among(&self, range: SeqRange) -> Option<(Seq, Stage, Timestamp)> {
+    fn sample_in(&self, range: SeqRange) -> Option<(Seq, Stage, Timestamp)> {
         self.at.filter(|(seq, ..)| range.contains(*seq))
     }
 }

@@ -36,41 +36,36 @@ fn level_of(block: &Block, at: u32, default: u8) -> u8 {
 
 impl Queue {
     /// Takes a batch. What can be handed to a consumer at once never counts as ready.
-    pub fn publish(&mut self, incoming: PublishBatch, now: Timestamp, fx: &mut Effects) {
+    pub fn publish(&mut self, batch: PublishBatch, now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader {
-            return self.refuse_records(&incoming.confirms, 0..incoming.block.len(), fx);
+            return self.refuse_records(&batch.confirms, 0..batch.block.len(), fx);
         }
         if self.closed {
-            let n = incoming.block.len();
+            let n = batch.block.len();
             self.report_drop(DropCause::QueueDeleted, n.into(), fx);
             return fx.settled.extend(confirms_for(
-                &incoming.confirms,
+                &batch.confirms,
                 0..n,
                 ConfirmOutcome::Accepted,
             ));
         }
-        if self.seen.is_some() {
-            let PublishBatch { block, confirms } = incoming;
-            return self.publish_unseen(&block, &confirms, now, fx);
+        if self.dedup.is_some() {
+            let PublishBatch { block, confirms } = batch;
+            return self.publish_deduplicated(&block, &confirms, now, fx);
         }
-        self.publish_taken(incoming, now, fx);
+        self.publish_unique(batch, now, fx);
     }
 
     /// Takes a batch without duplicates.
-    pub(super) fn publish_taken(
-        &mut self,
-        incoming: PublishBatch,
-        now: Timestamp,
-        fx: &mut Effects,
-    ) {
-        let PublishBatch { mut block, confirms } = incoming;
+    pub(super) fn publish_unique(&mut self, batch: PublishBatch, now: Timestamp, fx: &mut Effects) {
+        let PublishBatch { mut block, confirms } = batch;
         if block.is_empty() {
             return;
         }
         if let Some(ttl) = self.settings.message_ttl {
             block.limit_expiry(now.plus(ttl));
         }
-        if self.keeps_all() {
+        if self.persists_all() {
             block.make_persistent();
         }
         if self.settings.quorum_consumers {
@@ -80,7 +75,7 @@ impl Queue {
         if self.is_stream() {
             block.stamp(now);
         }
-        if block.is_redelivered() && self.is_awaited() {
+        if block.is_redelivered() && self.has_waiting_classic_consumer() {
             block.hide_redelivered();
         }
         if self.is_full_of_delayed(block.len()) {
@@ -88,10 +83,10 @@ impl Queue {
             self.discarded.get_or_insert_default().refused += u64::from(block.len());
             return;
         }
-        let before = self.drops_untaken().then(|| self.next_positions());
-        let one_by_one = self.hands_out_one_by_one(&block);
-        if one_by_one || self.fitting(&block, 0).is_some() {
-            self.publish_what_fits(&block, one_by_one, &confirms, now, fx);
+        let before = self.drops_undelivered().then(|| self.next_positions());
+        let one_by_one = self.delivers_one_by_one(&block);
+        if one_by_one || self.n_accepted(&block, 0).is_some() {
+            self.publish_within_limits(&block, one_by_one, &confirms, now, fx);
         } else {
             let (all, fresh) = (0..block.len(), expired_by(first_expiry(&block), now));
             let any_persistent = block.any_persistent();
@@ -100,7 +95,7 @@ impl Queue {
             self.assign(fresh, fx);
         }
         if let Some(before) = before {
-            self.drop_untaken(&before, fx);
+            self.drop_undelivered(&before, fx);
         }
         self.truncate(now, fx);
         self.drop_excess(fx);
@@ -110,7 +105,7 @@ impl Queue {
     /// Whether a message is gone unless it is taken at once, even behind others that live longer. Dead letters wait until
     /// they are at the head, and so does what other copies of the queue have to know of before it can be taken.
     // rabbitmq: seen with 4.3 and 3.10
-    fn drops_untaken(&self) -> bool {
+    fn drops_undelivered(&self) -> bool {
         self.settings.message_ttl == Some(0)
             && self.settings.dead_letter.is_none()
             && !self.settings.quorum_consumers
@@ -119,7 +114,7 @@ impl Queue {
     }
 
     /// Drops what has come since the priorities ended at `before` and is ready still.
-    fn drop_untaken(&mut self, before: &[(u8, u64)], fx: &mut Effects) {
+    fn drop_undelivered(&mut self, before: &[(u8, u64)], fx: &mut Effects) {
         for at in 0..self.levels.len() {
             let (priority, end) = (self.levels[at].priority, self.levels[at].next());
             let known = before.iter().find(|(own, _)| *own == priority);
@@ -132,29 +127,29 @@ impl Queue {
 
     /// Whether a consumer of a classic queue waits for the next message: it is not told what failed elsewhere.
     // rabbitmq: seen with 4.3
-    fn is_awaited(&self) -> bool {
-        !self.settings.quorum_consumers && self.is_waited_for()
+    fn has_waiting_classic_consumer(&self) -> bool {
+        !self.settings.quorum_consumers && self.has_waiting_consumer()
     }
 
     /// Whether the next message goes to a consumer at once.
-    fn is_waited_for(&self) -> bool {
+    fn has_waiting_consumer(&self) -> bool {
         self.ready.n == 0 && self.has_ready_consumer()
     }
 
     /// Whether a few messages of several priorities came while consumers wait: they take them in the order in which they
     /// came. Of many the more urgent ones go first.
-    fn hands_out_one_by_one(&self, block: &Block) -> bool {
+    fn delivers_one_by_one(&self, block: &Block) -> bool {
         let (low, high) = block.priorities();
         self.settings.max_priority.is_some()
             && (2..=ONE_BY_ONE_MAX).contains(&block.len())
             && low != high
-            && self.is_waited_for()
+            && self.has_waiting_consumer()
     }
 
     /// Takes the messages that fit, refuses the others. What was taken is handed out before the
     /// next is looked at, so the limit is met exactly as if they had come one by one.
     // rabbitmq: maxlength, reject-publish
-    fn publish_what_fits(
+    fn publish_within_limits(
         &mut self,
         block: &Block,
         one_by_one: bool,
@@ -164,7 +159,7 @@ impl Queue {
     ) {
         let (mut first, fresh) = (0, expired_by(first_expiry(block), now));
         while first < block.len() {
-            let n = self.fitting(block, first).unwrap_or(block.len() - first);
+            let n = self.n_accepted(block, first).unwrap_or(block.len() - first);
             let n = if one_by_one { n.min(1) } else { n };
             if n == 0 {
                 self.refuse(block, first, confirms, fx);
@@ -193,10 +188,10 @@ impl Queue {
         }
         self.count_deaths(1, DropReason::MaxLength, fx);
         let Some(target) = self.settings.dead_letter.clone() else { return };
-        let mut alone = Block::new();
-        alone.append_from(block, at..at + 1);
+        let mut single = Block::new();
+        single.append_from(block, at..at + 1);
         fx.dead_letters.push(DeadLetter {
-            block: Arc::new(alone),
+            block: Arc::new(single),
             first: 0,
             n: 1,
             reason: DeathReason::MaxLength,
@@ -242,9 +237,9 @@ impl Queue {
     fn append_to(&mut self, priority: u8, mut block: Block, now: Timestamp, fx: &mut Effects) {
         let failures = if self.settings.counts_deliveries { block.take_failures() } else { 0 };
         let next = self.level_for(priority).next();
-        let first = Seq::new(priority, next.max(self.begins_at));
+        let first = Seq::new(priority, next.max(self.min_position));
         if !self.is_stream() {
-            self.followed.published(first, now);
+            self.latency.on_published(first, now);
         }
         let (keys, delays) = (self.keys_in(&block), self.delays_in(&block));
         self.emit(Op::Publish { first, at: now, block: Arc::new(block) }, fx);
@@ -255,7 +250,7 @@ impl Queue {
             let from = ReturnCause::OtherQueue;
             self.emit(Op::Return { range: SeqRange { first, n: 1 }, from }, fx);
         }
-        self.delay_fresh(first, &delays, now, fx);
+        self.park_published(first, &delays, now, fx);
     }
 
     /// Tells publishers that records were accepted, now or when the log has them.

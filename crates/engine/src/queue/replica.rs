@@ -64,32 +64,32 @@ impl Queue {
         if let Some(log) = &mut self.log {
             log.refuse_all(fx);
         }
-        self.bring_all_back();
+        self.requeue_all();
     }
 
     /// Nobody leads for a while, and no other copy could: what consumers have is ready again, and nothing is delivered until
     /// [`Queue::set_delivery_enabled`] says so. Publishers are answered as before.
     pub fn pause(&mut self) {
         self.replica.delivery_enabled = false;
-        self.bring_all_back();
+        self.requeue_all();
     }
 
     /// Makes everything ready again that anybody has.
-    fn bring_all_back(&mut self) {
+    fn requeue_all(&mut self) {
         self.replica.was_interrupted = true;
         self.unassign_all();
         if let Some(mut consumers) = self.consumers.take() {
             // Or one that is handed a message again would have it twice, and settle it once.
-            consumers.forget_taken();
-            self.keep_consumers(consumers);
+            consumers.clear_unacked();
+            self.restore_consumers(consumers);
         }
         let again = !self.is_stream();
-        let ready = self.levels.iter_mut().map(|level| level.all_back(again));
+        let ready = self.levels.iter_mut().map(|level| level.requeue_all(again));
         self.ready = ready.fold(Amount::default(), |sum, part| sum + part);
         (self.unacked, self.in_flight) = (Amount::default(), Amount::default());
-        self.got = 0;
-        self.came_back = None;
-        self.find_held();
+        self.unsettled_gets = 0;
+        self.requeue_order = None;
+        self.rebuild_parked();
     }
 
     /// Holds nothing any more, and does not lead. Its consumers stay until they are taken elsewhere.
@@ -126,7 +126,7 @@ impl Queue {
     /// from now on gets positions that nothing has had.
     pub fn skip_earlier_epochs(&mut self, n: u64) {
         if !self.is_stream() {
-            self.begins_at = n.min(LEADER_MAX) << MESSAGE_BITS;
+            self.min_position = n.min(LEADER_MAX) << MESSAGE_BITS;
         }
     }
 
@@ -135,25 +135,28 @@ impl Queue {
         let Some(mut consumers) = self.consumers.take() else { return };
         let ids: Vec<_> = consumers.iter().map(|(consumer, _)| consumer.spec.id).collect();
         let keys: Vec<_> = ids.into_iter().filter_map(|id| consumers.key(id)).collect();
-        self.take_back(&mut consumers, &keys);
-        keys.into_iter().for_each(|key| consumers.admit(key));
-        self.keep_consumers(consumers);
+        self.unassign(&mut consumers, &keys);
+        keys.into_iter().for_each(|key| consumers.add_to_ring(key));
+        self.restore_consumers(consumers);
     }
 
     /// Whether there are other copies: they have to know a message before it is delivered, and a chunk that is written stays
     /// as it is, since it may be on its way to one of them.
-    pub fn set_replicated(&mut self, copied: bool, now: Timestamp, fx: &mut Effects) {
-        self.replica.is_replicated = copied;
-        if copied {
+    pub fn set_replicated(&mut self, replicated: bool, now: Timestamp, fx: &mut Effects) {
+        self.replica.is_replicated = replicated;
+        if replicated {
             // The records of a copy are another matter.
             self.forget_commit_records();
             self.levels.iter_mut().for_each(Level::make_persistent);
         }
-        let shown =
-            if copied || self.is_stream() { Visibility::WhenVisible } else { Visibility::AtOnce };
+        let visibility = if replicated || self.is_stream() {
+            Visibility::WhenVisible
+        } else {
+            Visibility::AtOnce
+        };
         let Some(log) = &mut self.log else { return };
-        log.set_shown(shown);
-        if shown == Visibility::AtOnce {
+        log.set_visibility(visibility);
+        if visibility == Visibility::AtOnce {
             self.mark_visible(OpIndex(u64::MAX), now, fx);
         }
     }

@@ -139,7 +139,7 @@ pub struct Discarded {
 
 impl QueueStats {
     /// Messages handed out, as often as they were.
-    pub(super) fn handed_out(&self) -> u64 {
+    pub(super) fn n_delivered(&self) -> u64 {
         self.delivered + self.delivered_no_ack + self.got + self.got_no_ack
     }
 }

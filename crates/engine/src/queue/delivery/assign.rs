@@ -29,7 +29,7 @@ impl Queue {
         }
         let Some(mut consumers) = self.consumers.take() else { return };
         while consumers.any_in_turn() {
-            let alone = consumers.alone().map(|consumer| consumer.room().max(1));
+            let alone = consumers.sole_in_turn().map(|consumer| consumer.room().max(1));
             let Some((level, range)) = self.head(alone.unwrap_or(SCAN), expired_by, fx) else {
                 break;
             };
@@ -55,7 +55,7 @@ impl Queue {
         fx: &mut Effects,
     ) -> Option<(usize, Range<u64>)> {
         loop {
-            let (at, head) = self.first(Level::visible_head)?;
+            let (at, head) = self.next_to_deliver(Level::visible_head)?;
             let Some(piece) = self.levels[at].piece(head.clone()) else {
                 self.load_from(at, head.start, fx);
                 return None;
@@ -65,11 +65,11 @@ impl Queue {
             if !piece.block.any_expires() {
                 return Some((at, range));
             }
-            let alive = expiry::run(&piece, n, |expires| expires > expired_by);
+            let alive = expiry::count_leading(&piece, n, |expires| expires > expired_by);
             if alive > 0 {
                 return Some((at, piece.start..piece.start + u64::from(alive)));
             }
-            let dead = expiry::run(&piece, piece.n, |expires| expires <= expired_by);
+            let dead = expiry::count_leading(&piece, piece.n, |expires| expires <= expired_by);
             if dead == 0 {
                 return None;
             }
@@ -89,7 +89,7 @@ impl Queue {
         let level = &self.levels[at];
         let Some(piece) = level.piece(range) else { return };
         let (mut amount, mut no_ack) = (Amount::default(), false);
-        consumers.turn(|consumer| {
+        consumers.serve_next(|consumer| {
             let fits = piece.block.fill(piece.records(), consumer.byte_room());
             let n = consumer.take_credit(fits);
             if n > 0 {
@@ -119,7 +119,7 @@ impl Queue {
         while n < piece.n && consumers.several_in_turn() {
             let bytes = piece.block.body_bytes(piece.first + n..piece.first + n + 1);
             let seq = Seq::new(level.priority, piece.start + u64::from(n));
-            consumers.turn(|consumer| {
+            consumers.serve_next(|consumer| {
                 if consumer.take_credit(1) == 0 {
                     return true;
                 }
@@ -140,7 +140,7 @@ impl Queue {
     pub(super) fn leave_ready(&mut self, at: usize, first: Seq, n: u32) {
         if n > 0 {
             self.levels[at].assign(positions(SeqRange { first, n }));
-            self.note_gone_again(first, n);
+            self.note_reassigned(first, n);
         }
     }
 

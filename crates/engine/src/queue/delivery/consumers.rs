@@ -24,7 +24,7 @@ pub const ASSIGN_WINDOW_RECORDS: u32 = 2048;
 pub const ASSIGN_WINDOW_BYTES: u64 = 1024 * 1024;
 
 /// From this prefetch on a consumer does not take all of it at once.
-const BURST_FROM: u32 = 256;
+const BURST_PREFETCH_MIN: u32 = 256;
 
 /// What `basic.consume` asks for.
 #[derive(Clone, Debug)]
@@ -87,7 +87,7 @@ pub(in crate::queue) struct Consumer {
     /// Whether its connection knows that there is something to take.
     awake: bool,
     /// Cancelled; kept until what it has unacknowledged is settled, for the channel's credit.
-    gone: bool,
+    cancelled: bool,
     /// Its node is unreachable, so it is not served.
     suspended: bool,
     /// The how-manieth consumer of the queue it was.
@@ -107,7 +107,7 @@ impl Consumer {
             unacked: 0,
             in_ring: false,
             awake: false,
-            gone: false,
+            cancelled: false,
             suspended: false,
             order,
             reader,
@@ -136,7 +136,7 @@ impl Consumer {
     /// work at the same time and not in turn, one of them waiting for the deliveries, then the other for the acks.
     pub(super) fn burst(&self) -> Option<u32> {
         let prefetch = u32::from(self.spec.prefetch);
-        (!self.spec.no_ack && prefetch >= BURST_FROM).then_some(prefetch / 2)
+        (!self.spec.no_ack && prefetch >= BURST_PREFETCH_MIN).then_some(prefetch / 2)
     }
 
     /// How many more bytes it may be assigned; the last message may exceed it.
@@ -193,22 +193,22 @@ impl Consumer {
         self.awake = awake;
     }
 
-    pub(in crate::queue) fn is_gone(&self) -> bool {
-        self.gone
+    pub(in crate::queue) fn is_cancelled(&self) -> bool {
+        self.cancelled
     }
 
     /// Whether it has room and does not know of anything to read.
-    pub(in crate::queue) fn could_read(&self) -> bool {
-        !self.awake && !self.gone && self.room() > 0
+    pub(in crate::queue) fn is_idle_reader(&self) -> bool {
+        !self.awake && !self.cancelled && self.room() > 0
     }
 
     /// Notes that it read `n` messages of a stream.
-    pub(in crate::queue) fn has_read(&mut self, n: u32) {
+    pub(in crate::queue) fn note_read(&mut self, n: u32) {
         self.unacked += n;
     }
 
     /// Notes that `n` of the first assigned range were taken.
-    pub(in crate::queue) fn taken(&mut self, n: u32, bytes: u64) {
+    pub(in crate::queue) fn note_taken(&mut self, n: u32, bytes: u64) {
         self.assigned_n -= n;
         self.assigned_bytes -= bytes;
         if !self.spec.no_ack {
@@ -225,7 +225,7 @@ impl Consumer {
 
     /// Notes that `n` taken messages were settled. A client that has one twice, since two nodes led the queue, may settle
     /// more than it took here.
-    pub(in crate::queue) fn settled(&mut self, n: u32) {
+    pub(in crate::queue) fn note_settled(&mut self, n: u32) {
         let n = n.min(self.unacked);
         self.unacked -= n;
         self.give_credit_back(n);
@@ -285,7 +285,7 @@ pub(in crate::queue) struct Consumers {
     /// Whether they are those of a quorum queue, where `active` gives way to one of higher priority.
     quorum: bool,
     /// Whether it is about to: it is served no more, and when it has nothing left the next one is active.
-    fading: bool,
+    is_yielding: bool,
     exclusive: bool,
     /// Whether a channel had several of them.
     share_channels: bool,
@@ -360,12 +360,12 @@ impl Consumers {
         match self.active {
             None if self.single_active => self.active = Some(key),
             Some(active) if self.quorum && self.ranks_above(key, active) => {
-                self.retire(active);
-                self.fading = true;
+                self.remove_from_ring(active);
+                self.is_yielding = true;
             }
             _ => {}
         }
-        self.admit(key);
+        self.add_to_ring(key);
     }
 
     fn ranks_above(&self, key: u32, other: u32) -> bool {
@@ -386,12 +386,12 @@ impl Consumers {
     /// Takes a consumer out of service and says whether it was in it. What it had assigned is the
     /// caller's to take back.
     pub(in crate::queue) fn leave(&mut self, key: u32, hand_over: HandOver) -> bool {
-        self.retire(key);
+        self.remove_from_ring(key);
         self.rings.retain(|ring| !ring.turns.is_empty());
-        let Some(consumer) = self.get_mut(key).filter(|consumer| !consumer.gone) else {
+        let Some(consumer) = self.get_mut(key).filter(|consumer| !consumer.cancelled) else {
             return false;
         };
-        consumer.gone = true;
+        consumer.cancelled = true;
         let was_exclusive = consumer.spec.exclusive;
         let stays_active = hand_over == HandOver::WhenSettled && consumer.unacked > 0;
         self.n -= 1;
@@ -406,14 +406,14 @@ impl Consumers {
     // rabbitmq: consumers/single active consumer
     fn activate_next(&mut self) {
         let candidates = self.by_id.iter().filter_map(|(_, key)| {
-            let consumer = self.get(*key).filter(|consumer| !consumer.gone)?;
+            let consumer = self.get(*key).filter(|consumer| !consumer.cancelled)?;
             let priority = std::cmp::Reverse(consumer.spec.priority);
             Some((priority, consumer.suspended, consumer.order, *key))
         });
         self.active = candidates.min().map(|(.., key)| key);
-        self.fading = false;
+        self.is_yielding = false;
         if let Some(key) = self.active {
-            self.admit(key);
+            self.add_to_ring(key);
         }
     }
 
@@ -421,7 +421,7 @@ impl Consumers {
     pub(super) fn set_suspended(&mut self, key: u32, suspended: bool) {
         let Some(consumer) = self.get_mut(key) else { return };
         (consumer.suspended, consumer.awake) = (suspended, false);
-        if suspended { self.retire(key) } else { self.admit(key) }
+        if suspended { self.remove_from_ring(key) } else { self.add_to_ring(key) }
     }
 
     /// Counts `n` messages that a consumer took before a failover as unacknowledged.
@@ -439,18 +439,18 @@ impl Consumers {
         let Some(successor) = self.active.filter(|active| *active != key).filter(is_idle) else {
             return;
         };
-        self.retire(successor);
+        self.remove_from_ring(successor);
         self.active = Some(key);
         let outranks = |(_, other): &(ConsumerId, u32)| {
-            self.get(*other).is_some_and(|it| !it.gone) && self.ranks_above(*other, key)
+            self.get(*other).is_some_and(|it| !it.cancelled) && self.ranks_above(*other, key)
         };
-        self.fading = self.quorum && self.by_id.iter().any(outranks);
-        self.admit(key);
+        self.is_yielding = self.quorum && self.by_id.iter().any(outranks);
+        self.add_to_ring(key);
     }
 
     /// Forgets a consumer that is gone once nothing of it is out.
     pub(in crate::queue) fn forget_if_done(&mut self, key: u32) {
-        let Some(consumer) = self.get(key).filter(|consumer| consumer.gone) else { return };
+        let Some(consumer) = self.get(key).filter(|consumer| consumer.cancelled) else { return };
         if consumer.unacked > 0 || consumer.has_assigned() {
             return;
         }
@@ -466,8 +466,8 @@ impl Consumers {
     }
 
     /// Puts a consumer at the end of its ring if it became eligible.
-    pub(in crate::queue) fn admit(&mut self, key: u32) {
-        if self.fading {
+    pub(in crate::queue) fn add_to_ring(&mut self, key: u32) {
+        if self.is_yielding {
             let active = self.active.and_then(|active| self.get(active));
             if active.is_none_or(|active| active.unacked == 0 && !active.has_assigned()) {
                 self.activate_next();
@@ -476,7 +476,7 @@ impl Consumers {
         }
         let may_be_active = !self.single_active || self.active == Some(key);
         let Some(consumer) = self.get_mut(key) else { return };
-        let is_served = may_be_active && !consumer.gone && !consumer.suspended;
+        let is_served = may_be_active && !consumer.cancelled && !consumer.suspended;
         if consumer.in_ring || !is_served || consumer.room() == 0 {
             return;
         }
@@ -490,7 +490,7 @@ impl Consumers {
     }
 
     /// Takes a consumer out of its ring.
-    pub(super) fn retire(&mut self, key: u32) {
+    pub(super) fn remove_from_ring(&mut self, key: u32) {
         let Some(consumer) = self.get_mut(key).filter(|consumer| consumer.in_ring) else { return };
         consumer.in_ring = false;
         let priority = consumer.spec.priority;
@@ -504,7 +504,7 @@ impl Consumers {
     }
 
     /// The consumer whose turn it is, if no other has the same right to it.
-    pub(in crate::queue) fn alone(&mut self) -> Option<&mut Consumer> {
+    pub(in crate::queue) fn sole_in_turn(&mut self) -> Option<&mut Consumer> {
         let ring = self.rings.iter().find(|ring| !ring.turns.is_empty())?;
         let key = *ring.turns.front().filter(|_| ring.turns.len() == 1)?;
         self.get_mut(key)
@@ -527,9 +527,9 @@ impl Consumers {
         in_turn.filter_map(|key| self.get(*key)).filter(|consumer| consumer.room() > 0)
     }
 
-    /// Gives the consumer whose turn it is to `hand`, which says whether it was refused credit.
+    /// Gives the consumer whose turn it is to `serve`, which says whether it was refused credit.
     /// Then it goes to the end of its ring; or out of it if it was refused, or was full before.
-    pub(in crate::queue) fn turn(&mut self, hand: impl FnOnce(&mut Consumer) -> bool) {
+    pub(in crate::queue) fn serve_next(&mut self, serve: impl FnOnce(&mut Consumer) -> bool) {
         let Some(ring) = self.rings.iter_mut().find(|ring| !ring.turns.is_empty()) else { return };
         let Some(key) = ring.turns.pop_front() else { return };
         let Some(consumer) = self.entries.get_mut(key as usize).and_then(Option::as_mut) else {
@@ -537,8 +537,8 @@ impl Consumers {
         };
         self.n_turns += 1;
         consumer.turn = self.n_turns;
-        let loses_place = consumer.room() == 0 || hand(consumer);
-        if loses_place || self.quorum && consumer.room() == 0 {
+        let leaves_ring = consumer.room() == 0 || serve(consumer);
+        if leaves_ring || self.quorum && consumer.room() == 0 {
             consumer.in_ring = false;
         } else {
             ring.turns.push_back(key);
@@ -546,7 +546,7 @@ impl Consumers {
     }
 
     /// Whether somebody was assigned one of these messages and has not taken it.
-    pub(super) fn are_about_to_take(&self, range: SeqRange) -> bool {
+    pub(super) fn is_assigned_any(&self, range: SeqRange) -> bool {
         let overlaps = |assigned: &Assigned| {
             let assigned = SeqRange::from(*assigned);
             assigned.first < range.end() && range.first < assigned.end()
@@ -560,7 +560,7 @@ impl Consumers {
             .by_id
             .iter()
             .filter_map(|(_, key)| Some((self.get(*key)?, *key)))
-            .filter(|(consumer, _)| !consumer.gone)
+            .filter(|(consumer, _)| !consumer.cancelled)
             .collect();
         all.sort_by_key(|(consumer, _)| consumer.order);
         all.into_iter().map(|(consumer, key)| (consumer, self.may_be_served(key)))
@@ -578,26 +578,26 @@ impl Consumers {
     }
 
     /// Notes that `n` messages that a consumer took were settled.
-    pub(in crate::queue) fn settled(&mut self, key: u32, n: u32) {
+    pub(in crate::queue) fn note_settled(&mut self, key: u32, n: u32) {
         let Some(consumer) = self.get_mut(key) else { return };
-        consumer.settled(n);
+        consumer.note_settled(n);
         let is_done = consumer.unacked == 0;
-        if consumer.gone {
+        if consumer.cancelled {
             if is_done && self.active == Some(key) {
                 self.activate_next();
             }
             self.forget_if_done(key);
         } else {
-            self.admit(key);
+            self.add_to_ring(key);
         }
     }
 
     /// Nobody has anything any more, those gone included: it is ready again.
-    pub(in crate::queue) fn forget_taken(&mut self) {
+    pub(in crate::queue) fn clear_unacked(&mut self) {
         for key in 0..self.entries.len() as u32 {
             let has = self.get(key).map_or(0, |consumer| consumer.unacked);
             if has > 0 {
-                self.settled(key, has);
+                self.note_settled(key, has);
             }
         }
     }

@@ -69,9 +69,9 @@ impl Queue {
         let Some(mut consumers) = self.consumers.take() else { return };
         if let Some(key) = consumers.key(consumer) {
             consumers.set_suspended(key, true);
-            self.take_back(&mut consumers, &[key]);
+            self.unassign(&mut consumers, &[key]);
         }
-        self.keep_consumers(consumers);
+        self.restore_consumers(consumers);
         self.assign(now, fx);
     }
 
@@ -105,17 +105,17 @@ impl Queue {
     ) -> Result<(), BrokerError> {
         if let Some(mut consumers) = self.consumers.take() {
             let key = consumers.key(spec.id);
-            let live = key.filter(|key| consumers.get(*key).is_some_and(|it| !it.is_gone()));
+            let live = key.filter(|key| consumers.get(*key).is_some_and(|it| !it.is_cancelled()));
             match (live, key) {
                 (Some(key), _) => {
-                    self.take_back(&mut consumers, &[key]);
+                    self.unassign(&mut consumers, &[key]);
                     consumers.set_suspended(key, false);
                 }
                 // Cancelled here, but its node missed the answer: it is added again.
-                (None, Some(key)) => consumers.settled(key, u32::MAX),
+                (None, Some(key)) => consumers.note_settled(key, u32::MAX),
                 (None, None) => {}
             }
-            self.keep_consumers(consumers);
+            self.restore_consumers(consumers);
             if live.is_some() {
                 if let Some(credit) = spec.channel_credit {
                     self.share_credit(spec.id, credit);
@@ -170,15 +170,15 @@ impl Queue {
         }
         for range in ranges {
             let Some(at) = self.level_index(range.first.level()) else { continue };
-            self.followed.left(*range);
-            for part in self.levels[at].taken_parts(positions(*range)) {
+            self.latency.on_left(*range);
+            for part in self.levels[at].unacked_parts(positions(*range)) {
                 self.requeue(at, part);
             }
         }
         let n = ranges.iter().map(|range| range.n).sum();
         match consumer {
             Some(consumer) => self.discount_duplicates(consumer, n, now, fx),
-            None => self.got = self.got.saturating_sub(n),
+            None => self.unsettled_gets = self.unsettled_gets.saturating_sub(n),
         }
         self.expire(now, fx);
         self.assign(now, fx);

@@ -1,7 +1,7 @@
 //! Looking at messages without taking them: nothing is assigned, marked or counted, and for the queue's expiry it is no
 //! use.
 
-use super::take::{cut, delivery};
+use super::take::{clip_piece, delivery};
 use crate::ids::{ConsumerId, Seq};
 use crate::queue::effects::{Budget, Delivery};
 use crate::queue::{Effects, Queue};
@@ -30,7 +30,8 @@ impl Queue {
             };
             // A hole in a stream is no message.
             if !piece.block.is_hole(piece.first) {
-                let (piece, before) = cut(level, piece, &Budget { records: 1, bytes: u32::MAX });
+                let (piece, before) =
+                    clip_piece(level, piece, &Budget { records: 1, bytes: u32::MAX });
                 room = room.saturating_sub(piece.amount().bytes.try_into().unwrap_or(u32::MAX));
                 out.push(delivery(level, &piece, ConsumerId::GET, before));
             }

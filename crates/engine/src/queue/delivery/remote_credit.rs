@@ -53,27 +53,27 @@ impl Queue {
         let may = self.replica.is_leader && !self.is_stream();
         let Some(mut consumers) = self.consumers.take_if(|_| may) else { return };
         if let Some(key) = consumers.key(consumer) {
-            self.take_back(&mut consumers, &[key]);
+            self.unassign(&mut consumers, &[key]);
             // The last one first: none of them is in the way of those before.
             for range in ranges.iter().rev() {
-                self.put_range_back(*range);
-                consumers.settled(key, range.n);
+                self.return_undelivered_range(*range);
+                consumers.note_settled(key, range.n);
             }
-            consumers.retire(key);
+            consumers.remove_from_ring(key);
         }
-        self.keep_consumers(consumers);
+        self.restore_consumers(consumers);
         self.assign(now, fx);
         self.drop_excess(fx);
         self.expire(now, fx);
     }
 
-    fn put_range_back(&mut self, range: SeqRange) {
+    fn return_undelivered_range(&mut self, range: SeqRange) {
         let Some(at) = self.level_index(range.first.level()) else { return };
-        self.followed.left(range);
+        self.latency.on_left(range);
         let level = &mut self.levels[at];
-        for part in level.taken_parts(positions(range)).into_iter().rev() {
+        for part in level.unacked_parts(positions(range)).into_iter().rev() {
             let amount = level.amount(part.clone());
-            level.take_back(part);
+            level.unassign(part);
             self.unacked -= amount;
             self.ready += amount;
         }

@@ -61,7 +61,7 @@ impl Queue {
         }
         if self.replica.was_interrupted && self.are_assigned(settles) {
             // Somebody had them before, and they are about to go to somebody else.
-            self.settle_untaken(settles, fx);
+            self.settle_assigned(settles, fx);
         }
         if self.consumers.as_ref().is_some_and(|consumers| consumers.share_channels()) {
             // What a channel settles at once counts consumer by consumer, unless it closes.
@@ -84,7 +84,7 @@ impl Queue {
         let mut consumers = self.consumers.take();
         let given_back = self.settle_all(settles, consumers.as_deref_mut(), now, fx);
         if let Some(consumers) = consumers {
-            self.keep_consumers(consumers);
+            self.restore_consumers(consumers);
         }
         if given_back {
             // rabbitmq: a classic queue meets its limit before what came back is handed out again, a quorum queue after.
@@ -98,8 +98,7 @@ impl Queue {
 
     fn are_assigned(&self, settles: &[Settle]) -> bool {
         let consumers = self.consumers.as_deref();
-        consumers
-            .is_some_and(|all| settles.iter().any(|settle| all.are_about_to_take(settle.range)))
+        consumers.is_some_and(|all| settles.iter().any(|settle| all.is_assigned_any(settle.range)))
     }
 
     /// Settles messages that were taken before this queue was here to be led: those that are ready are
@@ -130,7 +129,7 @@ impl Queue {
     /// Settles a message of which nobody knows whether it was taken before this queue was here to be led or since: what is out
     /// is settled as by whoever has it, so that nothing stays out for ever.
     pub fn settle_from_any_leader(&mut self, settle: &Settle, now: Timestamp, fx: &mut Effects) {
-        self.settle_untaken(&[*settle], fx);
+        self.settle_assigned(&[*settle], fx);
         self.settle(&[*settle], now, fx);
     }
 
@@ -144,14 +143,14 @@ impl Queue {
     ) {
         let Some(mut consumers) = self.consumers.take() else { return };
         if let Some(key) = consumers.key(consumer) {
-            consumers.settled(key, n);
+            consumers.note_settled(key, n);
         }
-        self.keep_consumers(consumers);
+        self.restore_consumers(consumers);
         self.assign(now, fx);
     }
 
     /// Settles what is about to be taken as what was taken before this queue was here to be led.
-    fn settle_untaken(&mut self, settles: &[Settle], fx: &mut Effects) {
+    fn settle_assigned(&mut self, settles: &[Settle], fx: &mut Effects) {
         // What is assigned and was not taken is ready.
         self.unassign_all();
         settles.iter().for_each(|settle| self.settle_from_earlier_leader(settle, fx));
@@ -171,9 +170,9 @@ impl Queue {
         while let Some((settle, after)) = next_run(rest) {
             rest = after;
             if settle.how == Settlement::Ack {
-                self.followed.acked(settle.range, now, fx);
+                self.latency.on_acked(settle.range, now, fx);
             } else {
-                self.followed.left(settle.range);
+                self.latency.on_left(settle.range);
                 self.emit_acks(&mut acked, fx);
             }
             self.settle_one(&settle, &mut acked, now, fx);
@@ -181,9 +180,9 @@ impl Queue {
             if let (Some(consumers), Some(id)) = (&mut consumers, settle.consumer)
                 && let Some(key) = consumers.key(id)
             {
-                consumers.settled(key, settle.range.n);
+                consumers.note_settled(key, settle.range.n);
             } else if settle.consumer.is_none() {
-                self.got = self.got.saturating_sub(settle.range.n);
+                self.unsettled_gets = self.unsettled_gets.saturating_sub(settle.range.n);
             }
         }
         self.emit_acks(&mut acked, fx);
@@ -206,11 +205,11 @@ impl Queue {
     ) {
         let Some(at) = self.level_index(settle.range.first.level()) else { return };
         let range = positions(settle.range);
-        if self.levels[at].is_plainly_taken(&range) {
+        if self.levels[at].is_contiguous_unacked(&range) {
             return self.settle_part(at, range, settle.how, acked, now, fx);
         }
         // Not what is held: somebody who had it as well, of an earlier leader, may have rejected it.
-        for part in self.levels[at].taken_parts(range) {
+        for part in self.levels[at].unacked_parts(range) {
             self.settle_part(at, part, settle.how, acked, now, fx);
         }
     }
@@ -226,10 +225,10 @@ impl Queue {
     ) {
         match how {
             Settlement::Ack => acked.push(seq_range(self.levels[at].priority, &part)),
-            Settlement::Requeue => self.come_back(at, part, false, now, fx),
+            Settlement::Requeue => self.return_messages(at, part, false, now, fx),
             Settlement::RequeueFailed => {
                 self.mark_failed(at, part.clone());
-                self.come_back(at, part, true, now, fx);
+                self.return_messages(at, part, true, now, fx);
             }
             Settlement::Reject => self.discard(at, part, DropReason::Rejected, fx),
             Settlement::RejectFailed => {
@@ -251,7 +250,7 @@ impl Queue {
         level.marks.get_or_insert_default().redeliver(range.clone());
         let returned = seq_range(level.priority, &range);
         level.give_back(range);
-        self.note_came_back(returned);
+        self.note_requeued(returned);
         self.unacked -= amount;
         self.ready += amount;
         self.stats.requeued += amount.n;
@@ -259,7 +258,7 @@ impl Queue {
 
     /// Counts that messages came back, if the queue does so, and puts them back, or lets them wait for
     /// their next try, unless their deliveries have failed too often.
-    fn come_back(
+    fn return_messages(
         &mut self,
         at: usize,
         range: Range<u64>,
@@ -307,7 +306,7 @@ impl Queue {
         fx: &mut Effects,
     ) {
         let n = if retry.kind == RetryKind::Failed { returns.failed } else { returns.all };
-        let delay = retry.delay(n, scattered(self.id.0, position, n));
+        let delay = retry.delay(n, jitter_source(self.id.0, position, n));
         let range = seq_range(self.levels[at].priority, &(position..position + 1));
         self.stats.requeued += 1;
         self.emit(Op::Delay { range, until: now.plus(delay) }, fx);
@@ -334,7 +333,11 @@ impl Queue {
     }
 
     /// Has it counted that every target has a dead letter, if that was asked for.
-    pub(in crate::queue) fn count_arrival(&self, reason: DropReason, fx: &mut Effects) {
+    pub(in crate::queue) fn count_confirmed_dead_letter(
+        &self,
+        reason: DropReason,
+        fx: &mut Effects,
+    ) {
         let strategy = self.settings.dead_letter_strategy;
         if reason.death().is_some() && strategy == DeadLetterStrategy::AtLeastOnce {
             let (kind, strategy) = (self.settings.kind(), Some(strategy));
@@ -377,7 +380,7 @@ impl Queue {
 }
 
 /// A number that looks like a random one and is the same on every node.
-fn scattered(queue: u64, position: u64, n: u32) -> u64 {
+fn jitter_source(queue: u64, position: u64, n: u32) -> u64 {
     let seed = queue ^ position.rotate_left(24) ^ u64::from(n).rotate_left(56);
     // The finaliser of splitmix64.
     let mixed = (seed ^ seed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

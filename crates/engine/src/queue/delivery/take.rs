@@ -32,10 +32,10 @@ impl Queue {
         }
         loop {
             let Some(mut consumers) = self.consumers.take() else { return false };
-            self.hand_over(&mut consumers, key, &mut left, now, out, fx);
+            self.take_assigned(&mut consumers, key, &mut left, now, out, fx);
             consumers.set_awake(key, true);
             // What was taken made room in its window.
-            consumers.admit(key);
+            consumers.add_to_ring(key);
             self.consumers = Some(consumers);
             self.assign(now, fx);
             let Some(consumers) = &mut self.consumers else { return false };
@@ -47,7 +47,7 @@ impl Queue {
         }
     }
 
-    fn hand_over(
+    fn take_assigned(
         &mut self,
         consumers: &mut Consumers,
         key: u32,
@@ -64,14 +64,14 @@ impl Queue {
             let Some(at) = self.level_index(next.first.level()) else { break };
             let level = &self.levels[at];
             let Some(piece) = level.piece(positions(*next)) else { break };
-            let (piece, before) = cut(level, piece, left);
+            let (piece, before) = clip_piece(level, piece, left);
             let amount = piece.amount();
             out.push(delivery(level, &piece, consumer.spec.id, before));
             let range = seq_range(level.priority, &piece.positions());
-            consumer.taken(range.n, amount.bytes);
+            consumer.note_taken(range.n, amount.bytes);
             left.spend(range.n, amount.bytes);
             self.count_delivery(amount.n, no_ack, before.redelivered);
-            self.followed.taken(range, self.stats.handed_out(), now, fx);
+            self.latency.on_taken(range, self.stats.n_delivered(), now, fx);
             if no_ack {
                 self.in_flight -= amount;
                 self.unacked += amount;
@@ -100,8 +100,8 @@ impl Queue {
     pub fn get(&mut self, now: Timestamp, fx: &mut Effects) -> Option<(Delivery, u64)> {
         let delivery = self.fetch(now, fx)?;
         self.stats.got += 1;
-        self.time_got(&delivery, now, fx);
-        self.got += u32::from(self.settings.quorum_consumers);
+        self.sample_get_latency(&delivery, now, fx);
+        self.unsettled_gets += u32::from(self.settings.quorum_consumers);
         Some((delivery, self.ready.n))
     }
 
@@ -109,15 +109,15 @@ impl Queue {
     pub fn get_no_ack(&mut self, now: Timestamp, fx: &mut Effects) -> Option<(Delivery, u64)> {
         let delivery = self.fetch(now, fx)?;
         self.stats.got_no_ack += 1;
-        self.time_got(&delivery, now, fx);
+        self.sample_get_latency(&delivery, now, fx);
         let range = SeqRange { first: delivery.first_seq, n: 1 };
         self.emit(Op::Ack(AckRanges::from([range])), fx);
         Some((delivery, self.ready.n))
     }
 
-    fn time_got(&mut self, delivery: &Delivery, now: Timestamp, fx: &mut Effects) {
+    fn sample_get_latency(&mut self, delivery: &Delivery, now: Timestamp, fx: &mut Effects) {
         let range = SeqRange { first: delivery.first_seq, n: 1 };
-        self.followed.taken(range, self.stats.handed_out(), now, fx);
+        self.latency.on_taken(range, self.stats.n_delivered(), now, fx);
     }
 
     /// Whether a `basic.get` that has found nothing is to be tried again: the next message is on its way from disk, or nothing
@@ -143,7 +143,7 @@ impl Queue {
     fn fetch_at(&mut self, at: usize, range: Range<u64>) -> Option<Delivery> {
         let level = &self.levels[at];
         let one = Budget { records: 1, bytes: u32::MAX };
-        let (piece, before) = cut(level, level.piece(range)?, &one);
+        let (piece, before) = clip_piece(level, level.piece(range)?, &one);
         let amount = piece.amount();
         let delivery = delivery(level, &piece, ConsumerId::GET, before);
         self.leave_ready(at, delivery.first_seq, delivery.n);
@@ -154,31 +154,31 @@ impl Queue {
 
 /// What happened before to all messages of a piece.
 #[derive(Clone, Copy, Default)]
-pub(in crate::queue) struct Before {
+pub(in crate::queue) struct DeliveryHistory {
     redelivered: bool,
     returns: ReturnCounts,
 }
 
 /// As much of a piece as the budget allows and as the same happened to before.
-pub(in crate::queue) fn cut<'a>(
+pub(in crate::queue) fn clip_piece<'a>(
     level: &Level,
     mut piece: Piece<'a>,
     budget: &Budget,
-) -> (Piece<'a>, Before) {
+) -> (Piece<'a>, DeliveryHistory) {
     piece.n = piece.n.min(budget.records);
     piece.n = piece.block.fill(piece.records(), u64::from(budget.bytes));
-    let Some(marks) = &level.marks else { return (piece, Before::default()) };
+    let Some(marks) = &level.marks else { return (piece, DeliveryHistory::default()) };
     let (end, redelivered) = marks.redelivered(piece.positions());
     let (end, returns) = marks.equal_returns(piece.start..end);
     piece.n = (end - piece.start) as u32;
-    (piece, Before { redelivered, returns })
+    (piece, DeliveryHistory { redelivered, returns })
 }
 
 pub(in crate::queue) fn delivery(
     level: &Level,
     piece: &Piece<'_>,
     consumer: ConsumerId,
-    before: Before,
+    before: DeliveryHistory,
 ) -> Delivery {
     Delivery {
         consumer,

@@ -36,7 +36,7 @@ pub struct SeenKey {
 
 /// The headers that a queue remembers.
 #[derive(Debug)]
-pub(in crate::queue) struct SeenKeys {
+pub(in crate::queue) struct DeduplicationWindow {
     window: Deduplication,
     keys: HashMap<Key, (Seq, Timestamp)>,
     /// In the order they came, but for priorities.
@@ -59,7 +59,7 @@ struct Repeating {
     left: Range<Seq>,
 }
 
-impl SeenKeys {
+impl DeduplicationWindow {
     pub(in crate::queue) fn new(window: Deduplication) -> Self {
         let (keys, order, last, complete_from, repeating, unremembered) = Default::default();
         Self { window, keys, order, last, complete_from, repeating, unremembered }
@@ -175,7 +175,7 @@ fn key_at(block: &Block, at: u32) -> Option<Key> {
 
 impl Queue {
     /// Takes the messages of a batch that were not seen before; the others are confirmed as if they were taken.
-    pub(in crate::queue) fn publish_unseen(
+    pub(in crate::queue) fn publish_deduplicated(
         &mut self,
         block: &Block,
         confirms: &[ConfirmRun],
@@ -195,7 +195,7 @@ impl Queue {
             let mut part =
                 PublishBatch { confirms: part_of(confirms, at..at + n), ..PublishBatch::default() };
             part.block.append_from(block, at..at + n);
-            self.publish_taken(part, now, fx);
+            self.publish_unique(part, now, fx);
             at += n;
         }
     }
@@ -203,7 +203,7 @@ impl Queue {
     /// Tells the publisher of a duplicate that the queue has the message, once it surely has.
     fn confirm_duplicate(&mut self, confirms: &[ConfirmRun], at: u32, fx: &mut Effects) {
         let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
-        let last = self.seen.as_ref().map(|seen| seen.last).unwrap_or_default();
+        let last = self.dedup.as_ref().map(|seen| seen.last).unwrap_or_default();
         match &mut self.log {
             Some(log) if self.settings.durable => log.wait_for(last, answers, fx),
             _ => fx.settled.extend(answers),
@@ -212,7 +212,7 @@ impl Queue {
 
     /// How many records from `from` on are no duplicates, neither of what was seen nor of each other.
     fn unseen(&mut self, block: &Block, from: u32, now: Timestamp) -> u32 {
-        let Some(seen) = &mut self.seen else { return block.len() - from };
+        let Some(seen) = &mut self.dedup else { return block.len() - from };
         seen.forget_expired(now);
         let mut fresh = HashSet::default();
         let is_fresh = |at: &u32| {
@@ -229,7 +229,7 @@ impl Queue {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let Some(seen) = &self.seen else { return };
+        let Some(seen) = &self.dedup else { return };
         let until = seen.window.ttl.map_or(Timestamp(u64::MAX), |ttl| now.plus(ttl));
         let one = |(at, key): (u32, Key)| SeenKey { at: first.plus(at.into()), key, until };
         let keys: Box<[SeenKey]> = keys.into_iter().map(one).collect();
@@ -241,7 +241,7 @@ impl Queue {
     /// Remembers the headers of a publish with which the previous leader's log ends.
     pub(in crate::queue) fn remember_last_replicated(&mut self, fx: &mut Effects) {
         if let Some((first, at, block)) =
-            self.seen.as_mut().and_then(|seen| seen.unremembered.take())
+            self.dedup.as_mut().and_then(|seen| seen.unremembered.take())
         {
             self.remember(first, self.keys_in(&block), at, fx);
         }
@@ -250,13 +250,13 @@ impl Queue {
     /// The ops from this one on contain the whole deduplication window. `None` if no header outlives its message.
     #[must_use]
     pub fn window_complete_from(&self) -> Option<OpIndex> {
-        self.seen.as_ref().filter(|seen| seen.has_window()).map(|seen| seen.complete_from)
+        self.dedup.as_ref().filter(|seen| seen.has_window()).map(|seen| seen.complete_from)
     }
 
     /// Writes the deduplication window to the log again, for a follower that has only the ops after `after`. Each call emits
     /// at most one op, and none until the previous one is durable. It is done when [`Self::window_complete_from`] exceeds `after`.
     pub fn repeat_window(&mut self, after: OpIndex, fx: &mut Effects) {
-        let (Some(seen), Some(log), true) = (&mut self.seen, &self.log, self.replica.is_leader)
+        let (Some(seen), Some(log), true) = (&mut self.dedup, &self.log, self.replica.is_leader)
         else {
             return;
         };
@@ -271,7 +271,7 @@ impl Queue {
 
     /// The headers of a block, if the queue looks at them.
     pub(in crate::queue) fn keys_in(&self, block: &Block) -> Vec<(u32, Key)> {
-        if self.seen.is_none() {
+        if self.dedup.is_none() {
             return Vec::new();
         }
         (0..block.len()).filter_map(|at| Some((at, key_at(block, at)?))).collect()
@@ -279,7 +279,7 @@ impl Queue {
 
     /// Takes over what a restart brought back of what was seen.
     pub(in crate::queue) fn recover_seen(&mut self, all: &[SeenKey]) {
-        let Some(mut seen) = self.seen.take() else { return };
+        let Some(mut seen) = self.dedup.take() else { return };
         for one in all {
             let level = self.level_index(one.at.level()).map(|at| &self.levels[at]);
             let is_there = level.is_some_and(|level| level.is_live(one.at.index()));
@@ -287,7 +287,7 @@ impl Queue {
                 seen.remember(one);
             }
         }
-        self.seen = Some(seen);
+        self.dedup = Some(seen);
     }
 }
 

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 /// How many records from the start of a piece, at most `n`, fulfil a condition on their expiry.
 /// One without expiry is taken to expire at the end of time.
-pub(in crate::queue) fn run(
+pub(in crate::queue) fn count_leading(
     piece: &Piece<'_>,
     n: u32,
     condition: impl Fn(Timestamp) -> bool,
@@ -22,7 +22,7 @@ pub(in crate::queue) fn run(
 }
 
 /// How long messages may be on their way to other nodes and still count as new.
-const ON_ITS_WAY_MS: u64 = 1000;
+const REPLICATION_GRACE_MS: u64 = 1000;
 
 /// When the first message of a block expires.
 pub(in crate::queue) fn first_expiry(block: &Block) -> Option<Timestamp> {
@@ -33,7 +33,7 @@ pub(in crate::queue) fn first_expiry(block: &Block) -> Option<Timestamp> {
 /// By when a message must have expired not to be handed out any more, given when the first of those expires that have just come: with
 /// a TTL of 0 this is the only time that a message may be.
 pub(in crate::queue) fn expired_by(first_expiry: Option<Timestamp>, now: Timestamp) -> Timestamp {
-    let earliest = now.0.saturating_sub(ON_ITS_WAY_MS);
+    let earliest = now.0.saturating_sub(REPLICATION_GRACE_MS);
     first_expiry.map_or(now, |first| Timestamp(first.0.saturating_sub(1).max(earliest)).min(now))
 }
 
@@ -43,7 +43,7 @@ fn level_expiry(level: &Level) -> Option<Timestamp> {
     match level.piece(head.clone()) {
         Some(piece) => piece.block.expires_at(piece.first),
         // While it is on its way there is nothing to do but to wait for it.
-        None => level.slot(head.start)?.away_expiry(),
+        None => level.slot(head.start)?.paged_out_expiry(),
     }
 }
 
@@ -80,7 +80,7 @@ impl Queue {
         let level = self.levels.get(at).filter(|level| level.any_expires())?;
         let head = level.visible_head()?;
         let Some(piece) = level.piece(head.clone()) else {
-            if level.slot(head.start)?.away_expiry().is_some_and(|expires| expires <= now) {
+            if level.slot(head.start)?.paged_out_expiry().is_some_and(|expires| expires <= now) {
                 self.load_from(at, head.start, fx);
             }
             return None;
@@ -88,7 +88,7 @@ impl Queue {
         if !piece.block.any_expires() {
             return None;
         }
-        let n = run(&piece, piece.n, |expires| expires <= now);
+        let n = count_leading(&piece, piece.n, |expires| expires <= now);
         (n > 0).then_some(piece.start..piece.start + u64::from(n))
     }
 
@@ -115,7 +115,7 @@ impl Queue {
             return self.truncation_due();
         }
         let head = if self.replica.delivery_enabled { self.head_expiry() } else { None };
-        head.into_iter().chain(self.unused_until()).chain(self.held_due()).min()
+        head.into_iter().chain(self.unused_until()).chain(self.next_parked_deadline()).min()
     }
 
     /// The level of the message that is next.
@@ -140,7 +140,7 @@ impl Queue {
         // A leader without a lease may have been replaced, and its successor may have consumers.
         let knows_consumers =
             self.replica.delivery_enabled && self.consumer_wait == ConsumerWait::None;
-        (knows_consumers && self.counts().consumers == 0 && !self.owes_letters())
+        (knows_consumers && self.counts().consumers == 0 && !self.has_pending_dead_letters())
             .then(|| self.last_used.plus(expires))
     }
 }

@@ -12,15 +12,15 @@ impl Queue {
     /// refuse notes that it is too long, whatever is taken before the next publish.
     // rabbitmq: maxlength, drop-head
     pub(in crate::queue) fn drop_excess(&mut self, fx: &mut Effects) {
-        self.meet_limits(self.settings.overflow, fx);
+        self.enforce_limits(self.settings.overflow, fx);
     }
 
-    fn meet_limits(&mut self, overflow: Overflow, fx: &mut Effects) {
+    fn enforce_limits(&mut self, overflow: Overflow, fx: &mut Effects) {
         if !self.replica.is_leader {
             return;
         }
         if overflow != Overflow::DropHead {
-            self.refuses = self.still_refuses();
+            self.is_rejecting = self.should_reject();
             return;
         }
         let max_n = self.settings.max_length.unwrap_or(u64::MAX);
@@ -28,15 +28,15 @@ impl Queue {
         if self.ready.n <= max_n && self.ready.bytes <= max_bytes {
             return;
         }
-        let awaited = self.awaited();
+        let awaited = self.claimed_hidden();
         let (max_n, max_bytes) =
             (max_n.saturating_add(awaited.n), max_bytes.saturating_add(awaited.bytes));
         while self.ready.n > max_n || self.ready.bytes > max_bytes {
             let excess_n = self.ready.n.saturating_sub(max_n);
             let excess_bytes = self.ready.bytes.saturating_sub(max_bytes);
-            let Some((at, head)) = self.first(Level::ready_head) else { return };
+            let Some((at, head)) = self.next_to_deliver(Level::ready_head) else { return };
             if self.is_dead_lettered(DropReason::MaxLength)
-                && self.levels[at].is_missing(head.start)
+                && self.levels[at].needs_load(head.start)
             {
                 return self.load_from(at, head.start, fx);
             }
@@ -51,22 +51,22 @@ impl Queue {
     /// Meets limits that have changed, in the way of `before`: a classic queue that dropped and is to refuse from now on
     /// drops what is too much already.
     // rabbitmq: seen with 4.3 and 3.10
-    pub(in crate::queue) fn meet_changed_limits(&mut self, before: Overflow, fx: &mut Effects) {
+    pub(in crate::queue) fn enforce_changed_limits(&mut self, before: Overflow, fx: &mut Effects) {
         let drops = before == Overflow::DropHead && !self.settings.quorum_consumers;
-        self.meet_limits(if drops { before } else { self.settings.overflow }, fx);
+        self.enforce_limits(if drops { before } else { self.settings.overflow }, fx);
     }
 
     /// How many records of a block, from `first` on, the queue takes as things stand; `None` if
     /// it takes all of them.
-    pub(in crate::queue) fn fitting(&mut self, block: &Block, first: u32) -> Option<u32> {
+    pub(in crate::queue) fn n_accepted(&mut self, block: &Block, first: u32) -> Option<u32> {
         if self.settings.overflow == Overflow::DropHead {
             return None;
         }
         if self.settings.quorum_consumers {
-            self.refuses = self.still_refuses();
-            return self.refuses.then_some(0);
+            self.is_rejecting = self.should_reject();
+            return self.is_rejecting.then_some(0);
         }
-        let (n_offered, ready) = (block.len() - first, self.ready - self.awaited());
+        let (n_offered, ready) = (block.len() - first, self.ready - self.claimed_hidden());
         let mut n = self.settings.max_length.map_or(n_offered, |max| {
             let room = max.saturating_sub(ready.n);
             room.min(n_offered.into()) as u32
@@ -83,7 +83,7 @@ impl Queue {
 
     /// What consumers have room for and are handed as soon as the other copies have it; the bytes by their average. Room under
     /// the limit of a whole channel does not count: another queue may take it.
-    fn awaited(&self) -> Amount {
+    fn claimed_hidden(&self) -> Amount {
         let waits = self.replica.delivery_enabled && self.has_ready_consumer();
         let hidden = if waits { self.n_hidden().min(self.ready.n) } else { 0 };
         if hidden == 0 {
@@ -107,13 +107,16 @@ impl Queue {
     /// Whether a quorum queue refuses what comes: from when it is longer than its limit until it is down to four fifths of
     /// it. What comes together was sent before its publisher could know, and is taken or refused together.
     // rabbitmq: seen with 4.3 and 3.10
-    fn still_refuses(&self) -> bool {
-        let held = self.held.as_ref().map_or_else(Amount::default, |held| held.dead + held.delayed);
-        let Amount { n, bytes } = self.ready - self.awaited() + held;
+    fn should_reject(&self) -> bool {
+        let parked = self
+            .parked
+            .as_ref()
+            .map_or_else(Amount::default, |parked| parked.dead + parked.delayed);
+        let Amount { n, bytes } = self.ready - self.claimed_hidden() + parked;
         let max_n = self.settings.max_length.unwrap_or(u64::MAX);
         let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
         let four_fifths = |max: u64| max / 5 * 4 + max % 5 * 4 / 5;
         let is_above = n > four_fifths(max_n) || bytes > four_fifths(max_bytes);
-        n > max_n || bytes > max_bytes || self.refuses && is_above
+        n > max_n || bytes > max_bytes || self.is_rejecting && is_above
     }
 }

@@ -26,7 +26,7 @@ use std::ops::Range;
 
 /// What a queue knows of the messages that it holds.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Held {
+pub(in crate::queue) struct Parked {
     /// Dead letters that no target has confirmed.
     pub(in crate::queue) dead: Amount,
     /// Messages that wait for their next try.
@@ -34,9 +34,9 @@ pub(in crate::queue) struct Held {
     /// When which of them is due.
     due: BTreeSet<(Timestamp, Seq)>,
     /// The dead letters by priority.
-    letters: Vec<Letters>,
+    dead_letters: Vec<DeadLetterState>,
     /// Messages of a delayed message exchange whose time has come, in that order.
-    passing: VecDeque<Seq>,
+    due_now: VecDeque<Seq>,
     /// How many dead letters, or messages whose time has come, are on their way.
     n_sent: u64,
     /// The bytes of their bodies.
@@ -47,7 +47,7 @@ pub(in crate::queue) struct Held {
 
 /// The dead letters of a priority.
 #[derive(Debug)]
-struct Letters {
+struct DeadLetterState {
     priority: u8,
     /// Those to be sent.
     waiting: RangeSet,
@@ -57,7 +57,7 @@ struct Letters {
     next: u64,
 }
 
-impl Held {
+impl Parked {
     /// Whether another dead letter or due message may be sent now.
     fn may_send(&self) -> bool {
         self.retry_at.is_none()
@@ -66,23 +66,24 @@ impl Held {
     }
 
     /// Takes `n` messages off those on their way.
-    fn returned(&mut self, n: u64, bytes: u64) {
+    fn note_answered(&mut self, n: u64, bytes: u64) {
         self.n_sent -= n;
         self.bytes_sent = if self.n_sent == 0 { 0 } else { self.bytes_sent.saturating_sub(bytes) };
     }
 
-    fn letters(&mut self, priority: u8) -> &mut Letters {
-        let at = self.letters.iter().position(|letters| letters.priority == priority);
+    fn dead_letters_of(&mut self, priority: u8) -> &mut DeadLetterState {
+        let at =
+            self.dead_letters.iter().position(|dead_letters| dead_letters.priority == priority);
         let at = at.unwrap_or_else(|| {
             let (waiting, sent) = (RangeSet::new(), RangeSet::new());
-            self.letters.push(Letters { priority, waiting, sent, next: 0 });
-            self.letters.len() - 1
+            self.dead_letters.push(DeadLetterState { priority, waiting, sent, next: 0 });
+            self.dead_letters.len() - 1
         });
-        &mut self.letters[at]
+        &mut self.dead_letters[at]
     }
 }
 
-impl Letters {
+impl DeadLetterState {
     /// The next ones to be sent, at most `n`.
     fn next(&self, n: u64) -> Option<Range<u64>> {
         let from = self.waiting.iter().find(|range| range.end > self.next);
@@ -94,7 +95,7 @@ impl Letters {
 
 impl Queue {
     /// Keeps messages that are dead until their targets have them.
-    pub(in crate::queue) fn hold_dead(
+    pub(in crate::queue) fn park_dead(
         &mut self,
         at: usize,
         range: Range<u64>,
@@ -104,45 +105,45 @@ impl Queue {
         self.count_deaths(range.end - range.start, reason, fx);
         let range = seq_range(self.levels[at].priority, &range);
         self.emit(Op::Die { range, reason }, fx);
-        self.send_letters(fx);
+        self.send_dead_letters(fx);
     }
 
     /// Carries out that messages are dead and held.
-    pub(in crate::queue) fn carry_out_death(&mut self, range: SeqRange, reason: DropReason) {
+    pub(in crate::queue) fn execute_die(&mut self, range: SeqRange, reason: DropReason) {
         let Some(at) = self.level_index(range.first.level()) else { return };
-        for (part, amount) in self.take_out(at, positions(range)) {
+        for (part, amount) in self.remove_for_parking(at, positions(range)) {
             let level = &mut self.levels[at];
-            level.marks.get_or_insert_default().hold_dead(part.clone(), reason);
-            let held = self.held.get_or_insert_default();
-            held.dead += amount;
-            held.letters(level.priority).waiting.insert(part);
+            level.marks.get_or_insert_default().park_dead(part.clone(), reason);
+            let parked = self.parked.get_or_insert_default();
+            parked.dead += amount;
+            parked.dead_letters_of(level.priority).waiting.insert(part);
         }
     }
 
     /// Carries out that messages wait for their next try.
-    pub(in crate::queue) fn carry_out_delay(&mut self, range: SeqRange, until: Timestamp) {
+    pub(in crate::queue) fn execute_delay(&mut self, range: SeqRange, until: Timestamp) {
         let Some(at) = self.level_index(range.first.level()) else { return };
-        for (part, amount) in self.take_out(at, positions(range)) {
+        for (part, amount) in self.remove_for_parking(at, positions(range)) {
             let level = &mut self.levels[at];
-            level.marks.get_or_insert_default().hold_until(part.clone(), until);
-            let held = self.held.get_or_insert_default();
-            held.delayed += amount;
-            held.due.extend(part.map(|position| (until, Seq::new(level.priority, position))));
+            level.marks.get_or_insert_default().park_until(part.clone(), until);
+            let parked = self.parked.get_or_insert_default();
+            parked.delayed += amount;
+            parked.due.extend(part.map(|position| (until, Seq::new(level.priority, position))));
         }
     }
 
     /// Takes what is here of some messages out of what is ready or unacknowledged. On a mirror they may still wait for a try:
     /// no op says that its time has come.
-    fn take_out(&mut self, at: usize, range: Range<u64>) -> Vec<(Range<u64>, Amount)> {
+    fn remove_for_parking(&mut self, at: usize, range: Range<u64>) -> Vec<(Range<u64>, Amount)> {
         self.forget_due(at, &range);
         let (level, mut parts) = (&mut self.levels[at], Vec::new());
         level.live_parts(range, &mut parts);
         let take = |part: Range<u64>| {
-            let (amount, (_, delayed)) = (level.amount(part.clone()), level.held(&part));
-            let ready = level.unready(&part);
+            let (amount, (_, delayed)) = (level.amount(part.clone()), level.parked_amounts(&part));
+            let ready = level.remove_ready(&part);
             self.ready -= ready;
             self.unacked -= amount - ready - delayed;
-            self.held.get_or_insert_default().delayed -= delayed;
+            self.parked.get_or_insert_default().delayed -= delayed;
             (part, amount)
         };
         parts.into_iter().map(take).collect()
@@ -152,90 +153,90 @@ impl Queue {
     #[inline]
     pub(in crate::queue) fn forget_due(&mut self, at: usize, range: &Range<u64>) {
         let level = &self.levels[at];
-        let (Some(held), Some(marks)) = (&mut self.held, &level.marks) else { return };
+        let (Some(parked), Some(marks)) = (&mut self.parked, &level.marks) else { return };
         for (position, until) in marks.delayed_in(range) {
-            held.due.remove(&(until, Seq::new(level.priority, position)));
+            parked.due.remove(&(until, Seq::new(level.priority, position)));
         }
     }
 
     /// Forgets what was held of messages that are done.
-    pub(in crate::queue) fn held_finished(
+    pub(in crate::queue) fn note_parked_finished(
         &mut self,
         range: SeqRange,
         dead: Amount,
         delayed: Amount,
     ) {
-        let Some(held) = &mut self.held else { return };
-        held.dead -= dead;
-        held.delayed -= delayed;
-        let letters = held.letters(range.first.level());
-        letters.waiting.remove(positions(range));
-        let gone = letters.sent.remove(positions(range));
-        held.returned(gone, 0);
+        let Some(parked) = &mut self.parked else { return };
+        parked.dead -= dead;
+        parked.delayed -= delayed;
+        let dead_letters = parked.dead_letters_of(range.first.level());
+        dead_letters.waiting.remove(positions(range));
+        let gone = dead_letters.sent.remove(positions(range));
+        parked.note_answered(gone, 0);
     }
 
     /// Hands dead letters out to be published, as many as may be on their way.
-    pub(in crate::queue) fn send_letters(&mut self, fx: &mut Effects) {
+    pub(in crate::queue) fn send_dead_letters(&mut self, fx: &mut Effects) {
         if !self.replica.delivery_enabled {
             return;
         }
         if self.settings.delays_for.is_some() {
             return self.send_due(fx);
         }
-        let Some(mut held) = self.held.take() else { return };
+        let Some(mut parked) = self.parked.take() else { return };
         let Some(target) = self.settings.dead_letter.clone() else {
-            self.held = Some(held);
-            return self.drop_letters(fx);
+            self.parked = Some(parked);
+            return self.drop_parked_dead_letters(fx);
         };
         let mut at = 0;
-        while held.may_send() && at < held.letters.len() {
-            let letters = &mut held.letters[at];
-            let Some(range) = letters.next(DEAD_LETTERS_SENT_MAX - held.n_sent) else {
+        while parked.may_send() && at < parked.dead_letters.len() {
+            let dead_letters = &mut parked.dead_letters[at];
+            let Some(range) = dead_letters.next(DEAD_LETTERS_SENT_MAX - parked.n_sent) else {
                 at += 1;
                 continue;
             };
-            let Some(index) = self.level_index(letters.priority) else { break };
+            let Some(index) = self.level_index(dead_letters.priority) else { break };
             let level = &mut self.levels[index];
-            if level.is_missing(range.start) {
-                level.request(range.start, 1, &mut fx.loads);
+            if level.needs_load(range.start) {
+                level.request_chunks(range.start, 1, &mut fx.loads);
                 at += 1;
                 continue;
             }
-            let Some(mut letter) = self.letter(index, range.clone(), &target) else {
-                letters.waiting.remove(range.start..range.start + 1);
+            let Some(mut letter) = self.build_dead_letter(index, range.clone(), &target) else {
+                dead_letters.waiting.remove(range.start..range.start + 1);
                 continue;
             };
-            let room = DEAD_LETTERS_SENT_BYTES_MAX - held.bytes_sent;
+            let room = DEAD_LETTERS_SENT_BYTES_MAX - parked.bytes_sent;
             letter.n = letter.block.fill(letter.first..letter.first + letter.n, room);
-            held.bytes_sent += letter.block.body_bytes(letter.first..letter.first + letter.n);
+            parked.bytes_sent += letter.block.body_bytes(letter.first..letter.first + letter.n);
             let sent = range.start..range.start + u64::from(letter.n);
-            letters.waiting.remove(sent.clone());
-            letters.sent.insert(sent.clone());
-            letters.next = sent.end;
-            held.n_sent += u64::from(letter.n);
+            dead_letters.waiting.remove(sent.clone());
+            dead_letters.sent.insert(sent.clone());
+            dead_letters.next = sent.end;
+            parked.n_sent += u64::from(letter.n);
             fx.dead_letters.push(letter);
         }
-        self.held = Some(held);
+        self.parked = Some(parked);
     }
 
     /// Whether dead letters wait only for their targets to have room or to be reachable.
     /// At-least-once dead letters also wait for a route, and go with their queue as in RabbitMQ.
-    pub(super) fn owes_letters(&self) -> bool {
+    pub(super) fn has_pending_dead_letters(&self) -> bool {
         self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce
-            && self.held.as_ref().is_some_and(|held| held.dead.n > 0)
+            && self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0)
     }
 
     /// Hands out all waiting dead letters that are in memory, since the queue is being deleted.
     /// Returns how many dead letters are on their way now; the others are lost with the queue.
     pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
-        let owes = self.replica.is_leader && self.owes_letters();
+        let owes = self.replica.is_leader && self.has_pending_dead_letters();
         let Some(target) = self.settings.dead_letter.clone().filter(|_| owes) else { return 0 };
         let mut n_lost = 0;
-        for letters in self.held.iter().flat_map(|held| &held.letters) {
-            let Some(at) = self.level_index(letters.priority) else { continue };
-            for mut range in letters.waiting.iter() {
+        for dead_letters in self.parked.iter().flat_map(|parked| &parked.dead_letters) {
+            let Some(at) = self.level_index(dead_letters.priority) else { continue };
+            for mut range in dead_letters.waiting.iter() {
                 while !range.is_empty() {
-                    let letter = self.letter(
+                    let letter = self.build_dead_letter(
                         at,
                         range.start..range.end.min(range.start + DEAD_LETTERS_SENT_MAX),
                         &target,
@@ -264,34 +265,34 @@ impl Queue {
     ) {
         let index = position.index();
         let level = self.level_index(position.level()).map(|at| &self.levels[at]);
-        let Some((held, level)) = self.held.as_mut().zip(level) else { return };
-        let letters = held.letters(position.level());
-        let n = letters.sent.remove(index..index + 1);
+        let Some((parked, level)) = self.parked.as_mut().zip(level) else { return };
+        let dead_letters = parked.dead_letters_of(position.level());
+        let n = dead_letters.sent.remove(index..index + 1);
         if n == 0 {
             return;
         }
-        held.returned(n, level.amount(index..index + 1).bytes);
-        match (taken, self.why_held(position)) {
+        parked.note_answered(n, level.amount(index..index + 1).bytes);
+        match (taken, self.parked_reason(position)) {
             (true, Some(reason)) => {
-                self.count_arrival(reason, fx);
+                self.count_confirmed_dead_letter(reason, fx);
                 self.emit(Op::Drop { range: SeqRange { first: position, n: 1 }, reason }, fx);
             }
             (false, Some(_)) => {
-                let held = self.held.get_or_insert_default();
+                let parked = self.parked.get_or_insert_default();
                 if self.settings.delays_for.is_some() {
-                    held.passing.push_back(position);
+                    parked.due_now.push_back(position);
                 } else {
-                    held.letters(position.level()).waiting.insert(index..index + 1);
+                    parked.dead_letters_of(position.level()).waiting.insert(index..index + 1);
                 }
-                held.retry_at.get_or_insert_with(|| now.plus(DEAD_LETTER_RETRY_MS));
+                parked.retry_at.get_or_insert_with(|| now.plus(DEAD_LETTER_RETRY_MS));
             }
             (_, None) => {}
         }
-        self.send_letters(fx);
+        self.send_dead_letters(fx);
     }
 
     /// What a message that is held leaves the queue for.
-    fn why_held(&self, position: Seq) -> Option<DropReason> {
+    fn parked_reason(&self, position: Seq) -> Option<DropReason> {
         let level = self.level_index(position.level()).and_then(|at| self.levels.get(at))?;
         let marks = level.marks.as_ref()?;
         let passes = self.settings.delays_for.is_some() && marks.due(position.index()).is_some();
@@ -316,7 +317,7 @@ impl Queue {
     }
 
     /// Lets messages that were appended wait for their time.
-    pub(in crate::queue) fn delay_fresh(
+    pub(in crate::queue) fn park_published(
         &mut self,
         first: Seq,
         delays: &[(u32, u64)],
@@ -333,7 +334,7 @@ impl Queue {
 
     /// Whether `n` more messages may not wait here.
     pub(in crate::queue) fn is_full_of_delayed(&self, n: u32) -> bool {
-        let delayed = self.held.as_ref().map_or(0, |held| held.delayed.n);
+        let delayed = self.parked.as_ref().map_or(0, |parked| parked.delayed.n);
         self.settings.delays_for.is_some() && delayed + u64::from(n) > DELAYED_MESSAGES_MAX
     }
 
@@ -342,19 +343,19 @@ impl Queue {
         let Some(exchange) = self.settings.delays_for.clone() else { return };
         while let Some((position, at)) = self.next_due() {
             let (level, index) = (&mut self.levels[at], position.index());
-            if level.is_missing(index) {
-                return level.request(index, 1, &mut fx.loads);
+            if level.needs_load(index) {
+                return level.request_chunks(index, 1, &mut fx.loads);
             }
-            let held = self.held.get_or_insert_default();
-            held.passing.pop_front();
+            let parked = self.parked.get_or_insert_default();
+            parked.due_now.pop_front();
             // It may have been cancelled.
             let Some(piece) = level.piece(index..index + 1).filter(|_| level.is_live(index)) else {
                 continue;
             };
             let (block, record) = (piece.block.clone(), piece.first);
-            held.letters(position.level()).sent.insert(index..index + 1);
-            held.n_sent += 1;
-            held.bytes_sent += piece.amount().bytes;
+            parked.dead_letters_of(position.level()).sent.insert(index..index + 1);
+            parked.n_sent += 1;
+            parked.bytes_sent += piece.amount().bytes;
             fx.due.push(DueMessage {
                 block,
                 record,
@@ -368,14 +369,14 @@ impl Queue {
 
     /// The next message whose time has come, and the index of its level, if it may be handed out.
     fn next_due(&self) -> Option<(Seq, usize)> {
-        let held = self.held.as_ref().filter(|held| held.may_send())?;
-        let position = *held.passing.front()?;
+        let parked = self.parked.as_ref().filter(|parked| parked.may_send())?;
+        let position = *parked.due_now.front()?;
         Some((position, self.level_index(position.level())?))
     }
 
     /// The messages that wait for their time, soonest first: position, time, and the message if it is in memory.
     pub fn delayed(&self) -> impl Iterator<Item = (Seq, Timestamp, Option<Record<'_>>)> {
-        let due = self.held.iter().flat_map(|held| held.due.iter());
+        let due = self.parked.iter().flat_map(|parked| parked.due.iter());
         due.map(|(at, position)| {
             let index = position.index();
             let level = self.level_index(position.level()).map(|at| &self.levels[at]);
@@ -393,8 +394,8 @@ impl Queue {
         let level = self.level_index(position.level()).and_then(|at| self.levels.get(at));
         let marks = level.and_then(|level| level.marks.as_ref());
         let until = marks.and_then(|marks| marks.due(position.index()));
-        let Some(held) = &mut self.held else { return false };
-        if !until.is_some_and(|until| held.due.remove(&(until, position))) {
+        let Some(parked) = &mut self.parked else { return false };
+        if !until.is_some_and(|until| parked.due.remove(&(until, position))) {
             return false;
         }
         self.report_drop(DropCause::Purged, 1, fx);
@@ -404,7 +405,8 @@ impl Queue {
 
     /// Takes out all that waits for its time, and says how many messages that was.
     pub(in crate::queue) fn cancel_all_delayed(&mut self, fx: &mut Effects) -> u64 {
-        let due = self.held.as_mut().map(|held| std::mem::take(&mut held.due)).unwrap_or_default();
+        let due =
+            self.parked.as_mut().map(|parked| std::mem::take(&mut parked.due)).unwrap_or_default();
         let n = due.len() as u64;
         if n > 0 {
             let ranges = due.into_iter().map(|(_, first)| SeqRange { first, n: 1 });
@@ -416,7 +418,7 @@ impl Queue {
 
     /// There is nowhere to send dead letters to any more.
     // rabbitmq: quorum queues, a dead-letter exchange that is taken away
-    fn drop_letters(&mut self, fx: &mut Effects) {
+    fn drop_parked_dead_letters(&mut self, fx: &mut Effects) {
         let mut gone = Vec::new();
         for level in &self.levels {
             for (reason, range) in level.marks.iter().flat_map(|marks| marks.dead()) {
@@ -433,23 +435,23 @@ impl Queue {
 
     /// Lets go of what is due: messages are ready again in their place, dead letters are sent again.
     pub(in crate::queue) fn release_due(&mut self, now: Timestamp, fx: &mut Effects) {
-        let Some(held) = self.held.as_mut().filter(|_| self.replica.delivery_enabled) else {
+        let Some(parked) = self.parked.as_mut().filter(|_| self.replica.delivery_enabled) else {
             return;
         };
-        if held.retry_at.is_some_and(|at| at <= now) {
-            held.retry_at = None;
-            self.send_letters(fx);
+        if parked.retry_at.is_some_and(|at| at <= now) {
+            parked.retry_at = None;
+            self.send_dead_letters(fx);
         }
         let mut released = false;
-        while let Some(held) = &mut self.held
-            && let Some((at, seq)) = held.due.first().copied()
+        while let Some(parked) = &mut self.parked
+            && let Some((at, seq)) = parked.due.first().copied()
             && at <= now
         {
-            held.due.pop_first();
+            parked.due.pop_first();
             if self.settings.delays_for.is_some() {
-                held.passing.push_back(seq);
+                parked.due_now.push_back(seq);
             } else {
-                self.release(seq);
+                self.unpark(seq);
             }
             released = true;
         }
@@ -461,7 +463,7 @@ impl Queue {
         }
     }
 
-    fn release(&mut self, seq: Seq) {
+    fn unpark(&mut self, seq: Seq) {
         let Some(at) = self.level_index(seq.level()) else { return };
         let range = seq.index()..seq.index() + 1;
         let level = &mut self.levels[at];
@@ -473,40 +475,40 @@ impl Queue {
         marks.redeliver(range.clone());
         let amount = level.amount(range.clone());
         level.give_back(range);
-        self.note_came_back(SeqRange { first: seq, n: 1 });
+        self.note_requeued(SeqRange { first: seq, n: 1 });
         self.ready += amount;
-        if let Some(held) = &mut self.held {
-            held.delayed -= amount;
+        if let Some(parked) = &mut self.parked {
+            parked.delayed -= amount;
         }
     }
 
     /// When [`Self::release_due`] has something to do next.
-    pub(super) fn held_due(&self) -> Option<Timestamp> {
-        let held = self.held.as_ref()?;
-        held.due.first().map(|(at, _)| *at).into_iter().chain(held.retry_at).min()
+    pub(super) fn next_parked_deadline(&self) -> Option<Timestamp> {
+        let parked = self.parked.as_ref()?;
+        parked.due.first().map(|(at, _)| *at).into_iter().chain(parked.retry_at).min()
     }
 
     /// Finds what is held among what a restart brought back.
-    pub(in crate::queue) fn find_held(&mut self) {
-        let mut held = Held::default();
+    pub(in crate::queue) fn rebuild_parked(&mut self) {
+        let mut parked = Parked::default();
         for level in &self.levels {
             let Some(marks) = &level.marks else { continue };
             for (_, range) in marks.dead() {
-                held.dead += level.amount(range.clone());
-                held.letters(level.priority).waiting.insert(range);
+                parked.dead += level.amount(range.clone());
+                parked.dead_letters_of(level.priority).waiting.insert(range);
             }
             for (position, until) in marks.delayed() {
-                held.delayed += level.amount(position..position + 1);
-                held.due.insert((until, Seq::new(level.priority, position)));
+                parked.delayed += level.amount(position..position + 1);
+                parked.due.insert((until, Seq::new(level.priority, position)));
             }
         }
-        let any = !held.due.is_empty() || !held.letters.is_empty();
-        self.held = any.then(|| Box::new(held));
+        let any = !parked.due.is_empty() || !parked.dead_letters.is_empty();
+        self.parked = any.then(|| Box::new(parked));
     }
 
     /// The dead letters at the start of a stretch that died of the same and lie in one block;
     /// `None` if the first is gone.
-    fn letter(
+    fn build_dead_letter(
         &self,
         at: usize,
         range: Range<u64>,

@@ -94,7 +94,7 @@ impl Reader {
 
     /// How many of the first `n` records of a piece are to be left out, and how many behind them
     /// are to be delivered.
-    fn cut(&mut self, piece: &Piece<'_>, n: u32, filter: Option<&StreamFilter>) -> (u32, u32) {
+    fn select(&mut self, piece: &Piece<'_>, n: u32, filter: Option<&StreamFilter>) -> (u32, u32) {
         if self.since.is_some_and(|(_, end)| piece.start >= end) {
             self.since = None;
         }
@@ -120,7 +120,7 @@ impl Reader {
 }
 
 /// What a reader finds.
-enum Ahead {
+enum ReadOutcome {
     /// Something to read.
     Message,
     /// Something that is on its way from disk.
@@ -178,7 +178,7 @@ impl Queue {
     /// Begins with the last block that may hold something of that time.
     fn reader_since(&self, since: Timestamp, end: u64) -> Reader {
         let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
-        let next = level.map_or(end, |level| level.before(since));
+        let next = level.map_or(end, |level| level.position_before(since));
         Reader { next, since: Some((since, end)), ..Reader::default() }
     }
 
@@ -193,8 +193,8 @@ impl Queue {
     }
 
     fn wake_reader(&mut self, consumer: &mut Consumer, fx: &mut Effects) {
-        let could = self.replica.delivery_enabled && consumer.could_read();
-        if could && matches!(self.ahead(&mut consumer.reader, fx), Ahead::Message) {
+        let could = self.replica.delivery_enabled && consumer.is_idle_reader();
+        if could && matches!(self.advance_reader(&mut consumer.reader, fx), ReadOutcome::Message) {
             consumer.wake(fx);
         }
     }
@@ -216,24 +216,24 @@ impl Queue {
     }
 
     /// Moves a reader over what is gone, and says what comes then.
-    fn ahead(&mut self, reader: &mut Reader, fx: &mut Effects) -> Ahead {
+    fn advance_reader(&mut self, reader: &mut Reader, fx: &mut Effects) -> ReadOutcome {
         let found = self.level_index(LEVEL).and_then(|at| {
             let next = self.levels[at].live_from(reader.next)?;
             (next < self.levels[at].visible()).then_some((at, next))
         });
         let Some((at, next)) = found else {
             reader.follows = true;
-            return Ahead::End;
+            return ReadOutcome::End;
         };
         let level = &mut self.levels[at];
         reader.next = next;
-        if level.has_away() {
-            level.request(next, 1 + READ_AHEAD, &mut fx.loads);
-            if level.is_missing(next) {
-                return Ahead::Loading;
+        if level.has_paged_out() {
+            level.request_chunks(next, 1 + READ_AHEAD, &mut fx.loads);
+            if level.needs_load(next) {
+                return ReadOutcome::Loading;
             }
         }
-        Ahead::Message
+        ReadOutcome::Message
     }
 
     /// Reads on for a consumer, as far as its credit and the budget go. Says whether there may be
@@ -273,15 +273,15 @@ impl Queue {
         fx: &mut Effects,
     ) -> Option<u32> {
         let room = consumer.room();
-        let may = self.replica.delivery_enabled && room > 0 && !consumer.is_gone();
-        if !may || !matches!(self.ahead(&mut consumer.reader, fx), Ahead::Message) {
+        let may = self.replica.delivery_enabled && room > 0 && !consumer.is_cancelled();
+        if !may || !matches!(self.advance_reader(&mut consumer.reader, fx), ReadOutcome::Message) {
             return None;
         }
         let level = &self.levels[self.level_index(LEVEL)?];
         let piece = level.piece(consumer.reader.next..level.visible())?;
         let wanted = piece.n.min(room).min(left.records);
         let filter = consumer.spec.read.filter.as_deref();
-        let (skipped, n) = consumer.reader.cut(&piece, wanted, filter);
+        let (skipped, n) = consumer.reader.select(&piece, wanted, filter);
         let first = piece.first + skipped;
         let n = piece.block.fill(first..first + n, u64::from(left.bytes));
         let n = consumer.take_credit(n);
@@ -292,7 +292,7 @@ impl Queue {
         }
         left.spend(n, piece.block.body_bytes(first..first + n));
         out.push(delivery(piece.block, first, n, start, consumer.spec.id));
-        consumer.has_read(n);
+        consumer.note_read(n);
         self.stats.delivered += u64::from(n);
         Some(skipped)
     }
@@ -307,13 +307,13 @@ impl Queue {
                 self.stats.acked += u64::from(settle.range.n);
             }
             let Some(key) = settle.consumer.and_then(|id| consumers.key(id)) else { continue };
-            consumers.settled(key, settle.range.n);
+            consumers.note_settled(key, settle.range.n);
             if let Some(consumer) = consumers.get_mut(key) {
                 shares_credit |= consumer.spec.channel_credit.is_some();
                 self.wake_reader(consumer, fx);
             }
         }
-        self.keep_consumers(consumers);
+        self.restore_consumers(consumers);
         if shares_credit {
             self.wake_readers(fx);
         }

@@ -23,7 +23,7 @@ pub use super::chunk::{check_chunk, cut_chunk};
 use super::level::Level;
 use super::ops::encode::{LoggedChunk, read_death, read_seen, reason_to_u8, write_seen};
 use super::ops::{DropReason, OpIndex, ReturnCounts};
-use super::slot::{Kind, Slot};
+use super::slot::{Durability, Slot};
 use crate::ids::Seq;
 use crate::queue::Queue;
 use crate::queue::features::deduplication::SeenKey;
@@ -38,15 +38,15 @@ const VERSION: u8 = 4;
 /// The oldest version that is still read.
 const VERSION_OLDEST: u8 = 1;
 /// The first version that tells of what is held.
-const VERSION_HELD: u8 = 3;
+const VERSION_PARKED: u8 = 3;
 /// The first version that tells of what is gone.
 const VERSION_GONE: u8 = 4;
 
 /// Whose chunks a state speaks of.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Chunks {
+enum ChunkScope {
     Own,
-    AnyCopys,
+    AnyReplica,
 }
 
 /// The key of a chunk of a queue.
@@ -137,7 +137,7 @@ impl Queue {
     /// are written in the same batch at the latest.
     #[must_use]
     pub fn checkpoint(&mut self, upto: OpIndex) -> Checkpoint {
-        self.checkpoint_of(|_, slot| slot.kind != Kind::Transient && slot.first_op <= upto.0)
+        self.checkpoint_of(|_, slot| slot.kind != Durability::Transient && slot.first_op <= upto.0)
     }
 
     /// A checkpoint that files the slots of a level's priority that are wanted.
@@ -149,7 +149,7 @@ impl Queue {
         for level in &mut self.levels {
             let priority = level.priority;
             let wanted = |slot: &Slot| wanted(priority, slot);
-            level.file(checkpoint.number, may_grow, wanted, &mut checkpoint.chunks);
+            level.flush(checkpoint.number, may_grow, wanted, &mut checkpoint.chunks);
             level.take_dropped(&mut checkpoint.dropped);
         }
         let firsts: Vec<_> = checkpoint.chunks.iter().map(|chunk| chunk.first).collect();
@@ -157,30 +157,35 @@ impl Queue {
             self.disk.get_or_insert_default().writing.push((checkpoint.number, firsts));
         }
         let last = self.last_op().unwrap_or_default();
-        let unfiled = self.levels.iter().filter_map(Level::first_unfiled).map(|slot| slot.first_op);
+        let unflushed =
+            self.levels.iter().filter_map(Level::first_unflushed).map(|slot| slot.first_op);
         checkpoint.retires =
-            unfiled.min().map_or(last, |op| OpIndex(op.saturating_sub(1)).min(last));
-        self.write_state(last, Chunks::Own, &mut checkpoint.state);
+            unflushed.min().map_or(last, |op| OpIndex(op.saturating_sub(1)).min(last));
+        self.write_state(last, ChunkScope::Own, &mut checkpoint.state);
         checkpoint
     }
 
     /// Tells the queue that group commit `gcn` has written a block whole: a checkpoint need not write it again.
     pub fn note_logged_chunk(&mut self, block: &LoggedChunk, gcn: u64) {
         let LoggedChunk { first, n, bytes, bodies } = block;
-        let place = |bytes: &Range<usize>| {
+        let location = |bytes: &Range<usize>| {
             Some((u32::try_from(bytes.start).ok()?, u32::try_from(bytes.len()).ok()?))
         };
-        let Some((at, len)) = place(bytes) else { return };
+        let Some((at, len)) = location(bytes) else { return };
         // The record has them before the others, so they are not out of reach either.
-        let bodies = bodies.as_ref().and_then(place);
+        let bodies = bodies.as_ref().and_then(location);
         if let Some(level) = self.level_index(first.level()) {
-            self.levels[level].logged(first.index(), *n, ChunkLocation { gcn, at, len, bodies });
+            self.levels[level].note_logged_chunk(
+                first.index(),
+                *n,
+                ChunkLocation { gcn, at, len, bodies },
+            );
         }
     }
 
     /// Forgets which commit log records hold whole blocks, because those records are about to be retired.
     pub fn forget_commit_records(&mut self) {
-        self.levels.iter_mut().for_each(Level::forget_records);
+        self.levels.iter_mut().for_each(Level::forget_commit_records);
     }
 
     /// Whether the queue is waiting for this chunk to be loaded.
@@ -194,7 +199,7 @@ impl Queue {
     #[must_use]
     pub fn snapshot_state(&self) -> Vec<u8> {
         let mut state = Vec::new();
-        self.write_state(self.last_op().unwrap_or_default(), Chunks::AnyCopys, &mut state);
+        self.write_state(self.last_op().unwrap_or_default(), ChunkScope::AnyReplica, &mut state);
         state
     }
 
@@ -227,25 +232,25 @@ impl Queue {
         for first in firsts {
             let Some(at) = self.level_index(first.level()) else { continue };
             let first = first.index();
-            let leaving = self.levels[at].stored(first, number, gcn);
+            let leaving = self.levels[at].note_chunk_stored(first, number, gcn);
             if leaving && !self.is_pinned(at, first, &pinned) {
-                self.let_go(at, first);
+                self.evict(at, first);
             }
         }
     }
 
-    fn write_state(&self, last: OpIndex, chunks: Chunks, out: &mut Vec<u8>) {
+    fn write_state(&self, last: OpIndex, chunks: ChunkScope, out: &mut Vec<u8>) {
         out.push(VERSION);
         put_varint(out, last.0);
         put_varint(out, self.levels.len() as u64);
         for level in &self.levels {
             out.push(level.priority);
-            let covered = level.first_unfiled().map_or_else(|| level.next(), Slot::first);
+            let covered = level.first_unflushed().map_or_else(|| level.next(), Slot::first);
             put_varint(out, covered);
             put_varint(out, level.next());
             match chunks {
-                Chunks::Own => write_entries(level, out),
-                Chunks::AnyCopys => put_varint(out, 0),
+                ChunkScope::Own => write_entries(level, out),
+                ChunkScope::AnyReplica => put_varint(out, 0),
             }
             let counts: Vec<_> = level.marks.iter().flat_map(|marks| marks.all_returns()).collect();
             put_varint(out, counts.len() as u64);
@@ -256,18 +261,18 @@ impl Queue {
                 put_varint(out, returns.failed.into());
                 before = position;
             }
-            write_held(level, out);
+            write_parked(level, out);
             match chunks {
-                Chunks::Own => put_varint(out, 0),
-                Chunks::AnyCopys => write_gone(level, out),
+                ChunkScope::Own => put_varint(out, 0),
+                ChunkScope::AnyReplica => write_gone(level, out),
             }
         }
-        let seen: Vec<_> = self.seen.iter().flat_map(|seen| seen.all()).collect();
+        let seen: Vec<_> = self.dedup.iter().flat_map(|seen| seen.all()).collect();
         write_seen(seen.iter().copied(), seen.len(), out);
     }
 }
 
-fn write_held(level: &Level, out: &mut Vec<u8>) {
+fn write_parked(level: &Level, out: &mut Vec<u8>) {
     let dead: Vec<_> = level.marks.iter().flat_map(|marks| marks.dead()).collect();
     put_varint(out, dead.len() as u64);
     for (reason, range) in dead {
@@ -288,10 +293,10 @@ fn write_held(level: &Level, out: &mut Vec<u8>) {
 fn write_gone(level: &Level, out: &mut Vec<u8>) {
     let mut gone = RangeSet::new();
     gone.insert(0..level.next());
-    for slot in level.slots().filter(|slot| slot.is_live() && slot.kind != Kind::Transient) {
+    for slot in level.slots().filter(|slot| slot.is_live() && slot.kind != Durability::Transient) {
         // A list for each: what is in it is added up every time.
         let mut parts = Vec::new();
-        slot.lasting(&mut parts);
+        slot.durable_parts(&mut parts);
         parts.into_iter().for_each(|part| _ = gone.remove(part));
     }
     put_varint(out, gone.n_ranges() as u64);
@@ -305,14 +310,14 @@ fn write_gone(level: &Level, out: &mut Vec<u8>) {
 
 fn write_entries(level: &Level, out: &mut Vec<u8>) {
     let mut entries: Vec<_> = level
-        .unlike_their_chunks()
+        .slots_differing_from_chunks()
         .map(|slot| {
             let mut parts = Vec::new();
-            let bytes = slot.lasting(&mut parts);
+            let bytes = slot.durable_parts(&mut parts);
             (slot.first(), bytes, parts)
         })
         .collect();
-    entries.extend(level.dead_while_written().map(|first| (first, 0, Vec::new())));
+    entries.extend(level.obsolete_pending_chunks().map(|first| (first, 0, Vec::new())));
     entries.sort_unstable_by_key(|(first, ..)| *first);
     put_varint(out, entries.len() as u64);
     let mut before = 0;
@@ -384,13 +389,13 @@ pub(in crate::queue) fn read_state(bytes: &[u8]) -> Result<State, Corrupt> {
     for _ in 0..n {
         let level = read_level(version, &mut reader)?;
         if levels.iter().any(|other| other.priority == level.priority) {
-            return Err(reader.damaged("a priority occurs twice"));
+            return Err(reader.corrupt("a priority occurs twice"));
         }
         levels.push(level);
     }
-    let seen = if version >= VERSION_HELD { read_seen(&mut reader)? } else { Vec::new() };
+    let seen = if version >= VERSION_PARKED { read_seen(&mut reader)? } else { Vec::new() };
     let state = State { last, levels, seen };
-    if reader.is_at_end() { Ok(state) } else { Err(reader.damaged("too many bytes")) }
+    if reader.is_at_end() { Ok(state) } else { Err(reader.corrupt("too many bytes")) }
 }
 
 fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Corrupt> {
@@ -398,7 +403,7 @@ fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Corrup
     level.covered = reader.varint()?;
     level.next = reader.varint()?;
     if level.covered > level.next || level.next >> Seq::INDEX_BITS != 0 {
-        return Err(reader.damaged("a position is too large"));
+        return Err(reader.corrupt("a position is too large"));
     }
     let mut before = None;
     for _ in 0..reader.count(3)? {
@@ -412,8 +417,8 @@ fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Corrup
         level.counts.push((position, read_returns(version, reader)?));
         before = Some(position);
     }
-    if version >= VERSION_HELD {
-        read_held(&mut level, reader)?;
+    if version >= VERSION_PARKED {
+        read_parked(&mut level, reader)?;
     }
     if version >= VERSION_GONE {
         read_gone(&mut level, reader)?;
@@ -428,7 +433,7 @@ fn read_gone(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corr
         let start = before.checked_add(gap);
         let end = start.and_then(|start| start.checked_add(len)).filter(|end| *end <= level.next);
         let (Some(start), Some(end), true) = (start, end, len > 0) else {
-            return Err(reader.damaged("what is gone is out of place"));
+            return Err(reader.corrupt("what is gone is out of place"));
         };
         level.gone.push(start..end);
         before = end;
@@ -436,11 +441,11 @@ fn read_gone(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corr
     Ok(())
 }
 
-fn read_held(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corrupt> {
+fn read_parked(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corrupt> {
     for _ in 0..reader.count(3)? {
         let (start, len) = (reader.varint()?, reader.varint()?);
         let end = start.checked_add(len).filter(|end| *end <= level.next && len > 0);
-        let end = end.ok_or_else(|| reader.damaged("a dead letter is out of place"))?;
+        let end = end.ok_or_else(|| reader.corrupt("a dead letter is out of place"))?;
         level.dead.push((read_death(reader)?, start..end));
     }
     let mut before = None;
@@ -463,7 +468,7 @@ fn next_position(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Res
     let distance = reader.varint()?;
     let position = before.unwrap_or(0).checked_add(distance).filter(|at| *at < next);
     let rises = before.is_none() || distance > 0;
-    position.filter(|_| rises).ok_or_else(|| reader.damaged("a position is out of place"))
+    position.filter(|_| rises).ok_or_else(|| reader.corrupt("a position is out of place"))
 }
 
 fn read_entry(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result<Entry, Corrupt> {
@@ -475,10 +480,10 @@ fn read_entry(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result
         let start = at.checked_add(gap);
         let end = start.and_then(|start| start.checked_add(len)).filter(|end| *end <= next);
         let (Some(start), Some(end)) = (start, end) else {
-            return Err(reader.damaged("a part is out of place"));
+            return Err(reader.corrupt("a part is out of place"));
         };
         if len == 0 || (gap == 0 && part > 0) {
-            return Err(reader.damaged("a part is empty"));
+            return Err(reader.corrupt("a part is empty"));
         }
         entry.live.push(start..end);
         at = end;

@@ -6,7 +6,7 @@
 
 use super::checkpoint::{ChunkBytes, ChunkMeta, StoredChunk};
 use super::ops::encode::checked_range;
-use super::slot::{Kind, Slot};
+use super::slot::{Durability, Slot};
 use crate::block::Block;
 use crate::ids::Seq;
 use crate::record;
@@ -30,7 +30,7 @@ const HOLES_BETWEEN_MAX: u64 = 64;
 
 /// Which batch writes a chunk, or wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::queue) enum Place {
+pub(in crate::queue) enum ChunkState {
     /// The one with this checkpoint.
     Writing(u64),
     /// The group commit of this number.
@@ -39,11 +39,11 @@ pub(in crate::queue) enum Place {
 
 /// What is known of a block that is in a chunk.
 #[derive(Debug)]
-pub(in crate::queue) struct Filed {
-    pub(in crate::queue) place: Place,
+pub(in crate::queue) struct ChunkRef {
+    pub(in crate::queue) state: ChunkState,
     /// Bytes of bodies that all its records would have together, done ones included; only
     /// while the block is away.
-    pub(super) nominal: u64,
+    pub(super) nominal_bytes: u64,
     /// The earliest expiry among the records that were filed; 0 is never.
     pub(super) min_expiry: u64,
     /// One bit for each transient record, if there are others.
@@ -56,12 +56,12 @@ pub(in crate::queue) struct Filed {
     pub(super) leaving: bool,
 }
 
-impl Filed {
+impl ChunkRef {
     /// Bytes of the bodies of some records of a block of `n` that is away.
-    pub(in crate::queue) fn share(&self, n: u32, records: Range<u32>) -> u64 {
+    pub(in crate::queue) fn estimate_bytes(&self, n: u32, records: Range<u32>) -> u64 {
         let before = |end: u32| {
-            // n is not 0, and the result is at most `nominal`.
-            (u128::from(self.nominal) * u128::from(end) / u128::from(n.max(1))) as u64
+            // n is not 0, and the result is at most `nominal_bytes`.
+            (u128::from(self.nominal_bytes) * u128::from(end) / u128::from(n.max(1))) as u64
         };
         before(records.end) - before(records.start)
     }
@@ -78,8 +78,8 @@ impl Filed {
 
 impl Slot {
     /// Whether its block may go into a chunk: it is here, and in none yet.
-    pub(super) fn can_be_filed(&self) -> bool {
-        self.filed.is_none() && self.block.is_some()
+    pub(super) fn can_flush(&self) -> bool {
+        self.chunk_ref.is_none() && self.block.is_some()
     }
 
     fn total_bytes(&self) -> usize {
@@ -88,13 +88,13 @@ impl Slot {
 
     /// Whether it is worth being joined with what comes next.
     pub(super) fn is_small(&self) -> bool {
-        self.in_record.is_none() && self.total_bytes() < CHUNK_BYTES_MIN
+        self.logged_at.is_none() && self.total_bytes() < CHUNK_BYTES_MIN
     }
 
     /// Whether both can become one block.
-    pub(super) fn goes_with(&self, next: &Self) -> bool {
-        next.in_record.is_none()
-            && (self.kind == Kind::Transient) == (next.kind == Kind::Transient)
+    pub(super) fn can_merge_with(&self, next: &Self) -> bool {
+        next.logged_at.is_none()
+            && (self.kind == Durability::Transient) == (next.kind == Durability::Transient)
             && next.first - self.end() <= HOLES_BETWEEN_MAX
             && self.total_bytes() + next.total_bytes() <= CHUNK_BYTES_MAX
     }
@@ -127,26 +127,26 @@ impl Slot {
     }
 
     /// The chunk of its block, which from now on is taken to be in it.
-    pub(in crate::queue) fn file(&mut self, priority: u8, checkpoint: u64) -> Option<StoredChunk> {
+    pub(in crate::queue) fn flush(&mut self, priority: u8, checkpoint: u64) -> Option<StoredChunk> {
         let block = self.block.clone()?;
         let mut parts = Vec::new();
         self.live_parts(&self.positions(), &mut parts);
         let kept: Vec<_> = parts.iter().map(|part| self.records(part)).collect();
         let first = Seq::new(priority, self.first);
-        let data = match self.in_record.as_deref().filter(|_| self.lasts_wholly()) {
-            Some(place) => ChunkBytes::InRecord(*place),
+        let data = match self.logged_at.as_deref().filter(|_| self.is_fully_durable()) {
+            Some(location) => ChunkBytes::InRecord(*location),
             None => ChunkBytes::New(chunk_bytes(first, &block, &kept)),
         };
         let bytes = kept.iter().map(|records| block.body_bytes(records.clone())).sum();
         let min_expiry = min_expiry(&block, &kept);
         let transient = match self.kind {
-            Kind::Mixed => transient_bits(&block),
-            Kind::Persistent | Kind::Transient => Box::default(),
+            Durability::Mixed => transient_bits(&block),
+            Durability::Persistent | Durability::Transient => Box::default(),
         };
-        let as_transient = self.kind == Kind::Transient;
-        self.filed = Some(Box::new(Filed {
-            place: Place::Writing(checkpoint),
-            nominal: 0,
+        let as_transient = self.kind == Durability::Transient;
+        self.chunk_ref = Some(Box::new(ChunkRef {
+            state: ChunkState::Writing(checkpoint),
+            nominal_bytes: 0,
             min_expiry,
             transient,
             as_transient,
@@ -165,12 +165,13 @@ impl Slot {
     }
 
     /// The stretches of live records that survive a restart, and the bytes of their bodies.
-    pub(in crate::queue) fn lasting(&self, parts: &mut Vec<Range<u64>>) -> u64 {
+    pub(in crate::queue) fn durable_parts(&self, parts: &mut Vec<Range<u64>>) -> u64 {
         let mut live = Vec::new();
         self.live_parts(&self.positions(), &mut live);
-        if let Some(filed) = self.filed.as_ref().filter(|_| self.kind == Kind::Mixed) {
+        if let Some(chunk_ref) = self.chunk_ref.as_ref().filter(|_| self.kind == Durability::Mixed)
+        {
             for position in live.into_iter().flatten() {
-                if !filed.is_transient((position - self.first) as u32) {
+                if !chunk_ref.is_transient((position - self.first) as u32) {
                     match parts.last_mut() {
                         Some(last) if last.end == position => last.end += 1,
                         _ => parts.push(position..position + 1),
@@ -184,46 +185,42 @@ impl Slot {
     }
 
     /// Whether every position of it survives a restart.
-    pub(super) fn lasts_wholly(&self) -> bool {
-        self.live == self.n && self.kind == Kind::Persistent
+    pub(super) fn is_fully_durable(&self) -> bool {
+        self.live == self.n && self.kind == Durability::Persistent
     }
 
     /// Lets the block leave memory; says how many bytes that freed. It must be stored.
-    pub(in crate::queue) fn leave(&mut self) -> usize {
+    pub(in crate::queue) fn evict(&mut self) -> usize {
         let before = self.memory();
         let bytes: u64 = {
             let mut parts = Vec::new();
             self.live_parts(&self.positions(), &mut parts);
             parts.iter().map(|part| self.amount(part).bytes).sum()
         };
-        let Some(filed) = &mut self.filed else { return 0 };
-        filed.nominal = nominal(bytes, self.n, self.live);
-        filed.leaving = false;
+        let Some(chunk_ref) = &mut self.chunk_ref else { return 0 };
+        chunk_ref.nominal_bytes = nominal_bytes(bytes, self.n, self.live);
+        chunk_ref.leaving = false;
         self.block = None;
         before.saturating_sub(self.memory())
     }
 
     /// Takes the block back from the bytes of its chunk.
-    pub(in crate::queue) fn come_back(
-        &mut self,
-        priority: u8,
-        data: &Bytes,
-    ) -> Result<(), Corrupt> {
+    pub(in crate::queue) fn load(&mut self, priority: u8, data: &Bytes) -> Result<(), Corrupt> {
         let mut reader = Reader::sharing(data);
         let (first, block) = read_chunk(&mut reader, None)?;
         if first != Seq::new(priority, self.first) {
-            return Err(reader.damaged("it is another chunk"));
+            return Err(reader.corrupt("it is another chunk"));
         }
         if !reader.is_at_end() || block.len() != self.n {
-            return Err(reader.damaged("the chunk has another length"));
+            return Err(reader.corrupt("the chunk has another length"));
         }
         let missing = |record: &u32| block.is_hole(*record) && !self.is_done(*record);
         if block.holes() > 0 && (self.done_below..self.n).any(|record| missing(&record)) {
-            return Err(reader.damaged("a message is missing"));
+            return Err(reader.corrupt("a message is missing"));
         }
-        if let Some(filed) = &mut self.filed {
-            filed.loading = false;
-            filed.nominal = 0;
+        if let Some(chunk_ref) = &mut self.chunk_ref {
+            chunk_ref.loading = false;
+            chunk_ref.nominal_bytes = 0;
         }
         self.block = Some(Arc::new(block));
         Ok(())
@@ -280,7 +277,7 @@ fn read_chunk_start(reader: &mut Reader<'_>) -> Result<(u8, u64), Corrupt> {
 pub fn check_chunk(data: &[u8]) -> Result<(), Corrupt> {
     let mut reader = Reader::new(data);
     read_chunk(&mut reader, None)?;
-    if reader.is_at_end() { Ok(()) } else { Err(reader.damaged("too many bytes")) }
+    if reader.is_at_end() { Ok(()) } else { Err(reader.corrupt("too many bytes")) }
 }
 
 /// What a chunk has from a position on, as a chunk of its own: what is known of it, and its bytes. `None` if nothing of that is
@@ -298,19 +295,19 @@ pub fn cut_chunk(
     let (first, block) = read_chunk(&mut reader, None)?;
     let skipped = from.checked_sub(first.index()).and_then(|n| u32::try_from(n).ok());
     let Some(skipped) = skipped.filter(|n| *n < block.len()) else {
-        return Err(reader.damaged("it does not go as far"));
+        return Err(reader.corrupt("it does not go as far"));
     };
     let mut rest = Block::new();
     rest.append_from(&block, skipped..block.len());
     let mut slot = Slot::new(from, Arc::new(rest), Timestamp(meta.first_at), 0);
-    Ok(slot.file(first.level(), 0).and_then(|rest| match rest.data {
+    Ok(slot.flush(first.level(), 0).and_then(|rest| match rest.data {
         ChunkBytes::New(data) => Some((rest.meta, data)),
         ChunkBytes::InRecord(_) => None,
     }))
 }
 
 /// What all of `n` records would have if each had as much as the live ones have on average.
-pub(super) fn nominal(bytes: u64, n: u32, live: u32) -> u64 {
+pub(super) fn nominal_bytes(bytes: u64, n: u32, live: u32) -> u64 {
     let all = u128::from(bytes) * u128::from(n) / u128::from(live.max(1));
     u64::try_from(all).unwrap_or(u64::MAX)
 }

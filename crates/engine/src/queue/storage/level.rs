@@ -61,13 +61,13 @@ pub(in crate::queue) struct Finished {
     /// Was ready.
     pub(in crate::queue) ready: Amount,
     /// Was out.
-    pub(in crate::queue) out: Amount,
+    pub(in crate::queue) outstanding: Amount,
     /// Was dead and held.
     pub(in crate::queue) dead: Amount,
     /// Waited for its next try.
     pub(in crate::queue) delayed: Amount,
     /// What the disk holds of it.
-    pub(in crate::queue) trace: DiskFootprint,
+    pub(in crate::queue) footprint: DiskFootprint,
 }
 
 /// A run of records within one slot.
@@ -130,7 +130,7 @@ impl Level {
 
     /// The start of the last block whose first record came before `at`; the first block if there
     /// is none.
-    pub(in crate::queue) fn before(&self, at: Timestamp) -> u64 {
+    pub(in crate::queue) fn position_before(&self, at: Timestamp) -> u64 {
         let after = self.slots.partition_point(|slot| slot.arrived_at() < at);
         let slot = self.slots.get(after.saturating_sub(1));
         slot.map_or(self.next, Slot::first_live)
@@ -141,7 +141,7 @@ impl Level {
     }
 
     /// Lets positions below `upto` be assigned.
-    pub(super) fn show(&mut self, upto: u64) {
+    pub(super) fn make_visible(&mut self, upto: u64) {
         self.visible = self.visible.max(upto);
     }
 
@@ -159,7 +159,7 @@ impl Level {
         if block.byte_len() < COPY_BELOW
             && let Some(tail) = self.slots.back_mut()
             && tail.end() == first
-            && tail.in_record.is_none()
+            && tail.logged_at.is_none()
             && let Some(own) = tail.own_block()
             && !own.is_full()
             && own.byte_len() + block.byte_len() <= BLOCK_TARGET
@@ -303,7 +303,7 @@ impl Level {
 
     /// Makes a stretch ready again that was assigned and never delivered. Where somebody has a later message, or had, it is
     /// said to come again, as in RabbitMQ, which has sent it by then: what comes for the first time comes in order.
-    pub(in crate::queue) fn take_back(&mut self, range: Range<u64>) {
+    pub(in crate::queue) fn unassign(&mut self, range: Range<u64>) {
         let had = self.marks.as_ref().map_or(0, |marks| marks.redelivered_upto());
         let overtaken_upto = if range.end < self.read { range.end } else { had.min(range.end) };
         if range.start < overtaken_upto {
@@ -328,7 +328,7 @@ impl Level {
     }
 
     /// The parts of `range` that are out, lowest first.
-    pub(super) fn out_parts(&self, range: Range<u64>, parts: &mut Vec<Range<u64>>) {
+    pub(super) fn outstanding_parts(&self, range: Range<u64>, parts: &mut Vec<Range<u64>>) {
         let end = range.end.min(self.read);
         let mut at = range.start;
         while at < end {
@@ -341,25 +341,25 @@ impl Level {
     }
 
     /// What is out and not held.
-    pub(in crate::queue) fn taken(&self) -> Vec<Range<u64>> {
-        self.taken_parts(0..self.next)
+    pub(in crate::queue) fn unacked_ranges(&self) -> Vec<Range<u64>> {
+        self.unacked_parts(0..self.next)
     }
 
     /// What of a stretch is out and not held.
-    pub(in crate::queue) fn taken_parts(&self, all: Range<u64>) -> Vec<Range<u64>> {
+    pub(in crate::queue) fn unacked_parts(&self, all: Range<u64>) -> Vec<Range<u64>> {
         let (mut parts, mut taken) = (Vec::new(), RangeSet::new());
-        self.out_parts(all.clone(), &mut parts);
-        if !self.holds_any(&all) {
+        self.outstanding_parts(all.clone(), &mut parts);
+        if !self.has_parked(&all) {
             return parts;
         }
         parts.into_iter().for_each(|part| taken.insert(part));
-        let held = self.marks.iter().flat_map(|marks| marks.held_parts(&all)).flatten();
-        held.for_each(|part| _ = taken.remove(part));
+        let parked = self.marks.iter().flat_map(|marks| marks.parked_parts(&all)).flatten();
+        parked.for_each(|part| _ = taken.remove(part));
         taken.iter().collect()
     }
 
-    fn holds_any(&self, range: &Range<u64>) -> bool {
-        self.marks.as_ref().is_some_and(|marks| marks.holds_any(range))
+    fn has_parked(&self, range: &Range<u64>) -> bool {
+        self.marks.as_ref().is_some_and(|marks| marks.has_parked(range))
     }
 
     pub(in crate::queue) fn live_parts(&self, range: Range<u64>, parts: &mut Vec<Range<u64>>) {
@@ -373,13 +373,13 @@ impl Level {
     }
 
     /// Whether all of `range` is out and not held, seen at a glance; `false` may also mean that it takes
-    /// [`Self::taken_parts`] to know.
-    pub(in crate::queue) fn is_plainly_taken(&self, range: &Range<u64>) -> bool {
+    /// [`Self::unacked_parts`] to know.
+    pub(in crate::queue) fn is_contiguous_unacked(&self, range: &Range<u64>) -> bool {
         range.end <= self.read
             && self.returned.is_empty()
-            && !self.holds_any(range)
+            && !self.has_parked(range)
             && self.slot_index(range.start).and_then(|at| self.slots.get(at)).is_some_and(|slot| {
-                slot.is_plain() && range.start >= slot.first_live() && range.end <= slot.end()
+                slot.is_contiguous() && range.start >= slot.first_live() && range.end <= slot.end()
             })
     }
 
@@ -389,31 +389,31 @@ impl Level {
         if range.is_empty() {
             return Finished::default();
         }
-        let ready = self.unready(&range);
-        let (dead, delayed) = self.held(&range);
-        let (all, trace) = self.mark_done(&range);
+        let ready = self.remove_ready(&range);
+        let (dead, delayed) = self.parked_amounts(&range);
+        let (all, footprint) = self.mark_done(&range);
         if let Some(marks) = &mut self.marks {
             marks.forget(range, self.slots.front().map_or(self.next, Slot::first_live));
             if marks.is_empty() {
                 self.marks = None;
             }
         }
-        Finished { ready, out: all - ready - dead - delayed, dead, delayed, trace }
+        Finished { ready, outstanding: all - ready - dead - delayed, dead, delayed, footprint }
     }
 
     /// How much of a stretch is dead and held, and how much waits for its next try.
-    pub(in crate::queue) fn held(&self, range: &Range<u64>) -> (Amount, Amount) {
+    pub(in crate::queue) fn parked_amounts(&self, range: &Range<u64>) -> (Amount, Amount) {
         let Some(marks) = &self.marks else { return Default::default() };
         let sum = |parts: Vec<Range<u64>>| {
             let amounts = parts.into_iter().map(|part| self.amount(part));
             amounts.fold(Amount::default(), |sum, part| sum + part)
         };
-        let [dead, delayed] = marks.held_parts(range);
+        let [dead, delayed] = marks.parked_parts(range);
         (sum(dead), sum(delayed))
     }
 
     /// Takes whatever of `range` is ready out of what is ready.
-    pub(in crate::queue) fn unready(&mut self, range: &Range<u64>) -> Amount {
+    pub(in crate::queue) fn remove_ready(&mut self, range: &Range<u64>) -> Amount {
         let mut amount = Amount::default();
         if !self.returned.is_empty() {
             let mut at = range.start;
@@ -444,30 +444,30 @@ impl Level {
     }
 
     fn mark_done(&mut self, range: &Range<u64>) -> (Amount, DiskFootprint) {
-        let (mut amount, mut trace) = (Amount::default(), DiskFootprint::None);
+        let (mut amount, mut footprint) = (Amount::default(), DiskFootprint::None);
         let Some(mut at) = self.slot_index(range.start).or_else(|| self.slots.front().map(|_| 0))
         else {
-            return (amount, trace);
+            return (amount, footprint);
         };
         while let Some(slot) = self.slots.get_mut(at)
             && slot.first() < range.end
         {
             if slot.is_live() {
-                let was_away = slot.is_away();
+                let was_paged_out = slot.is_paged_out();
                 let done = slot.finish(range);
                 amount += done;
                 if done.n > 0 {
-                    trace = trace.max(slot.trace());
+                    footprint = footprint.max(slot.footprint());
                 }
                 if !slot.is_live() {
                     self.dead += 1;
-                    self.filed_slot_died(at, was_away);
+                    self.release_chunk(at, was_paged_out);
                 }
             }
             at += 1;
         }
         self.sweep();
-        (amount, trace)
+        (amount, footprint)
     }
 
     /// Lets go of slots without a live record.
@@ -490,9 +490,9 @@ impl Level {
     }
 
     /// What the disk holds of a stretch.
-    pub(in crate::queue) fn trace(&self, range: Range<u64>) -> DiskFootprint {
+    pub(in crate::queue) fn footprint(&self, range: Range<u64>) -> DiskFootprint {
         let slots = self.slots_from(range.start).take_while(|slot| slot.first() < range.end);
-        slots.map(Slot::trace).max().unwrap_or_default()
+        slots.map(Slot::footprint).max().unwrap_or_default()
     }
 
     /// When the record at `position` arrived, or a little earlier.

@@ -20,12 +20,12 @@ pub(in crate::queue) struct LogState {
     pub(in crate::queue) next: OpIndex,
     /// The ops up to this one survive.
     pub(in crate::queue) durable: OpIndex,
-    keep: Persistence,
-    shown: Visibility,
+    persistence: Persistence,
+    visibility: Visibility,
     /// How many batches of messages went to the disk.
     pub(in crate::queue) writes: u64,
     /// What may be handed out once an op is visible.
-    hidden: VecDeque<Hidden>,
+    hidden: VecDeque<HiddenBatch>,
     /// Answers to publishers that wait for an op to be visible.
     until_visible: VecDeque<(OpIndex, Confirm)>,
     /// Answers to publishers that wait for an op to be durable.
@@ -34,7 +34,7 @@ pub(in crate::queue) struct LogState {
 
 /// Messages that are not to be seen yet.
 #[derive(Debug)]
-struct Hidden {
+struct HiddenBatch {
     op: OpIndex,
     /// Up to which position of which priority.
     priority: u8,
@@ -44,16 +44,16 @@ struct Hidden {
     /// When the first of them expires.
     first_expiry: Option<Timestamp>,
     /// Whether nothing is handed out before they may be.
-    go_first: bool,
+    blocks_delivery: bool,
 }
 
 impl LogState {
-    fn new(next: OpIndex, keep: Persistence, shown: Visibility) -> Self {
+    fn new(next: OpIndex, persistence: Persistence, visibility: Visibility) -> Self {
         Self {
             next,
             durable: OpIndex(next.0.saturating_sub(1)),
-            keep,
-            shown,
+            persistence,
+            visibility,
             writes: 0,
             hidden: VecDeque::new(),
             until_visible: VecDeque::new(),
@@ -68,7 +68,7 @@ impl LogState {
         durable: bool,
         fx: &mut Effects,
     ) {
-        if !durable && self.shown == Visibility::AtOnce {
+        if !durable && self.visibility == Visibility::AtOnce {
             return fx.settled.extend(answers);
         }
         let last = OpIndex(self.next.0 - 1);
@@ -90,8 +90,8 @@ impl LogState {
     }
 
     /// When messages may be delivered from now on.
-    pub(in crate::queue) fn set_shown(&mut self, shown: Visibility) {
-        self.shown = shown;
+    pub(in crate::queue) fn set_visibility(&mut self, visibility: Visibility) {
+        self.visibility = visibility;
     }
 
     /// Tells whoever still waits no.
@@ -105,17 +105,17 @@ impl LogState {
     /// Notes what an op publishes that is not to be seen yet.
     fn hide(&mut self, index: OpIndex, op: &Op) {
         if let Op::Publish { first, block, .. } = op
-            && self.shown == Visibility::WhenVisible
+            && self.visibility == Visibility::WhenVisible
         {
             let (priority, end) = (first.level(), first.index() + u64::from(block.len()));
             let first_expiry = first_expiry(block);
             let before = self.hidden.back().map_or(0, |last| last.numbers.end);
-            self.hidden.push_back(Hidden {
+            self.hidden.push_back(HiddenBatch {
                 op: index,
                 priority,
                 end,
                 numbers: before..before + u64::from(block.len()),
-                go_first: false,
+                blocks_delivery: false,
                 first_expiry,
             });
         }
@@ -140,16 +140,17 @@ impl Queue {
     pub fn set_log(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         let before = match log {
             LogMode::Memory => self.log.take(),
-            LogMode::Kept { next, keep, shown } => {
-                let shown = if self.is_stream() { Visibility::WhenVisible } else { shown };
-                self.log.replace(Box::new(LogState::new(next, keep, shown)))
+            LogMode::Kept { next, keep: persistence, shown: visibility } => {
+                let visibility =
+                    if self.is_stream() { Visibility::WhenVisible } else { visibility };
+                self.log.replace(Box::new(LogState::new(next, persistence, visibility)))
             }
         };
         if let Some(before) = before {
             before.settle_all(fx);
         }
         for level in &mut self.levels {
-            level.show(level.next());
+            level.make_visible(level.next());
         }
         self.assign(now, fx);
     }
@@ -162,7 +163,7 @@ impl Queue {
 
     /// Whether messages that come may not be handed out before [`Self::mark_visible`] says so.
     pub(in crate::queue) fn hides_new(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.shown == Visibility::WhenVisible)
+        self.log.as_ref().is_some_and(|log| log.visibility == Visibility::WhenVisible)
     }
 
     /// How many messages have come that may not be handed out yet.
@@ -187,13 +188,16 @@ impl Queue {
     /// The first consumer has come. It is to have all that was published before it by priority, so it waits until all is visible.
     pub(in crate::queue) fn wait_for_hidden(&mut self) {
         if let (Some(log), Some(_)) = (&mut self.log, self.settings.max_priority) {
-            log.hidden.iter_mut().for_each(|hidden| hidden.go_first = true);
+            log.hidden.iter_mut().for_each(|hidden| hidden.blocks_delivery = true);
         }
     }
 
     /// Whether it still does.
     pub(in crate::queue) fn waits_for_hidden(&self) -> bool {
-        self.log.as_ref().and_then(|log| log.hidden.front()).is_some_and(|hidden| hidden.go_first)
+        self.log
+            .as_ref()
+            .and_then(|log| log.hidden.front())
+            .is_some_and(|hidden| hidden.blocks_delivery)
     }
 
     /// The ops up to `upto` may be acted upon: their messages may be delivered, and publishers of
@@ -202,12 +206,12 @@ impl Queue {
         let Some(log) = &mut self.log else { return };
         release(&mut log.until_visible, upto, fx);
         let mut first_expiry = None;
-        while let Some(shown) = log.hidden.pop_front_if(|hidden| hidden.op <= upto) {
+        while let Some(batch) = log.hidden.pop_front_if(|hidden| hidden.op <= upto) {
             let mut levels = self.levels.iter_mut();
-            if let Some(level) = levels.find(|level| level.priority == shown.priority) {
-                level.show(shown.end);
+            if let Some(level) = levels.find(|level| level.priority == batch.priority) {
+                level.make_visible(batch.end);
             }
-            first_expiry = first_expiry.into_iter().chain(shown.first_expiry).min();
+            first_expiry = first_expiry.into_iter().chain(batch.first_expiry).min();
         }
         self.assign(expired_by(first_expiry, now), fx);
         // What was awaited, and was not taken after all.
@@ -229,7 +233,7 @@ impl Queue {
     /// The one door through which what the queue holds changes.
     pub(in crate::queue) fn emit(&mut self, op: Op, fx: &mut Effects) {
         let Some(log) = &mut self.log else {
-            if let Some(block) = self.carry_out(OpIndex::default(), op).0
+            if let Some(block) = self.execute(OpIndex::default(), op).0
                 && let Some(mut block) = Arc::into_inner(block)
             {
                 block.clear();
@@ -240,16 +244,16 @@ impl Queue {
         let index = log.next;
         log.next = OpIndex(index.0 + 1);
         log.hide(index, &op);
-        let (_, trace) = self.carry_out(index, op.clone());
-        fx.ops.push(LoggedOp { index, op, trace });
+        let (_, footprint) = self.execute(index, op.clone());
+        fx.ops.push(LoggedOp { index, op, trace: footprint });
     }
 
     /// Whether messages are kept whatever their `delivery_mode`. With other copies they are, or one that has started again
     /// would be in sync without them.
-    pub(in crate::queue) fn keeps_all(&self) -> bool {
+    pub(in crate::queue) fn persists_all(&self) -> bool {
         self.log
             .as_ref()
-            .is_some_and(|log| self.replica.is_replicated || log.keep == Persistence::All)
+            .is_some_and(|log| self.replica.is_replicated || log.persistence == Persistence::All)
     }
 
     /// Applies an op that another copy of this queue emitted: for mirrors. Changes what the queue
@@ -259,10 +263,10 @@ impl Queue {
             log.next = log.next.max(OpIndex(index.0 + 1));
             log.hide(index, &op);
         }
-        if let Some(seen) = &mut self.seen {
+        if let Some(seen) = &mut self.dedup {
             seen.note_replicated(&op);
         }
-        self.carry_out(index, op);
+        self.execute(index, op);
     }
 
     /// The ops up to this number are taken: by what stands in the log of a replicated queue and is none of its own.
@@ -285,8 +289,8 @@ impl Queue {
     }
 
     /// Carries an op out; gives a block back that was copied, and says what the disk is to know.
-    fn carry_out(&mut self, index: OpIndex, op: Op) -> (Option<Arc<Block>>, DiskFootprint) {
-        let mut trace = DiskFootprint::None;
+    fn execute(&mut self, index: OpIndex, op: Op) -> (Option<Arc<Block>>, DiskFootprint) {
+        let mut footprint = DiskFootprint::None;
         match op {
             Op::Publish { first, at, block } => {
                 let n = u64::from(block.len() - block.holes());
@@ -294,7 +298,7 @@ impl Queue {
                 self.ready.n += n;
                 self.ready.bytes += block.body_bytes(0..block.len());
                 if block.any_persistent() {
-                    trace = DiskFootprint::Log;
+                    footprint = DiskFootprint::Log;
                     if let Some(log) = &mut self.log {
                         log.writes += 1;
                     }
@@ -306,21 +310,21 @@ impl Queue {
                 level.skip_to(first.index());
                 let copied = level.append(block, at, index.0);
                 if !hidden {
-                    level.show(level.next());
+                    level.make_visible(level.next());
                 }
                 if let (Some(segments), Some(settings)) = (&mut self.stream, &self.settings.stream)
                 {
                     segments.appended(first.index(), bytes, at, settings.segment_bytes);
                 }
-                return (copied, trace);
+                return (copied, footprint);
             }
             Op::Ack(ranges) => {
                 for range in ranges {
-                    self.stats.finished += self.finish(range, &mut trace);
+                    self.stats.finished += self.finish(range, &mut footprint);
                 }
             }
             Op::Drop { range, reason } => {
-                let n = self.finish(range, &mut trace);
+                let n = self.finish(range, &mut footprint);
                 *self.dropped_counter(reason) += n;
                 if let Some(segments) =
                     self.stream.as_mut().filter(|_| reason == DropReason::Truncated)
@@ -333,31 +337,31 @@ impl Queue {
                     let level = &mut self.levels[at];
                     let marks = level.marks.get_or_insert_default();
                     marks.count_return(positions(range), from);
-                    trace = level.trace(positions(range));
+                    footprint = level.footprint(positions(range));
                 }
             }
             Op::Die { range, reason } => {
-                trace = self.trace(range);
-                self.carry_out_death(range, reason);
+                footprint = self.footprint(range);
+                self.execute_die(range, reason);
             }
             Op::Delay { range, until } => {
-                trace = self.trace(range);
-                self.carry_out_delay(range, until);
+                footprint = self.footprint(range);
+                self.execute_delay(range, until);
             }
             Op::Remember(keys) => {
-                trace = DiskFootprint::Log;
-                if let Some(seen) = &mut self.seen {
+                footprint = DiskFootprint::Log;
+                if let Some(seen) = &mut self.dedup {
                     seen.remember_all(index, &keys);
                 }
             }
             Op::Purge(ranges) => {
                 for range in ranges {
-                    let n = self.finish(range, &mut trace);
+                    let n = self.finish(range, &mut footprint);
                     self.discarded.get_or_insert_default().purged += n;
                 }
             }
         }
-        (None, trace)
+        (None, footprint)
     }
 
     fn dropped_counter(&mut self, reason: DropReason) -> &mut u64 {
@@ -374,24 +378,24 @@ impl Queue {
     }
 
     /// Marks messages as done, wherever they were, and says how many were not done before.
-    fn finish(&mut self, range: SeqRange, trace: &mut DiskFootprint) -> u64 {
+    fn finish(&mut self, range: SeqRange, footprint: &mut DiskFootprint) -> u64 {
         let Some(at) = self.level_index(range.first.level()) else { return 0 };
         self.forget_due(at, &positions(range));
         let done = self.levels[at].finish(positions(range));
-        self.followed.left(range);
-        *trace = (*trace).max(done.trace);
+        self.latency.on_left(range);
+        *footprint = (*footprint).max(done.footprint);
         self.ready -= done.ready;
-        self.unacked -= done.out;
-        self.held_finished(range, done.dead, done.delayed);
-        if let Some(seen) = &mut self.seen {
+        self.unacked -= done.outstanding;
+        self.note_parked_finished(range, done.dead, done.delayed);
+        if let Some(seen) = &mut self.dedup {
             seen.finished(range);
         }
-        done.ready.n + done.out.n + done.dead.n + done.delayed.n
+        done.ready.n + done.outstanding.n + done.dead.n + done.delayed.n
     }
 
     /// What the disk holds of some messages.
-    fn trace(&self, range: SeqRange) -> DiskFootprint {
+    fn footprint(&self, range: SeqRange) -> DiskFootprint {
         let at = self.level_index(range.first.level());
-        at.map(|at| self.levels[at].trace(positions(range))).unwrap_or_default()
+        at.map(|at| self.levels[at].footprint(positions(range))).unwrap_or_default()
     }
 }

@@ -34,7 +34,7 @@ impl Marks {
     }
 
     /// Holds positions that died.
-    pub(in crate::queue) fn hold_dead(&mut self, range: Range<u64>, reason: DropReason) {
+    pub(in crate::queue) fn park_dead(&mut self, range: Range<u64>, reason: DropReason) {
         // No op says that they have stopped waiting.
         self.delayed.extract_if(range.clone(), |_, _| true).for_each(drop);
         match self.dead.iter_mut().find(|(own, _)| *own == reason) {
@@ -48,7 +48,7 @@ impl Marks {
     }
 
     /// Holds positions for their next try.
-    pub(in crate::queue) fn hold_until(&mut self, range: Range<u64>, until: Timestamp) {
+    pub(in crate::queue) fn park_until(&mut self, range: Range<u64>, until: Timestamp) {
         self.delayed.extend(range.map(|at| (at, until)));
     }
 
@@ -86,13 +86,13 @@ impl Marks {
     }
 
     /// Whether anything of a stretch is dead or waits.
-    pub(super) fn holds_any(&self, range: &Range<u64>) -> bool {
+    pub(super) fn has_parked(&self, range: &Range<u64>) -> bool {
         let is_in = |dead: &RangeSet| dead.leading_run(range.clone()) != (range.end, false);
         self.delayed_in(range).next().is_some() || self.dead.iter().any(|(_, dead)| is_in(dead))
     }
 
     /// The parts of a stretch that are dead, and those that wait.
-    pub(super) fn held_parts(&self, range: &Range<u64>) -> [Vec<Range<u64>>; 2] {
+    pub(super) fn parked_parts(&self, range: &Range<u64>) -> [Vec<Range<u64>>; 2] {
         let mut dead = Vec::new();
         for (_, set) in &self.dead {
             let mut at = range.start;
@@ -175,7 +175,7 @@ impl Marks {
     }
 
     /// Forgets what is lasting of positions that are not in `live`.
-    pub(super) fn keep_lasting(&mut self, live: &RangeSet) {
+    pub(super) fn retain_live(&mut self, live: &RangeSet) {
         self.returns.retain(|at, _| live.contains(*at));
         self.delayed.retain(|at, _| live.contains(*at));
         for (_, dead) in &mut self.dead {

@@ -20,7 +20,7 @@ pub(in crate::queue) const READ_AHEAD: usize = 3;
 
 /// What a queue remembers once it was checkpointed or something of it waits for the disk.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct QueueDisk {
+pub(in crate::queue) struct DiskState {
     /// How many checkpoints there were.
     pub(in crate::queue) checkpoints: u64,
     /// How many chunks were read back.
@@ -50,43 +50,43 @@ impl Queue {
     /// not stored yet is written first: with the checkpoint, as [`Queue::checkpoint`] tells.
     pub fn page_out(&mut self, bytes: usize) -> PagedOut {
         let mut out = PagedOut::default();
-        let mut to_file = BTreeSet::new();
+        let mut to_flush = BTreeSet::new();
         let mut planned = 0;
         let assigned = self.assigned();
         let ahead: &[usize] =
             if self.consumers.is_some() { &[READ_AHEAD + 1, 1] } else { &[READ_AHEAD + 1, 1, 0] };
         for ahead in ahead {
             let left = bytes.saturating_sub(out.freed + out.leaving + planned);
-            for (at, first) in self.may_leave(&assigned, *ahead, left) {
-                if to_file.contains(&(at, first)) {
+            for (at, first) in self.eviction_candidates(&assigned, *ahead, left) {
+                if to_flush.contains(&(at, first)) {
                     continue;
                 }
-                match self.let_go(at, first) {
+                match self.evict(at, first) {
                     Some((freed, true)) => out.freed += freed,
                     Some((leaving, false)) => out.leaving += leaving,
                     None => {
                         planned += self.levels[at].slot(first).map_or(0, |slot| slot.memory());
-                        to_file.insert((at, first));
+                        to_flush.insert((at, first));
                     }
                 }
             }
         }
-        if !to_file.is_empty() {
+        if !to_flush.is_empty() {
             out.leaving += planned;
-            out.checkpoint = Some(self.file_and_let_go(&to_file));
+            out.checkpoint = Some(self.flush_and_evict(&to_flush));
         }
         out
     }
 
-    fn file_and_let_go(&mut self, to_file: &BTreeSet<(usize, u64)>) -> Checkpoint {
+    fn flush_and_evict(&mut self, to_flush: &BTreeSet<(usize, u64)>) -> Checkpoint {
         let priorities: Vec<u8> = self.levels.iter().map(|level| level.priority).collect();
         let wanted: BTreeSet<(u8, u64)> =
-            to_file.iter().map(|(at, first)| (priorities[*at], *first)).collect();
+            to_flush.iter().map(|(at, first)| (priorities[*at], *first)).collect();
         let checkpoint =
             self.checkpoint_of(|priority, slot| wanted.contains(&(priority, slot.first())));
         for chunk in &checkpoint.chunks {
             if let Some(at) = self.level_index(chunk.first.level()) {
-                self.let_go(at, chunk.first.index());
+                self.evict(at, chunk.first.index());
             }
         }
         checkpoint
@@ -94,7 +94,12 @@ impl Queue {
 
     /// The slots whose blocks are here and may leave, those first that are needed last, until they
     /// make `bytes` bytes: of a long queue most is away, and what is here is at its end.
-    fn may_leave(&self, assigned: &Assigned, ahead: usize, bytes: usize) -> Vec<(usize, u64)> {
+    fn eviction_candidates(
+        &self,
+        assigned: &Assigned,
+        ahead: usize,
+        bytes: usize,
+    ) -> Vec<(usize, u64)> {
         let near = self.near_head(ahead);
         let (mut all, mut found) = (Vec::new(), 0);
         let slots = self.levels.iter().enumerate().rev();
@@ -108,7 +113,7 @@ impl Queue {
             if found >= bytes {
                 return all;
             }
-            let leaving = slot.filed.as_ref().is_some_and(|filed| filed.leaving);
+            let leaving = slot.chunk_ref.as_ref().is_some_and(|chunk_ref| chunk_ref.leaving);
             let key = (at, slot.first());
             if !leaving && !near.contains(&key) && !self.is_assigned(key, assigned) {
                 found += slot.memory();
@@ -157,36 +162,36 @@ impl Queue {
 
     /// Lets a block leave memory, now or when it is stored, and counts its bytes as they are
     /// estimated from now on. Says how many bytes that frees and whether it has left.
-    pub(super) fn let_go(&mut self, at: usize, first: u64) -> Option<(usize, bool)> {
+    pub(super) fn evict(&mut self, at: usize, first: u64) -> Option<(usize, bool)> {
         let range = self.levels[at].slot(first)?.positions();
-        let before = self.levels[at].shares(&range);
-        let gone = self.levels[at].let_go(first);
-        self.count_again(at, &range, before);
+        let before = self.levels[at].amounts_by_state(&range);
+        let gone = self.levels[at].evict(first);
+        self.recount(at, &range, before);
         gone
     }
 
     /// Counts the bytes of a stretch as they are told now instead of as they were `before`.
-    fn count_again(&mut self, at: usize, range: &Range<u64>, before: Finished) {
-        let after = self.levels[at].shares(range);
+    fn recount(&mut self, at: usize, range: &Range<u64>, before: Finished) {
+        let after = self.levels[at].amounts_by_state(range);
         // What is out is unacknowledged, or is on its way to a consumer and does not change.
         self.ready = self.ready + after.ready - before.ready;
-        self.unacked = self.unacked + after.out - before.out;
-        if let Some(held) = &mut self.held {
-            held.dead = held.dead + after.dead - before.dead;
-            held.delayed = held.delayed + after.delayed - before.delayed;
+        self.unacked = self.unacked + after.outstanding - before.outstanding;
+        if let Some(parked) = &mut self.parked {
+            parked.dead = parked.dead + after.dead - before.dead;
+            parked.delayed = parked.delayed + after.delayed - before.delayed;
         }
     }
 
     /// Asks for the block of a position, and for some behind it.
     pub(in crate::queue) fn load_from(&mut self, at: usize, position: u64, fx: &mut Effects) {
-        self.levels[at].request(position, 1 + READ_AHEAD, &mut fx.loads);
+        self.levels[at].request_chunks(position, 1 + READ_AHEAD, &mut fx.loads);
     }
 
     /// Asks for what comes soon after the head.
     pub(in crate::queue) fn read_ahead(&mut self, fx: &mut Effects) {
         let heads = self.levels.iter().enumerate();
         let head = heads.filter_map(|(at, level)| Some((at, level.ready_head()?.start))).next();
-        if let Some((at, position)) = head.filter(|(at, _)| self.levels[*at].has_away()) {
+        if let Some((at, position)) = head.filter(|(at, _)| self.levels[*at].has_paged_out()) {
             self.load_from(at, position, fx);
         }
     }
@@ -195,7 +200,7 @@ impl Queue {
     pub fn load_ready(&mut self, fx: &mut Effects) {
         for level in &mut self.levels {
             if let Some(head) = level.ready_head() {
-                level.request(head.start, usize::MAX, &mut fx.loads);
+                level.request_chunks(head.start, usize::MAX, &mut fx.loads);
             }
         }
     }
@@ -217,7 +222,7 @@ impl Queue {
     #[must_use]
     pub fn is_loading(&self) -> bool {
         let head = self.levels.iter().find_map(|level| Some((level, level.visible_head()?)));
-        head.is_some_and(|(level, head)| level.is_missing(head.start))
+        head.is_some_and(|(level, head)| level.needs_load(head.start))
     }
 
     /// The bodies in memory that are kept by reference: other queues may have them, too.
@@ -229,8 +234,8 @@ impl Queue {
     /// How many messages are on disk only, and about how many bytes their bodies have.
     #[must_use]
     pub fn paged_out(&self) -> (u64, u64) {
-        let away = self.levels.iter().map(|level| level.away());
-        away.fold((0, 0), |(n, bytes), away| (n + away.n, bytes + away.bytes))
+        let paged_out = self.levels.iter().map(|level| level.paged_out_amount());
+        paged_out.fold((0, 0), |(n, bytes), paged_out| (n + paged_out.n, bytes + paged_out.bytes))
     }
 
     /// Takes in a chunk that was asked for by [`Effects::loads`]; `None` if its bytes are damaged.
@@ -249,12 +254,12 @@ impl Queue {
         else {
             return true;
         };
-        let before = self.levels[at].shares(&range);
+        let before = self.levels[at].amounts_by_state(&range);
         let first = id.first.index();
-        let here = data.is_some_and(|data| self.levels[at].come_back(first, data).is_ok());
+        let here = data.is_some_and(|data| self.levels[at].load(first, data).is_ok());
         if here {
             self.disk.get_or_insert_default().reads += 1;
-            self.count_again(at, &range, before);
+            self.recount(at, &range, before);
         } else if self.replica.is_leader {
             self.lose(at, range.clone(), fx);
         }
@@ -262,7 +267,7 @@ impl Queue {
             return here;
         }
         self.discard_waiting(at, &range, fx);
-        self.send_letters(fx);
+        self.send_dead_letters(fx);
         self.drop_excess(fx);
         self.expire(now, fx);
         self.assign(now, fx);
@@ -286,7 +291,7 @@ impl Queue {
         reason: DropReason,
         fx: &mut Effects,
     ) {
-        self.levels[at].request(range.start, 1, &mut fx.loads);
+        self.levels[at].request_chunks(range.start, 1, &mut fx.loads);
         let disk = self.disk.get_or_insert_default();
         disk.waiting.push((self.levels[at].priority, range, reason));
     }
@@ -300,7 +305,7 @@ impl Queue {
         let waited: Vec<_> = disk.waiting.extract_if(.., here).collect();
         for (_, part, reason) in waited {
             let mut parts = Vec::new();
-            self.levels[at].out_parts(part, &mut parts);
+            self.levels[at].outstanding_parts(part, &mut parts);
             parts.into_iter().for_each(|part| self.discard(at, part, reason, fx));
         }
     }
@@ -314,9 +319,9 @@ impl Queue {
         reason: DropReason,
         fx: &mut Effects,
     ) {
-        if self.is_dead_lettered(reason) && self.holds_letters() {
-            self.hold_dead(at, range, reason, fx);
-        } else if self.is_dead_lettered(reason) && self.levels[at].has_away() {
+        if self.is_dead_lettered(reason) && self.parks_dead_letters() {
+            self.park_dead(at, range, reason, fx);
+        } else if self.is_dead_lettered(reason) && self.levels[at].has_paged_out() {
             let mut parts = Vec::new();
             self.levels[at].parts_by_presence(range, &mut parts);
             for (part, here) in parts {
@@ -343,7 +348,7 @@ impl Queue {
 
     /// Whether dead letters stay until their targets have them: if that is asked for, and if there are other copies, which
     /// may hear that a message has left before others hear that it has arrived.
-    fn holds_letters(&self) -> bool {
+    fn parks_dead_letters(&self) -> bool {
         self.replica.is_replicated
             || self.replica.always_parks_dead_letters
             || self.settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce

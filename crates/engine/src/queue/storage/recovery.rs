@@ -2,11 +2,11 @@
 //! read chunks: their descriptors say how much is in them, and the checkpoint what of it is left.
 
 use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
-use super::chunk::{Filed, Place, nominal};
+use super::chunk::{ChunkRef, ChunkState, nominal_bytes};
 use super::level::Level;
 use super::marks::Marks;
 use super::ops::{LogMode, Op, OpIndex};
-use super::slot::{Kind, Slot};
+use super::slot::{Durability, Slot};
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
 use crate::queue::features::deduplication::SeenKey;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub struct Recovery {
     levels: Vec<RecoveredLevel>,
     /// The last op that the checkpoint includes.
-    included: OpIndex,
+    checkpoint_op: OpIndex,
     /// The highest number of an op that was seen.
     last: OpIndex,
     has_checkpoint: bool,
@@ -65,7 +65,7 @@ impl Recovery {
     pub fn add_checkpoint(&mut self, state: &[u8]) -> Result<(), Corrupt> {
         let State { last, levels, seen } = read_state(state)?;
         self.seen = seen;
-        self.included = last;
+        self.checkpoint_op = last;
         self.last = self.last.max(last);
         self.has_checkpoint = true;
         for state in levels {
@@ -77,10 +77,10 @@ impl Recovery {
                 level.level.marks.get_or_insert_default().set_returns(at, returns);
             }
             for (reason, range) in state.dead {
-                level.level.marks.get_or_insert_default().hold_dead(range, reason);
+                level.level.marks.get_or_insert_default().park_dead(range, reason);
             }
             for (at, until) in state.delayed {
-                level.level.marks.get_or_insert_default().hold_until(at..at + 1, until);
+                level.level.marks.get_or_insert_default().park_until(at..at + 1, until);
             }
         }
         Ok(())
@@ -104,8 +104,9 @@ impl Recovery {
         let (first, end) = (id.first.index(), meta.end);
         let entry = recovered.entries.binary_search_by_key(&first, |entry| entry.first).ok();
         let entry = entry.map(|at| &recovered.entries[at]);
-        let lasts = meta.flags & ChunkMeta::TRANSIENT == 0 || entry.is_some() || keeps_transient;
-        let slot = chunk_slot(id, meta, entry).filter(|_| lasts);
+        let is_durable =
+            meta.flags & ChunkMeta::TRANSIENT == 0 || entry.is_some() || keeps_transient;
+        let slot = chunk_slot(id, meta, entry).filter(|_| is_durable);
         let known = !has_checkpoint || recovered.next >= end;
         if let Some(slot) = slot.filter(|_| known)
             && recovered.level.restore_chunk(slot)
@@ -135,16 +136,16 @@ impl Recovery {
                     marks.count_return(positions(range), from);
                 }
             }
-            Op::Remember(keys) if index > self.included => self.seen.extend(keys),
+            Op::Remember(keys) if index > self.checkpoint_op => self.seen.extend(keys),
             Op::Remember(_) => {}
             Op::Die { range, reason } => {
                 if let Some(marks) = self.marks_for(index, range) {
-                    marks.hold_dead(positions(range), reason);
+                    marks.park_dead(positions(range), reason);
                 }
             }
             Op::Delay { range, until } => {
                 if let Some(marks) = self.marks_for(index, range) {
-                    marks.hold_until(positions(range), until);
+                    marks.park_until(positions(range), until);
                 }
             }
         }
@@ -158,7 +159,7 @@ impl Recovery {
     /// The last op that the checkpoint includes.
     #[must_use]
     pub fn checkpoint_op(&self) -> OpIndex {
-        self.included
+        self.checkpoint_op
     }
 
     /// The number that the queue's next op has to have.
@@ -186,7 +187,7 @@ impl Recovery {
 
     /// What is remembered of the messages that an op is about, unless the checkpoint includes it.
     fn marks_for(&mut self, index: OpIndex, range: SeqRange) -> Option<&mut Marks> {
-        let counts = index > self.included;
+        let counts = index > self.checkpoint_op;
         let level = self.level(range.first.level());
         level.next = level.next.max(range.end().index());
         counts.then(|| &mut **level.level.marks.get_or_insert_default())
@@ -231,21 +232,21 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
         n,
         live: n,
         done_below: 0,
-        kind: Kind::Persistent,
+        kind: Durability::Persistent,
         done: Box::default(),
         at: Timestamp(meta.first_at),
         first_op: 0,
         block: None,
-        filed: Some(Box::new(Filed {
-            place: Place::Stored(id.gcn),
-            nominal: nominal(meta.bytes, n, meta.n),
+        chunk_ref: Some(Box::new(ChunkRef {
+            state: ChunkState::Stored(id.gcn),
+            nominal_bytes: nominal_bytes(meta.bytes, n, meta.n),
             min_expiry: meta.min_expiry,
             transient: Box::default(),
             as_transient: meta.flags & ChunkMeta::TRANSIENT != 0,
             loading: false,
             leaving: false,
         })),
-        in_record: None,
+        logged_at: None,
     };
     if let Some(entry) = entry {
         let mut at = first;
@@ -254,8 +255,8 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
             at = part.end;
         }
         slot.finish(&(at..end));
-        if let Some(filed) = &mut slot.filed {
-            filed.nominal = nominal(entry.bytes, n, slot.live);
+        if let Some(chunk_ref) = &mut slot.chunk_ref {
+            chunk_ref.nominal_bytes = nominal_bytes(entry.bytes, n, slot.live);
         }
     }
     slot.is_live().then_some(slot)
@@ -270,7 +271,7 @@ impl Queue {
         }
         let mut ranges = Vec::new();
         for level in self.levels.iter().filter(|_| self.stream.is_none()) {
-            let all = level.redelivered().chain(level.taken());
+            let all = level.redelivered().chain(level.unacked_ranges());
             all.for_each(|range| push_seq_ranges(level.priority, range, &mut ranges));
         }
         Some(ranges)
@@ -286,7 +287,7 @@ impl Queue {
         for mut recovered in recovery.levels {
             let redelivered = recovery.delivered.is_none() && !self.is_stream();
             recovered.gone.iter().for_each(|range| recovered.level.restore_done(range));
-            self.ready += recovered.level.restored(recovered.next, redelivered);
+            self.ready += recovered.level.finish_restore(recovered.next, redelivered);
             self.levels.push(recovered.level);
         }
         for range in recovery.delivered.into_iter().flatten() {
@@ -295,10 +296,10 @@ impl Queue {
             }
         }
         self.recover_seen(&recovery.seen);
-        self.find_held();
+        self.rebuild_parked();
         self.find_segments();
         self.truncate(now, fx);
-        self.send_letters(fx);
+        self.send_dead_letters(fx);
         self.drop_excess(fx);
         self.expire(now, fx);
         self.assign(now, fx);

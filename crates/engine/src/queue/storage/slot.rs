@@ -4,7 +4,7 @@
 use crate::block::Block;
 use crate::queue::stats::Amount;
 use crate::queue::storage::checkpoint::ChunkLocation;
-use crate::queue::storage::chunk::{Filed, Place};
+use crate::queue::storage::chunk::{ChunkRef, ChunkState};
 use crate::queue::storage::level::Piece;
 use crate::queue::storage::ops::DiskFootprint;
 use crate::seq::RangeSet;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 /// Which records of a block survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) enum Kind {
+pub(in crate::queue) enum Durability {
     #[default]
     Transient,
     Mixed,
     Persistent,
 }
 
-impl Kind {
+impl Durability {
     fn of(block: &Block) -> Self {
         match (block.any_persistent(), block.all_persistent()) {
             (false, _) => Self::Transient,
@@ -42,7 +42,7 @@ pub(in crate::queue) struct Slot {
     pub(in crate::queue) live: u32,
     /// All records below this one are done.
     pub(super) done_below: u32,
-    pub(in crate::queue) kind: Kind,
+    pub(in crate::queue) kind: Durability,
     /// One bit per record that is done, where they were finished out of order. Covers at most
     /// the records there were when it was made; empty if there was no need yet.
     pub(in crate::queue) done: Box<[u64]>,
@@ -53,9 +53,9 @@ pub(in crate::queue) struct Slot {
     /// `None` while it is away, and once no record is live.
     pub(in crate::queue) block: Option<Arc<Block>>,
     /// The chunk that it is in, if any. Nothing is appended to the block then.
-    pub(in crate::queue) filed: Option<Box<Filed>>,
+    pub(in crate::queue) chunk_ref: Option<Box<ChunkRef>>,
     /// Where a record has the whole block, if one has. Nothing is appended then either.
-    pub(super) in_record: Option<Box<ChunkLocation>>,
+    pub(super) logged_at: Option<Box<ChunkLocation>>,
 }
 
 impl Slot {
@@ -66,13 +66,13 @@ impl Slot {
             n,
             live: n,
             done_below: 0,
-            kind: Kind::of(&block),
+            kind: Durability::of(&block),
             done: Box::default(),
             at,
             first_op: op,
             block: Some(block),
-            filed: None,
-            in_record: None,
+            chunk_ref: None,
+            logged_at: None,
         };
         slot.finish_holes(0);
         slot
@@ -105,12 +105,12 @@ impl Slot {
     }
 
     /// Whether it has live records that are not in memory.
-    pub(in crate::queue) fn is_away(&self) -> bool {
+    pub(in crate::queue) fn is_paged_out(&self) -> bool {
         self.block.is_none() && self.live > 0
     }
 
     /// Whether all records from [`Self::first_live`] on are live.
-    pub(super) fn is_plain(&self) -> bool {
+    pub(super) fn is_contiguous(&self) -> bool {
         self.done.is_empty()
     }
 
@@ -119,9 +119,9 @@ impl Slot {
     }
 
     /// What the disk holds of its records.
-    pub(in crate::queue) fn trace(&self) -> DiskFootprint {
-        match (self.kind, &self.filed) {
-            (Kind::Transient, _) => DiskFootprint::None,
+    pub(in crate::queue) fn footprint(&self) -> DiskFootprint {
+        match (self.kind, &self.chunk_ref) {
+            (Durability::Transient, _) => DiskFootprint::None,
             (_, None) => DiskFootprint::Log,
             (_, Some(_)) => DiskFootprint::Chunk,
         }
@@ -129,7 +129,7 @@ impl Slot {
 
     /// The block, if it may be appended to and nobody else holds it.
     pub(super) fn own_block(&mut self) -> Option<&mut Block> {
-        if self.filed.is_some() {
+        if self.chunk_ref.is_some() {
             return None;
         }
         Arc::get_mut(self.block.as_mut()?)
@@ -141,7 +141,7 @@ impl Slot {
         self.n += n;
         self.live += n;
         if let Some(block) = &self.block {
-            self.kind = Kind::of(block);
+            self.kind = Durability::of(block);
             if block.holes() > 0 {
                 self.finish_holes(from);
             }
@@ -166,9 +166,9 @@ impl Slot {
     /// Bytes of the bodies of some live records. While they are away that is a share of what all
     /// of them have: exact if they are alike, and in sum.
     pub(in crate::queue) fn body_bytes(&self, records: Range<u32>) -> u64 {
-        match (&self.block, &self.filed) {
+        match (&self.block, &self.chunk_ref) {
             (Some(block), _) => block.body_bytes(records),
-            (None, Some(filed)) => filed.share(self.n, records),
+            (None, Some(chunk_ref)) => chunk_ref.estimate_bytes(self.n, records),
             (None, None) => 0,
         }
     }
@@ -294,21 +294,24 @@ impl Slot {
 
     /// The key of the chunk that holds the block, once it is known.
     pub(super) fn stored_gcn(&self) -> Option<u64> {
-        match self.filed.as_ref()?.place {
-            Place::Stored(gcn) => Some(gcn),
-            Place::Writing(_) => None,
+        match self.chunk_ref.as_ref()?.state {
+            ChunkState::Stored(gcn) => Some(gcn),
+            ChunkState::Writing(_) => None,
         }
     }
 
     /// The earliest expiry of a block that is away, if it has any and is not on its way here.
-    pub(in crate::queue) fn away_expiry(&self) -> Option<Timestamp> {
-        let filed = self.filed.as_ref().filter(|filed| self.is_away() && !filed.loading)?;
-        (filed.min_expiry > 0).then_some(Timestamp(filed.min_expiry))
+    pub(in crate::queue) fn paged_out_expiry(&self) -> Option<Timestamp> {
+        let chunk_ref = self
+            .chunk_ref
+            .as_ref()
+            .filter(|chunk_ref| self.is_paged_out() && !chunk_ref.loading)?;
+        (chunk_ref.min_expiry > 0).then_some(Timestamp(chunk_ref.min_expiry))
     }
 
     pub(in crate::queue) fn memory(&self) -> usize {
-        let filed = self.filed.as_ref().map_or(0, |filed| filed.memory());
-        self.block.as_ref().map_or(0, |block| block.memory()) + self.done.len() * 8 + filed
+        let chunk_ref = self.chunk_ref.as_ref().map_or(0, |chunk_ref| chunk_ref.memory());
+        self.block.as_ref().map_or(0, |block| block.memory()) + self.done.len() * 8 + chunk_ref
     }
 }
 

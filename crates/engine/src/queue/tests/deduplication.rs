@@ -62,7 +62,7 @@ impl Deduplicating {
         self.bench.queue.publish(batch(keys), now, fx);
         let last = self.bench.queue.last_op().unwrap();
         self.bench.queue.mark_durable(last, now, &mut self.bench.fx);
-        let mut answers = self.bench.answers();
+        let mut answers = self.bench.confirms();
         answers.sort_by_key(|(tag, _)| *tag);
         assert!(answers.iter().map(|(tag, _)| *tag).eq(1..=keys.len() as u64));
         (answers.into_iter().map(|(_, outcome)| outcome).collect(), self.bench.ready())
@@ -168,11 +168,11 @@ fn duplicate_is_confirmed_when_its_message_is_durable() {
     let now = queue.bench.now;
     queue.publish(&["a"]);
     queue.bench.queue.publish(batch(&["a"]), now, &mut queue.bench.fx);
-    assert_eq!(queue.bench.answers().len(), 1, "nothing else is going to be durable");
+    assert_eq!(queue.bench.confirms().len(), 1, "nothing else is going to be durable");
     queue.bench.queue.publish(batch(&["b"]), now, &mut queue.bench.fx);
     queue.bench.queue.publish(batch(&["b"]), now, &mut queue.bench.fx);
-    assert_eq!(queue.bench.answers(), []);
+    assert_eq!(queue.bench.confirms(), []);
     let last = queue.bench.queue.last_op().unwrap();
     queue.bench.queue.mark_durable(last, now, &mut queue.bench.fx);
-    assert_eq!(queue.bench.answers().len(), 2);
+    assert_eq!(queue.bench.confirms().len(), 2);
 }

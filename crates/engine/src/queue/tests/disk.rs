@@ -30,7 +30,7 @@ pub(super) struct Disk {
     /// Whether records stay although no queue needs them, as those of a window do.
     pub(super) keeps_records: bool,
     /// What the last records have as chunks, and in which group commit.
-    whole: Vec<(LoggedChunk, u64)>,
+    logged_chunks: Vec<(LoggedChunk, u64)>,
 }
 
 impl Disk {
@@ -46,8 +46,8 @@ impl Disk {
     pub(super) fn seal(&mut self) -> (Vec<u64>, u64) {
         self.gcn += 1;
         let mut bytes = Vec::new();
-        let whole = encode_ops(&self.open, &mut bytes);
-        self.whole.extend(whole.into_iter().map(|block| (block, self.gcn)));
+        let logged_chunks = encode_ops(&self.open, &mut bytes);
+        self.logged_chunks.extend(logged_chunks.into_iter().map(|block| (block, self.gcn)));
         let last = self.open.last().map(|logged| logged.index);
         self.open.clear();
         if !bytes.is_empty() {
@@ -81,7 +81,7 @@ impl Disk {
     pub(super) fn seal_for(&mut self, queue: &mut Queue) {
         let (numbers, gcn) = self.seal();
         numbers.into_iter().for_each(|number| queue.checkpoint_stored(number, gcn));
-        self.whole.drain(..).for_each(|(block, gcn)| queue.note_logged_chunk(&block, gcn));
+        self.logged_chunks.drain(..).for_each(|(block, gcn)| queue.note_logged_chunk(&block, gcn));
     }
 
     /// Forgets what was not written.
@@ -151,7 +151,7 @@ pub(super) fn load_all(queue: &mut Queue, disk: &Disk, now: Timestamp, fx: &mut 
     for at in 0..queue.levels.len() {
         let firsts: Vec<_> = queue.levels[at].slots().map(|slot| slot.first()).collect();
         for first in firsts {
-            queue.levels[at].request(first, 1, &mut fx.loads);
+            queue.levels[at].request_chunks(first, 1, &mut fx.loads);
         }
     }
     disk.answer_loads(queue, now, fx);

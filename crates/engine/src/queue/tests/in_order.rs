@@ -22,10 +22,10 @@ fn taken(bench: &mut Bench) -> Vec<(u64, i64)> {
         let Bench { queue, now, fx } = bench;
         assert!(!queue.take_in_order(ConsumerId(id), ALL, *now, &mut out, fx));
     }
-    shown(&out)
+    flatten(&out)
 }
 
-fn shown(out: &[Delivery]) -> Vec<(u64, i64)> {
+fn flatten(out: &[Delivery]) -> Vec<(u64, i64)> {
     let of = |consumer: ConsumerId| move |number| (consumer.0, number);
     out.iter().flat_map(|some| signed_numbers(some).into_iter().map(of(some.consumer))).collect()
 }
@@ -60,7 +60,7 @@ fn a_consumer_that_is_about_to_be_cancelled_gets_what_it_was_assigned_and_no_mor
         bench.publish(0..1000);
         let (mut out, Bench { queue, now, fx }) = (Vec::new(), &mut bench);
         queue.take_remaining(ConsumerId(1), *now, &mut out, fx);
-        let all = shown(&out).into_iter().map(|(_, number)| number);
+        let all = flatten(&out).into_iter().map(|(_, number)| number);
         assert!(all.eq(0..i64::from(prefetch)));
         bench.cancel(1);
         assert_eq!(bench.ready(), 1000 - u64::from(prefetch));
@@ -73,5 +73,5 @@ fn the_last_messages_of_a_consumer_come_in_order_with_those_of_others_on_its_cha
     bench.publish(1..5);
     let (mut out, Bench { queue, now, fx }) = (Vec::new(), &mut bench);
     queue.take_remaining(ConsumerId(2), *now, &mut out, fx);
-    assert_eq!(shown(&out), [(1, 1), (2, 2), (1, 3), (2, 4)]);
+    assert_eq!(flatten(&out), [(1, 1), (2, 2), (1, 3), (2, 4)]);
 }

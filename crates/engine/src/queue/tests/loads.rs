@@ -47,7 +47,7 @@ struct Harness {
     queue: Queue,
     disk: Disk,
     fx: Effects,
-    asked: Vec<ChunkId>,
+    requested: Vec<ChunkId>,
     /// Positions that are ready.
     ready: BTreeSet<u64>,
     /// Positions that were taken.
@@ -70,7 +70,7 @@ impl Harness {
             queue: queue(settings),
             disk: Disk::default(),
             fx: Effects::default(),
-            asked: Vec::new(),
+            requested: Vec::new(),
             ready: BTreeSet::new(),
             taken: BTreeSet::new(),
             waiting: BTreeSet::new(),
@@ -116,10 +116,10 @@ impl Harness {
                 self.queue.purge(&mut self.fx);
             }
         }
-        self.asked.append(&mut self.fx.loads);
+        self.requested.append(&mut self.fx.loads);
         self.disk.emitted(&mut self.fx.ops);
-        let asked: BTreeSet<_> = self.asked.iter().collect();
-        assert_eq!(asked.len(), self.asked.len(), "asked for twice");
+        let requested: BTreeSet<_> = self.requested.iter().collect();
+        assert_eq!(requested.len(), self.requested.len(), "asked for twice");
         self.n_dead += self.fx.dead_letters.drain(..).map(|dead| dead.n as usize).sum::<usize>();
         self.check();
     }
@@ -159,10 +159,10 @@ impl Harness {
     }
 
     fn load(&mut self, which: usize) {
-        if self.asked.is_empty() {
+        if self.requested.is_empty() {
             return;
         }
-        let id = self.asked.remove(which % self.asked.len());
+        let id = self.requested.remove(which % self.requested.len());
         // A chunk of which nothing is left may have been removed meanwhile.
         let data = self.disk.chunks.get(&id).map(|(_, data)| data.clone());
         assert!(self.queue.chunk_loaded(id, data.as_ref(), NOW, &mut self.fx));
@@ -185,7 +185,7 @@ impl Harness {
         assert_eq!(counts.unacked - assigned, (self.taken.len() + self.waiting.len()) as u64);
         assert_eq!(self.n_dead + self.waiting.len(), self.n_rejected);
         for level in &self.queue.levels {
-            assert_eq!(level.has_away(), level.slots().any(|slot| slot.is_away()));
+            assert_eq!(level.has_paged_out(), level.slots().any(|slot| slot.is_paged_out()));
         }
         if live.is_empty() {
             assert_eq!((counts.ready_bytes, counts.unacked_bytes), (0, 0));

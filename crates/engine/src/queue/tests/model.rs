@@ -95,7 +95,7 @@ impl Model {
         self.consumers.iter().any(|consumer| consumer.id == id && consumer.no_ack)
     }
 
-    fn out_of(&self, id: u64) -> u64 {
+    fn outstanding(&self, id: u64) -> u64 {
         self.sum(|state| matches!(state, State::Taken(by) | State::Assigned(by) if by == id)).0
     }
 
@@ -109,7 +109,7 @@ impl Model {
         let (n, bytes) = self.sum(|state| state == State::Assigned(consumer.id));
         let window = n < u64::from(ASSIGN_WINDOW_RECORDS) && bytes < ASSIGN_WINDOW_BYTES;
         let unlimited = consumer.no_ack || consumer.prefetch == 0;
-        window && (unlimited || self.out_of(consumer.id) < u64::from(consumer.prefetch))
+        window && (unlimited || self.outstanding(consumer.id) < u64::from(consumer.prefetch))
     }
 
     fn admit(&mut self, id: u64) {
@@ -188,9 +188,9 @@ impl Model {
         let n_before = self.messages.len();
         let mut batch = batch.into_iter().peekable();
         while batch.peek().is_some() {
-            let (before, awaited) = (taken.len(), self.awaited());
+            let (before, claimed_hidden) = (taken.len(), self.claimed_hidden());
             while let Some(message) =
-                batch.next_if(|message| !rejecting || self.fits(message, awaited))
+                batch.next_if(|message| !rejecting || self.fits(message, claimed_hidden))
             {
                 self.messages.push(message);
                 taken.push(true);
@@ -207,7 +207,7 @@ impl Model {
                 }
             }
         }
-        if self.drops_untaken() {
+        if self.drops_undelivered() {
             for at in n_before..self.messages.len() {
                 if self.messages[at].state == State::Ready {
                     self.die(at, State::Expired, DeathReason::Expired);
@@ -220,7 +220,7 @@ impl Model {
     }
 
     /// With a TTL of 0 and no dead-lettering what nobody takes at once is gone, whatever is before it.
-    fn drops_untaken(&self) -> bool {
+    fn drops_undelivered(&self) -> bool {
         self.settings.message_ttl == Some(0)
             && self.settings.dead_letter.is_none()
             && self.may_deliver
@@ -228,7 +228,7 @@ impl Model {
     }
 
     /// How many messages and bytes consumers will be handed when they are visible.
-    fn awaited(&self) -> (u64, u64) {
+    fn claimed_hidden(&self) -> (u64, u64) {
         let (n, bytes) = self.sum(|state| state == State::Ready);
         let hidden = self.messages.iter().filter(|m| m.op > self.visible_op).count() as u64;
         if n == 0 || !self.may_deliver {
@@ -244,7 +244,7 @@ impl Model {
             if unlimited {
                 window
             } else {
-                window.min(u64::from(consumer.prefetch) - self.out_of(consumer.id))
+                window.min(u64::from(consumer.prefetch) - self.outstanding(consumer.id))
             }
         };
         let waiting =
@@ -256,13 +256,13 @@ impl Model {
     }
 
     /// What counts for the limits.
-    fn length(&self, awaited: (u64, u64)) -> (u64, u64) {
+    fn length(&self, claimed_hidden: (u64, u64)) -> (u64, u64) {
         let (n, bytes) = self.sum(|state| state == State::Ready);
-        (n.saturating_sub(awaited.0), bytes.saturating_sub(awaited.1))
+        (n.saturating_sub(claimed_hidden.0), bytes.saturating_sub(claimed_hidden.1))
     }
 
-    fn fits(&self, message: &Message, awaited: (u64, u64)) -> bool {
-        let (n, bytes) = self.length(awaited);
+    fn fits(&self, message: &Message, claimed_hidden: (u64, u64)) -> bool {
+        let (n, bytes) = self.length(claimed_hidden);
         self.settings.max_length.is_none_or(|max| n < max)
             && self.settings.max_length_bytes.is_none_or(|max| bytes + message.bytes <= max)
     }
@@ -271,9 +271,9 @@ impl Model {
         if self.settings.overflow != Overflow::DropHead {
             return;
         }
-        let awaited = self.awaited();
+        let claimed_hidden = self.claimed_hidden();
         loop {
-            let (n, bytes) = self.length(awaited);
+            let (n, bytes) = self.length(claimed_hidden);
             let over = self.settings.max_length.is_some_and(|max| n > max)
                 || self.settings.max_length_bytes.is_some_and(|max| bytes > max);
             let head = (0..=u8::MAX).rev().find_map(|level| self.head_of(level));

@@ -12,12 +12,12 @@ use crate::settings::{DeadLetterStrategy, DelayedRetry, Overflow, QueueSettings,
 use crate::time::Timestamp;
 
 /// A queue with a disk.
-struct Holding {
+struct Fixture {
     bench: Bench,
     disk: Disk,
 }
 
-impl Holding {
+impl Fixture {
     fn new(set: impl FnOnce(&mut QueueSettings)) -> Self {
         let mut settings = QueueSettings {
             durable: true,
@@ -64,7 +64,7 @@ impl Holding {
     }
 
     /// The letters that were handed out: position and number.
-    fn letters(&mut self) -> Vec<(Seq, u64)> {
+    fn dead_letters(&mut self) -> Vec<(Seq, u64)> {
         let now = self.bench.now;
         self.disk.answer_loads(&mut self.bench.queue, now, &mut self.bench.fx);
         let each = |dead: DeadLetter| {
@@ -94,25 +94,25 @@ impl Holding {
     }
 }
 
-fn numbers(letters: &[(Seq, u64)]) -> Vec<u64> {
-    letters.iter().map(|(_, number)| *number).collect()
+fn numbers(dead_letters: &[(Seq, u64)]) -> Vec<u64> {
+    dead_letters.iter().map(|(_, number)| *number).collect()
 }
 
 #[test]
 fn dead_letter_stays_until_its_targets_have_it() {
-    let mut queue = Holding::new(|_| {});
+    let mut queue = Fixture::new(|_| {});
     queue.reject(1..4);
-    let letters = queue.letters();
-    assert_eq!(numbers(&letters), [1, 2, 3]);
+    let dead_letters = queue.dead_letters();
+    assert_eq!(numbers(&dead_letters), [1, 2, 3]);
     let counts = queue.bench.queue.counts();
     assert_eq!((counts.ready, counts.unacked, counts.dead, counts.dead_bytes), (0, 0, 3, 24));
-    queue.answer(letters[1].0, true);
+    queue.answer(dead_letters[1].0, true);
     assert_eq!(queue.dead(), 2);
     assert_eq!(queue.bench.queue.discarded().rejected, 1);
-    queue.answer(letters[1].0, true);
+    queue.answer(dead_letters[1].0, true);
     assert_eq!(queue.dead(), 2, "an answer counts once");
-    queue.answer(letters[0].0, true);
-    queue.answer(letters[2].0, true);
+    queue.answer(dead_letters[0].0, true);
+    queue.answer(dead_letters[2].0, true);
     assert_eq!((queue.dead(), queue.bench.queue.discarded().rejected), (0, 3));
     let counted = queue.bench.fx.deaths.iter().map(|deaths| (deaths.reason, deaths.n));
     let (died, arrived) = ((Some(DeathReason::Rejected), 3), (None, 1));
@@ -122,29 +122,29 @@ fn dead_letter_stays_until_its_targets_have_it() {
 
 #[test]
 fn dead_letter_that_nobody_takes_is_sent_again_later() {
-    let mut queue = Holding::new(|_| {});
+    let mut queue = Fixture::new(|_| {});
     queue.reject(1..3);
-    let letters = queue.letters();
-    queue.answer(letters[0].0, false);
-    queue.answer(letters[1].0, true);
-    assert_eq!((queue.dead(), queue.letters()), (1, vec![]));
+    let dead_letters = queue.dead_letters();
+    queue.answer(dead_letters[0].0, false);
+    queue.answer(dead_letters[1].0, true);
+    assert_eq!((queue.dead(), queue.dead_letters()), (1, vec![]));
     let due = queue.bench.queue.next_deadline().unwrap();
     assert_eq!(due, queue.bench.now.plus(DEAD_LETTER_RETRY_MS));
     queue.bench.tick(DEAD_LETTER_RETRY_MS - 1);
-    assert_eq!(queue.letters(), []);
+    assert_eq!(queue.dead_letters(), []);
     queue.bench.tick(1);
-    assert_eq!(queue.letters(), letters[..1]);
-    queue.answer(letters[0].0, true);
+    assert_eq!(queue.dead_letters(), dead_letters[..1]);
+    queue.answer(dead_letters[0].0, true);
     assert_eq!((queue.dead(), queue.bench.queue.next_deadline()), (0, None));
 }
 
 #[test]
 fn dead_letters_survive_a_crash_as_dead() {
-    let mut queue = Holding::new(|_| {});
+    let mut queue = Fixture::new(|_| {});
     queue.reject(1..5);
     queue.bench.publish(5..7);
-    let letters = queue.letters();
-    queue.answer(letters[0].0, true);
+    let dead_letters = queue.dead_letters();
+    queue.answer(dead_letters[0].0, true);
     for restart in 0..3 {
         if restart == 1 {
             queue.checkpoint();
@@ -154,10 +154,10 @@ fn dead_letters_survive_a_crash_as_dead() {
         queue.restart();
         let counts = queue.bench.queue.counts();
         assert_eq!((counts.ready, counts.dead), (2, 3), "after restart {restart}");
-        assert_eq!(numbers(&queue.letters()), [2, 3, 4]);
+        assert_eq!(numbers(&queue.dead_letters()), [2, 3, 4]);
     }
     assert_eq!(queue.bench.get(), Some(-5));
-    for (position, _) in &letters[1..] {
+    for (position, _) in &dead_letters[1..] {
         queue.answer(*position, true);
     }
     queue.checkpoint();
@@ -168,7 +168,7 @@ fn dead_letters_survive_a_crash_as_dead() {
 #[test]
 fn every_way_to_die_and_every_overflow_is_held() {
     for overflow in [Overflow::DropHead, Overflow::RejectPublish, Overflow::RejectPublishDlx] {
-        let mut queue = Holding::new(|settings| {
+        let mut queue = Fixture::new(|settings| {
             settings.overflow = overflow;
             settings.max_length = Some(3);
             settings.message_ttl = Some(50);
@@ -181,27 +181,27 @@ fn every_way_to_die_and_every_overflow_is_held() {
         queue.bench.settle(1, 0, 1, Settlement::RequeueFailed);
         queue.bench.settle(1, 1, 1, Settlement::Reject);
         queue.bench.cancel(1);
-        assert_eq!(numbers(&queue.letters()), [1, 2]);
+        assert_eq!(numbers(&queue.dead_letters()), [1, 2]);
         queue.bench.settle(1, 2, 1, Settlement::Requeue);
         queue.bench.tick(50);
-        assert_eq!(numbers(&queue.letters()), [3]);
+        assert_eq!(numbers(&queue.dead_letters()), [3]);
         queue.bench.publish(4..7);
         assert_eq!(queue.bench.ready(), 3, "what is dead does not count against the limit");
         queue.bench.publish(7..8);
         let lost: Vec<_> = queue.bench.fx.dead_letters.drain(..).collect();
-        let held = lost.iter().filter(|dead| dead.held_at.is_some()).count();
+        let parked = lost.iter().filter(|dead| dead.held_at.is_some()).count();
         match overflow {
-            Overflow::DropHead => assert_eq!((held, queue.dead()), (1, 4)),
+            Overflow::DropHead => assert_eq!((parked, queue.dead()), (1, 4)),
             Overflow::RejectPublish => assert_eq!((lost.len(), queue.dead()), (0, 3)),
             // Its publisher was told that it is not in the queue.
-            Overflow::RejectPublishDlx => assert_eq!((lost.len(), held, queue.dead()), (1, 0, 3)),
+            Overflow::RejectPublishDlx => assert_eq!((lost.len(), parked, queue.dead()), (1, 0, 3)),
         }
     }
 }
 
 #[test]
 fn dead_letters_are_read_from_disk_and_not_all_at_once() {
-    let mut queue = Holding::new(|settings| settings.message_ttl = Some(10));
+    let mut queue = Fixture::new(|settings| settings.message_ttl = Some(10));
     let n = DEAD_LETTERS_SENT_MAX * 3;
     for part in 0..30 {
         let ids = part * n / 30..(part + 1) * n / 30;
@@ -214,9 +214,9 @@ fn dead_letters_are_read_from_disk_and_not_all_at_once() {
     for _ in 0..100 {
         let now = queue.bench.now;
         queue.disk.answer_loads(&mut queue.bench.queue, now, &mut queue.bench.fx);
-        let letters = queue.letters();
-        assert!(letters.len() as u64 <= DEAD_LETTERS_SENT_MAX);
-        for (position, number) in letters {
+        let dead_letters = queue.dead_letters();
+        assert!(dead_letters.len() as u64 <= DEAD_LETTERS_SENT_MAX);
+        for (position, number) in dead_letters {
             seen.push(number);
             queue.answer(position, true);
         }
@@ -228,51 +228,51 @@ fn dead_letters_are_read_from_disk_and_not_all_at_once() {
 
 #[test]
 fn what_nobody_takes_does_not_keep_the_rest_back() {
-    let mut queue = Holding::new(|_| {});
+    let mut queue = Fixture::new(|_| {});
     queue.reject(0..DEAD_LETTERS_SENT_MAX + 5);
-    let letters = queue.letters();
-    assert_eq!(letters.len() as u64, DEAD_LETTERS_SENT_MAX);
-    letters.iter().for_each(|(position, _)| queue.answer(*position, false));
+    let dead_letters = queue.dead_letters();
+    assert_eq!(dead_letters.len() as u64, DEAD_LETTERS_SENT_MAX);
+    dead_letters.iter().for_each(|(position, _)| queue.answer(*position, false));
     queue.bench.tick(DEAD_LETTER_RETRY_MS);
-    let again = numbers(&queue.letters());
+    let again = numbers(&queue.dead_letters());
     let first = DEAD_LETTERS_SENT_MAX;
     assert_eq!(again[..5], (first..first + 5).collect::<Vec<_>>());
 }
 
 #[test]
 fn dead_letters_go_with_their_exchange() {
-    let mut queue = Holding::new(|_| {});
+    let mut queue = Fixture::new(|_| {});
     queue.reject(1..4);
-    let letters = queue.letters();
+    let dead_letters = queue.dead_letters();
     let settings = QueueSettings { dead_letter: None, ..queue.bench.queue.settings().clone() };
     queue.bench.queue.set_settings(settings, queue.bench.now, &mut queue.bench.fx);
     assert_eq!((queue.dead(), queue.bench.queue.discarded().rejected), (0, 3));
-    queue.answer(letters[0].0, true);
-    queue.answer(letters[1].0, false);
+    queue.answer(dead_letters[0].0, true);
+    queue.answer(dead_letters[1].0, false);
     queue.bench.tick(10_000);
-    assert!(queue.letters().is_empty());
+    assert!(queue.dead_letters().is_empty());
 }
 
 #[test]
 fn mirror_of_a_queue_with_dead_letters_holds_the_same() {
-    let mut queue = Holding::new(|_| {});
+    let mut queue = Fixture::new(|_| {});
     queue.reject(1..9);
-    let letters = queue.letters();
-    queue.answer(letters[2].0, true);
-    let mut mirror = super::support::queue(queue.bench.queue.settings().clone());
-    mirror.set_delivery_enabled(false, Timestamp(0), &mut Effects::default());
+    let dead_letters = queue.dead_letters();
+    queue.answer(dead_letters[2].0, true);
+    let mut follower = super::support::queue(queue.bench.queue.settings().clone());
+    follower.set_delivery_enabled(false, Timestamp(0), &mut Effects::default());
     for logged in queue.bench.fx.ops.drain(..) {
-        mirror.apply(logged.index, logged.op);
+        follower.apply(logged.index, logged.op);
     }
-    assert_eq!(mirror.counts().dead, 7);
+    assert_eq!(follower.counts().dead, 7);
     let mut fx = Effects::default();
-    mirror.set_delivery_enabled(true, Timestamp(0), &mut fx);
+    follower.set_delivery_enabled(true, Timestamp(0), &mut fx);
     assert_eq!(fx.dead_letters.iter().map(|dead| dead.n).sum::<u32>(), 7);
 }
 
 #[test]
 fn requeue_after_get_does_not_touch_what_is_held() {
-    let mut queue = Holding::new(|_| {});
+    let mut queue = Fixture::new(|_| {});
     queue.reject(1..2);
     queue.bench.publish(2..4);
     let mut out = Vec::new();
@@ -286,17 +286,17 @@ fn requeue_after_get_does_not_touch_what_is_held() {
     assert_eq!((counts.ready + counts.unacked, counts.dead), (2, 1));
 }
 
-fn retrying(kind: RetryKind, set: impl FnOnce(&mut DelayedRetry)) -> Holding {
+fn retrying(kind: RetryKind, set: impl FnOnce(&mut DelayedRetry)) -> Fixture {
     let mut retry = DelayedRetry { kind, min: 100, max: 350, multiplier: 0, jitter: 0 };
     set(&mut retry);
-    Holding::new(|settings| {
+    Fixture::new(|settings| {
         settings.counts_deliveries = true;
         settings.delivery_limit = Some(4);
         settings.delayed_retry = Some(Box::new(retry));
     })
 }
 
-impl Holding {
+impl Fixture {
     /// Takes the one message, gives it back, and says how long it is away; `None` if it does not
     /// come again.
     fn fail(&mut self, how: Settlement) -> Option<u64> {
@@ -322,7 +322,7 @@ fn delay_grows_with_every_failure_up_to_its_bound_and_then_the_message_dies() {
     queue.bench.consume(spec(1));
     let delays: Vec<_> = (0..5).map(|_| queue.fail(Settlement::RequeueFailed)).collect();
     assert_eq!(delays, [Some(100), Some(200), Some(300), Some(350), None]);
-    assert_eq!(numbers(&queue.letters()), [1]);
+    assert_eq!(numbers(&queue.dead_letters()), [1]);
 }
 
 #[test]
@@ -385,7 +385,7 @@ fn what_waits_lets_others_pass_and_survives_a_crash() {
     assert_eq!(queue.fail_again(), Some(200));
 }
 
-impl Holding {
+impl Fixture {
     /// What was taken already is given back once more.
     fn fail_again(&mut self) -> Option<u64> {
         self.bench.settle(1, 0, 1, Settlement::RequeueFailed);
@@ -395,18 +395,18 @@ impl Holding {
 
 #[test]
 fn letters_that_are_to_stay_do_so_whatever_the_strategy_and_the_reason() {
-    let mut holding = Holding::new(|settings| {
+    let mut fixture = Fixture::new(|settings| {
         settings.dead_letter_strategy = DeadLetterStrategy::AtMostOnce;
         settings.max_length = Some(2);
     });
-    holding.bench.queue.always_park_dead_letters();
-    holding.reject(0..2);
-    let letters = holding.letters();
-    assert_eq!((numbers(&letters), holding.dead()), (vec![0, 1], 2));
-    holding.answer(letters[0].0, true);
-    assert_eq!(holding.dead(), 1);
-    holding.bench.publish(2..5);
-    assert_eq!((numbers(&holding.letters()), holding.dead()), (vec![2], 2));
+    fixture.bench.queue.always_park_dead_letters();
+    fixture.reject(0..2);
+    let dead_letters = fixture.dead_letters();
+    assert_eq!((numbers(&dead_letters), fixture.dead()), (vec![0, 1], 2));
+    fixture.answer(dead_letters[0].0, true);
+    assert_eq!(fixture.dead(), 1);
+    fixture.bench.publish(2..5);
+    assert_eq!((numbers(&fixture.dead_letters()), fixture.dead()), (vec![2], 2));
 }
 
 #[test]
@@ -423,7 +423,7 @@ fn delayed_message_is_cancelled_by_the_copy_that_leads_and_no_other() {
 
 #[test]
 fn where_messages_of_a_quorum_queue_expire_stays_in_memory() {
-    let mut queue = Holding::new(|settings| {
+    let mut queue = Fixture::new(|settings| {
         settings.max_priority = Some(31);
         settings.quorum_consumers = true;
     });

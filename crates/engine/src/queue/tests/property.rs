@@ -169,7 +169,7 @@ fn settings() -> impl Strategy<Value = QueueSettings> {
 struct Harness {
     queue: Queue,
     /// Applies what the queue emits.
-    mirror: Queue,
+    follower: Queue,
     model: Model,
     credit: Arc<ChannelCredit>,
     fx: Effects,
@@ -181,7 +181,7 @@ struct Harness {
     keep: Persistence,
     disk: Disk,
     /// What lives and what is done as far as the disk was told.
-    told: durable::Written,
+    on_disk: durable::Written,
     /// Messages that no publish of this queue's counters brought.
     n_recovered: u64,
     /// Consumers whose connection believes that there is something to take.
@@ -200,7 +200,7 @@ impl Harness {
         }
         let mut harness = Self {
             queue: queue(settings.clone()),
-            mirror: queue(settings.clone()),
+            follower: queue(settings.clone()),
             model: Model::new(settings, credit_limit),
             credit: Arc::new(ChannelCredit::new(credit_limit)),
             fx: Effects::default(),
@@ -211,7 +211,7 @@ impl Harness {
             mode,
             keep,
             disk: Disk::default(),
-            told: durable::Written::default(),
+            on_disk: durable::Written::default(),
             n_recovered: 0,
             awake: BTreeSet::new(),
             taken: Vec::new(),
@@ -325,10 +325,10 @@ impl Harness {
         self.queue.publish(confirmed(&drafts), self.at(), &mut self.fx);
         let taken = self.model.publish(messages, self.now);
         self.n_refused += taken.iter().filter(|taken| !**taken).count() as u64;
-        self.check_answers(&taken);
+        self.check_confirms(&taken);
     }
 
-    fn check_answers(&mut self, taken: &[bool]) {
+    fn check_confirms(&mut self, taken: &[bool]) {
         let outcomes: Vec<_> = self
             .fx
             .settled
@@ -351,7 +351,7 @@ impl Harness {
                 assert!(outcomes.len() >= refused);
                 let first = self.next_message - taken.len() as u64;
                 let early = |(tag, outcome): &(u64, ConfirmOutcome)| {
-                    *outcome == ConfirmOutcome::Accepted && self.lasts(first + tag - 1)
+                    *outcome == ConfirmOutcome::Accepted && self.is_durable(first + tag - 1)
                 };
                 assert!(!outcomes.iter().any(early), "confirmed before it is durable");
             }
@@ -541,7 +541,7 @@ impl Harness {
         self.check_stats();
         self.check_consumers();
         self.check_deaths();
-        self.check_mirror();
+        self.check_follower();
         if self.mode == Mode::Durable {
             self.check_disk();
         }
@@ -623,27 +623,27 @@ impl Harness {
         self.n_deaths = self.model.deaths.len();
     }
 
-    fn check_mirror(&mut self) {
+    fn check_follower(&mut self) {
         if self.mode == Mode::Memory {
             return assert!(self.fx.ops.is_empty());
         }
         for logged in &self.fx.ops {
-            self.mirror.apply(logged.index, logged.op.clone());
+            self.follower.apply(logged.index, logged.op.clone());
         }
         self.disk.emitted(&mut self.fx.ops);
         let live: Vec<_> = self.queue.live_ranges().collect();
-        assert_eq!(self.mirror.live_ranges().collect::<Vec<_>>(), live);
-        let (own, other) = (self.queue.counts(), self.mirror.counts());
+        assert_eq!(self.follower.live_ranges().collect::<Vec<_>>(), live);
+        let (own, other) = (self.queue.counts(), self.follower.counts());
         assert_eq!(other.ready, own.ready + own.unacked + own.in_flight);
         let bytes = self.queue.ready.bytes + self.queue.unacked.bytes + self.queue.in_flight.bytes;
         if self.queue.paged_out().0 == 0 {
             assert_eq!(other.ready_bytes, bytes);
         }
         let counts: Vec<_> = self.queue.delivery_counts().collect();
-        assert_eq!(self.mirror.delivery_counts().collect::<Vec<_>>(), counts);
-        let (a, b) = (self.queue.stats(), self.mirror.stats());
+        assert_eq!(self.follower.delivery_counts().collect::<Vec<_>>(), counts);
+        let (a, b) = (self.queue.stats(), self.follower.stats());
         assert_eq!((a.published, a.finished), (b.published, b.finished));
-        assert_eq!(Discarded { refused: 0, ..self.queue.discarded() }, self.mirror.discarded());
+        assert_eq!(Discarded { refused: 0, ..self.queue.discarded() }, self.follower.discarded());
     }
 
     /// Drains the queue with a consumer that acts on nothing but wake-ups.

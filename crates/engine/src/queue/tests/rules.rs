@@ -366,14 +366,14 @@ fn max_length_drops_from_the_head() {
     let mut bench = with(|settings| settings.max_length = Some(3));
     bench.queue.publish(confirmed(&drafts(1..6)), bench.now, &mut bench.fx);
     assert_eq!(bench.deaths(), [(1, "maxlen"), (2, "maxlen")]);
-    assert!(bench.answers().iter().all(|(_, outcome)| *outcome == ConfirmOutcome::Accepted));
+    assert!(bench.confirms().iter().all(|(_, outcome)| *outcome == ConfirmOutcome::Accepted));
     assert_eq!(drain(&mut bench), [3, 4, 5]);
 }
 
 /// Publishes a batch that wants confirms, and says whether all of it was taken.
-fn is_taken(bench: &mut Bench, ids: std::ops::Range<u64>) -> bool {
+fn is_accepted(bench: &mut Bench, ids: std::ops::Range<u64>) -> bool {
     bench.queue.publish(confirmed(&drafts(ids)), bench.now, &mut bench.fx);
-    bench.answers().iter().all(|(_, outcome)| *outcome == ConfirmOutcome::Accepted)
+    bench.confirms().iter().all(|(_, outcome)| *outcome == ConfirmOutcome::Accepted)
 }
 
 #[test]
@@ -383,14 +383,17 @@ fn a_quorum_queue_refuses_from_beyond_its_limit_until_it_is_down_to_four_fifths(
         settings.overflow = Overflow::RejectPublish;
         settings.quorum_consumers = true;
     });
-    assert!(is_taken(&mut bench, 1..5) && is_taken(&mut bench, 5..8), "what was sent together");
-    assert!(!is_taken(&mut bench, 8..9));
+    assert!(
+        is_accepted(&mut bench, 1..5) && is_accepted(&mut bench, 5..8),
+        "what was sent together"
+    );
+    assert!(!is_accepted(&mut bench, 8..9));
     assert_eq!((bench.get(), bench.get()), (Some(1), Some(2)));
-    assert!(!is_taken(&mut bench, 8..9), "5 are left");
+    assert!(!is_accepted(&mut bench, 8..9), "5 are left");
     assert_eq!(bench.get(), Some(3));
-    assert!(is_taken(&mut bench, 8..9) && is_taken(&mut bench, 9..10));
+    assert!(is_accepted(&mut bench, 8..9) && is_accepted(&mut bench, 9..10));
     assert_eq!(bench.get(), Some(4));
-    assert!(!is_taken(&mut bench, 10..11), "6 were there again");
+    assert!(!is_accepted(&mut bench, 10..11), "6 were there again");
 }
 
 #[test]
@@ -456,8 +459,8 @@ fn bytes_of_a_quorum_queue_are_those_of_bodies_and_properties() {
     assert_eq!(bench.deaths(), [(1, "maxlen")]);
     // It refuses once it is longer than its limit.
     let mut bench = quorum(Overflow::RejectPublish, 10);
-    assert!(is_taken(&mut bench, 1..2) && is_taken(&mut bench, 2..3));
-    assert!(!is_taken(&mut bench, 3..4));
+    assert!(is_accepted(&mut bench, 1..2) && is_accepted(&mut bench, 2..3));
+    assert!(!is_accepted(&mut bench, 3..4));
 }
 
 #[test]
@@ -506,7 +509,7 @@ fn reject_publish_refuses_and_keeps_what_is_there() {
     large[1].len = 13;
     bench.queue.publish(confirmed(&large), bench.now, &mut bench.fx);
     use ConfirmOutcome::{Accepted, Rejected};
-    let mut answers = bench.answers();
+    let mut answers = bench.confirms();
     answers.sort_by_key(|(tag, _)| *tag);
     assert_eq!(
         answers,
@@ -606,19 +609,19 @@ fn purge_leaves_what_is_unacked_and_dead_letters_nothing() {
 #[test]
 fn closing_cancels_consumers_and_answers_publishers() {
     let mut bench = with(|settings| settings.durable = true);
-    bench.queue.set_log(kept(), bench.now, &mut bench.fx);
+    bench.queue.set_log(replicated_log(), bench.now, &mut bench.fx);
     bench.queue.publish(confirmed(&drafts(1..3)), bench.now, &mut bench.fx);
     bench.consume(spec(7));
-    assert!(bench.answers().is_empty());
+    assert!(bench.confirms().is_empty());
     assert_eq!(bench.queue.close(bench.now, &mut bench.fx), 2);
-    assert_eq!(bench.answers(), [(1, ConfirmOutcome::Accepted), (2, ConfirmOutcome::Accepted)]);
+    assert_eq!(bench.confirms(), [(1, ConfirmOutcome::Accepted), (2, ConfirmOutcome::Accepted)]);
     assert_eq!(bench.fx.cancelled.len(), 1);
     assert!(bench.deaths().is_empty());
 }
 
 // ---- the log --------------------------------------------------------------------------------
 
-fn kept() -> LogMode {
+fn replicated_log() -> LogMode {
     LogMode::Kept {
         next: OpIndex(1),
         keep: Persistence::Persistent,
@@ -629,22 +632,22 @@ fn kept() -> LogMode {
 #[test]
 fn message_is_handed_out_when_visible_and_confirmed_when_durable() {
     let mut bench = with(|settings| settings.durable = true);
-    bench.queue.set_log(kept(), bench.now, &mut bench.fx);
+    bench.queue.set_log(replicated_log(), bench.now, &mut bench.fx);
     bench.consume(spec(1));
     bench.queue.publish(confirmed(&drafts(1..3)), bench.now, &mut bench.fx);
-    assert!(bench.woken().is_empty() && bench.answers().is_empty());
+    assert!(bench.woken().is_empty() && bench.confirms().is_empty());
     bench.queue.mark_visible(OpIndex(1), bench.now, &mut bench.fx);
     assert_eq!(bench.woken(), [1]);
     assert_eq!(bench.take_numbers(1), [1, 2]);
-    assert!(bench.answers().is_empty());
+    assert!(bench.confirms().is_empty());
     bench.queue.mark_durable(OpIndex(1), bench.now, &mut bench.fx);
-    assert_eq!(bench.answers().len(), 2);
+    assert_eq!(bench.confirms().len(), 2);
 }
 
 #[test]
 fn message_with_ttl_zero_goes_to_whoever_waits_when_it_is_visible() {
     let mut bench = with(|settings| settings.message_ttl = Some(0));
-    bench.queue.set_log(kept(), bench.now, &mut bench.fx);
+    bench.queue.set_log(replicated_log(), bench.now, &mut bench.fx);
     let mut one_at_a_time = spec(1);
     one_at_a_time.prefetch = 1;
     bench.consume(one_at_a_time);
@@ -659,11 +662,11 @@ fn message_with_ttl_zero_goes_to_whoever_waits_when_it_is_visible() {
 #[test]
 fn transient_message_is_confirmed_when_visible() {
     let mut bench = with(|settings| settings.durable = true);
-    bench.queue.set_log(kept(), bench.now, &mut bench.fx);
+    bench.queue.set_log(replicated_log(), bench.now, &mut bench.fx);
     bench.queue.publish(confirmed(&drafts(1..2)), bench.now, &mut bench.fx);
     bench.queue.publish(confirmed(&drafts(2..3)), bench.now, &mut bench.fx);
     bench.queue.mark_visible(OpIndex(2), bench.now, &mut bench.fx);
-    assert_eq!(bench.answers().len(), 1, "the second one is persistent");
+    assert_eq!(bench.confirms().len(), 1, "the second one is persistent");
 }
 
 #[test]

@@ -406,16 +406,16 @@ fn damaged_chunk_costs_its_own_messages_only() {
     let mut durable = Durable::new(|_| {});
     durable.fill(12, 100, 1000);
     durable.page_out_all();
-    let damaged: Vec<ChunkId> = durable.disk.chunks.keys().copied().skip(2).take(2).collect();
-    let n: u64 = damaged.iter().map(|id| u64::from(durable.disk.chunks[id].0.n)).sum();
+    let corrupt: Vec<ChunkId> = durable.disk.chunks.keys().copied().skip(2).take(2).collect();
+    let n: u64 = corrupt.iter().map(|id| u64::from(durable.disk.chunks[id].0.n)).sum();
     durable.bench.consume(spec(1));
     let mut got = Vec::new();
     while !durable.bench.fx.loads.is_empty() {
         for id in std::mem::take(&mut durable.bench.fx.loads) {
-            if damaged[0] == id {
+            if corrupt[0] == id {
                 let (now, fx) = (durable.bench.now, &mut durable.bench.fx);
                 assert!(!durable.bench.queue.chunk_loaded(id, None, now, fx));
-            } else if damaged[1] == id {
+            } else if corrupt[1] == id {
                 let mut data = durable.disk.chunks[&id].1.to_vec();
                 data.truncate(data.len() - 1);
                 let (now, fx) = (durable.bench.now, &mut durable.bench.fx);

@@ -293,8 +293,8 @@ fn damaged_chunk_is_passed_over() {
     bench.checkpoint();
     bench.restart();
     bench.consume(1, 1000, StreamOffset::First);
-    let damaged = bench.fx.loads.remove(0);
-    assert!(!bench.queue.chunk_loaded(damaged, None, bench.now, &mut bench.fx));
+    let corrupt = bench.fx.loads.remove(0);
+    assert!(!bench.queue.chunk_loaded(corrupt, None, bench.now, &mut bench.fx));
     let got = bench.take(1);
     assert_eq!(got.last(), Some(&(399, 399)));
     assert!(got[0].0 > 0 && got.len() as u64 == 400 - got[0].0);

@@ -170,7 +170,7 @@ impl Bench {
     }
 
     /// Tags with what became of them.
-    pub(super) fn answers(&mut self) -> Vec<(u64, ConfirmOutcome)> {
+    pub(super) fn confirms(&mut self) -> Vec<(u64, ConfirmOutcome)> {
         let settled = self.fx.settled.drain(..);
         settled
             .flat_map(|s| (s.first_tag..s.first_tag + u64::from(s.n)).map(move |t| (t, s.outcome)))

@@ -5,22 +5,22 @@ use super::{Level, Slot};
 use crate::ids::Seq;
 use crate::queue::stats::Amount;
 use crate::queue::storage::checkpoint::{ChunkId, ChunkLocation, StoredChunk};
-use crate::queue::storage::chunk::Place;
+use crate::queue::storage::chunk::ChunkState;
 use crate::queue::storage::level::Finished;
-use crate::queue::storage::slot::Kind;
+use crate::queue::storage::slot::Durability;
 use crate::wire::Corrupt;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// How many slots are looked at where a quick answer is wanted.
-const SLOTS_LOOKED_AT: usize = 8;
+const QUICK_SCAN_SLOTS: usize = 8;
 
 /// What of a level is on disk, beyond its slots.
 #[derive(Debug, Default)]
 pub(super) struct LevelDisk {
     /// How many slots have live records that are not in memory.
-    away: usize,
+    paged_out: usize,
     /// Chunks that nothing needs any more.
     dropped: Vec<ChunkId>,
     /// Chunks that are being written and that nothing needs any more: first position, checkpoint.
@@ -29,17 +29,17 @@ pub(super) struct LevelDisk {
 
 impl LevelDisk {
     /// One more slot has its live records on disk only.
-    pub(super) fn note_away(&mut self) {
-        self.away += 1;
+    pub(super) fn note_paged_out(&mut self) {
+        self.paged_out += 1;
     }
 
     /// Nothing needs the chunk of a slot any more.
-    fn bury(&mut self, priority: u8, first: u64, place: Place) {
-        match place {
-            Place::Stored(gcn) => {
+    fn mark_obsolete(&mut self, priority: u8, first: u64, state: ChunkState) {
+        match state {
+            ChunkState::Stored(gcn) => {
                 self.dropped.push(ChunkId { first: Seq::new(priority, first), gcn });
             }
-            Place::Writing(checkpoint) => self.dead.push((first, checkpoint)),
+            ChunkState::Writing(checkpoint) => self.dead.push((first, checkpoint)),
         }
     }
 }
@@ -47,14 +47,14 @@ impl LevelDisk {
 impl Level {
     /// Files the wanted slots that are in no chunk yet. Small ones that are neighbours become one,
     /// and a small chunk before them is written again together with them, if it `may_grow`.
-    pub(in crate::queue) fn file(
+    pub(in crate::queue) fn flush(
         &mut self,
         checkpoint: u64,
         may_grow: bool,
         wanted: impl Fn(&Slot) -> bool,
         chunks: &mut Vec<StoredChunk>,
     ) {
-        let wanted = |slot: &Slot| slot.can_be_filed() && wanted(slot);
+        let wanted = |slot: &Slot| slot.can_flush() && wanted(slot);
         let Some(first) = self.slots.iter().position(wanted) else { return };
         let again = first.checked_sub(1).filter(|at| {
             if !may_grow {
@@ -62,7 +62,7 @@ impl Level {
             }
             let before = &self.slots[*at];
             let stored = before.stored_gcn().is_some() && before.block.is_some();
-            stored && before.is_small() && before.goes_with(&self.slots[first])
+            stored && before.is_small() && before.can_merge_with(&self.slots[first])
         });
         let mut rest = self.slots.split_off(again.unwrap_or(first));
         let mut open = rest.pop_front();
@@ -75,55 +75,60 @@ impl Level {
             if !slot.is_live() {
                 self.dead -= 1;
             } else if !wanted(&slot) {
-                self.close(open.take(), checkpoint, chunks);
+                self.flush_slot(open.take(), checkpoint, chunks);
                 self.slots.push_back(slot);
             } else if let Some(joined) =
-                open.take_if(|open| open.is_small() && open.goes_with(&slot))
+                open.take_if(|open| open.is_small() && open.can_merge_with(&slot))
             {
                 open = Some(joined.join(&slot));
             } else {
-                self.close(open.replace(slot), checkpoint, chunks);
+                self.flush_slot(open.replace(slot), checkpoint, chunks);
             }
         }
-        self.close(open, checkpoint, chunks);
+        self.flush_slot(open, checkpoint, chunks);
     }
 
-    fn close(&mut self, slot: Option<Slot>, checkpoint: u64, chunks: &mut Vec<StoredChunk>) {
+    fn flush_slot(&mut self, slot: Option<Slot>, checkpoint: u64, chunks: &mut Vec<StoredChunk>) {
         if let Some(mut slot) = slot {
-            chunks.extend(slot.file(self.priority, checkpoint));
+            chunks.extend(slot.flush(self.priority, checkpoint));
             self.slots.push_back(slot);
         }
     }
 
     /// Notes where a record has the block of the slot at `first`, if that is all of it.
-    pub(in crate::queue) fn logged(&mut self, first: u64, n: u32, place: ChunkLocation) {
+    pub(in crate::queue) fn note_logged_chunk(
+        &mut self,
+        first: u64,
+        n: u32,
+        location: ChunkLocation,
+    ) {
         let slot = self.slot_index(first).map(|at| &mut self.slots[at]);
-        let is_it = |slot: &&mut Slot| slot.first == first && slot.n == n && slot.can_be_filed();
+        let is_it = |slot: &&mut Slot| slot.first == first && slot.n == n && slot.can_flush();
         if let Some(slot) = slot.filter(is_it) {
-            slot.in_record = Some(Box::new(place));
+            slot.logged_at = Some(Box::new(location));
         }
     }
 
     /// Takes all blocks for such as no record has whole.
-    pub(in crate::queue) fn forget_records(&mut self) {
-        self.slots.iter_mut().for_each(|slot| slot.in_record = None);
+    pub(in crate::queue) fn forget_commit_records(&mut self) {
+        self.slots.iter_mut().for_each(|slot| slot.logged_at = None);
     }
 
     /// Lets transient messages last as the others do, from the next checkpoint on.
     pub(in crate::queue) fn make_persistent(&mut self) {
-        for slot in self.slots.iter_mut().filter(|slot| slot.kind != Kind::Persistent) {
-            if let (Some(block), None) = (&mut slot.block, &slot.filed) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.kind != Durability::Persistent) {
+            if let (Some(block), None) = (&mut slot.block, &slot.chunk_ref) {
                 Arc::make_mut(block).make_persistent();
             }
-            slot.kind = Kind::Persistent;
+            slot.kind = Durability::Persistent;
         }
     }
 
     /// Takes a slot for one that is in no chunk.
     fn forget_chunk(&mut self, slot: &mut Slot) {
-        if let Some(filed) = slot.filed.take() {
+        if let Some(chunk_ref) = slot.chunk_ref.take() {
             let disk = self.disk.get_or_insert_default();
-            disk.bury(self.priority, slot.first, filed.place);
+            disk.mark_obsolete(self.priority, slot.first, chunk_ref.state);
         }
     }
 
@@ -144,12 +149,17 @@ impl Level {
     }
 
     /// First positions of chunks that died before they were written.
-    pub(in crate::queue) fn dead_while_written(&self) -> impl Iterator<Item = u64> + '_ {
+    pub(in crate::queue) fn obsolete_pending_chunks(&self) -> impl Iterator<Item = u64> + '_ {
         self.disk.iter().flat_map(|disk| disk.dead.iter().map(|(first, _)| *first))
     }
 
     /// Notes that a chunk was written; says whether its block is to leave memory.
-    pub(in crate::queue) fn stored(&mut self, first: u64, checkpoint: u64, gcn: u64) -> bool {
+    pub(in crate::queue) fn note_chunk_stored(
+        &mut self,
+        first: u64,
+        checkpoint: u64,
+        gcn: u64,
+    ) -> bool {
         if let Some(disk) = &mut self.disk
             && let Some(at) = disk.dead.iter().position(|dead| *dead == (first, checkpoint))
         {
@@ -158,18 +168,20 @@ impl Level {
             return false;
         }
         let at = self.slot_index(first);
-        let filed = at.and_then(|at| self.slots[at].filed.as_mut());
-        let Some(filed) = filed.filter(|filed| filed.place == Place::Writing(checkpoint)) else {
+        let chunk_ref = at.and_then(|at| self.slots[at].chunk_ref.as_mut());
+        let Some(chunk_ref) =
+            chunk_ref.filter(|chunk_ref| chunk_ref.state == ChunkState::Writing(checkpoint))
+        else {
             return false;
         };
-        filed.place = Place::Stored(gcn);
-        std::mem::take(&mut filed.leaving)
+        chunk_ref.state = ChunkState::Stored(gcn);
+        std::mem::take(&mut chunk_ref.leaving)
     }
 
     /// The first slot with something that only the ops have.
-    pub(in crate::queue) fn first_unfiled(&self) -> Option<&Slot> {
-        let only_ops = |slot: &&Slot| slot.filed.is_none() && slot.is_live();
-        self.slots.iter().filter(only_ops).find(|slot| slot.kind != Kind::Transient)
+    pub(in crate::queue) fn first_unflushed(&self) -> Option<&Slot> {
+        let only_ops = |slot: &&Slot| slot.chunk_ref.is_none() && slot.is_live();
+        self.slots.iter().filter(only_ops).find(|slot| slot.kind != Durability::Transient)
     }
 
     /// The op that published the oldest record that is live, or an earlier one.
@@ -180,39 +192,41 @@ impl Level {
     /// The first op that may have put something here that only the ops have, seen at the first slots alone; 0 if they do
     /// not tell.
     pub(in crate::queue) fn needs_ops_from(&self) -> u64 {
-        let lasting = |slot: &&Slot| slot.is_live() && slot.kind != Kind::Transient;
-        match self.slots.iter().take(SLOTS_LOOKED_AT).find(lasting) {
-            Some(slot) if slot.filed.is_none() => slot.first_op,
-            None if self.slots.len() <= SLOTS_LOOKED_AT => u64::MAX,
+        let durable = |slot: &&Slot| slot.is_live() && slot.kind != Durability::Transient;
+        match self.slots.iter().take(QUICK_SCAN_SLOTS).find(durable) {
+            Some(slot) if slot.chunk_ref.is_none() => slot.first_op,
+            None if self.slots.len() <= QUICK_SCAN_SLOTS => u64::MAX,
             _ => 0,
         }
     }
 
     /// Slots of which a restart brings back something else than their chunks say: a part, or what was transient then.
-    pub(in crate::queue) fn unlike_their_chunks(&self) -> impl Iterator<Item = &Slot> {
-        let lasting =
-            self.slots.iter().filter(|slot| slot.is_live() && slot.kind != Kind::Transient);
-        lasting.filter(|slot| {
-            slot.filed.as_ref().is_some_and(|filed| filed.as_transient || !slot.lasts_wholly())
+    pub(in crate::queue) fn slots_differing_from_chunks(&self) -> impl Iterator<Item = &Slot> {
+        let durable =
+            self.slots.iter().filter(|slot| slot.is_live() && slot.kind != Durability::Transient);
+        durable.filter(|slot| {
+            slot.chunk_ref
+                .as_ref()
+                .is_some_and(|chunk_ref| chunk_ref.as_transient || !slot.is_fully_durable())
         })
     }
 
-    pub(in crate::queue) fn has_away(&self) -> bool {
-        self.disk.as_ref().is_some_and(|disk| disk.away > 0)
+    pub(in crate::queue) fn has_paged_out(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.paged_out > 0)
     }
 
     /// A slot that is in a chunk has no live record any more.
-    pub(super) fn filed_slot_died(&mut self, at: usize, was_away: bool) {
+    pub(super) fn release_chunk(&mut self, at: usize, was_paged_out: bool) {
         let slot = &mut self.slots[at];
-        let (first, Some(filed)) = (slot.first, slot.filed.take()) else { return };
+        let (first, Some(chunk_ref)) = (slot.first, slot.chunk_ref.take()) else { return };
         let disk = self.disk.get_or_insert_default();
-        disk.bury(self.priority, first, filed.place);
-        disk.away -= usize::from(was_away);
+        disk.mark_obsolete(self.priority, first, chunk_ref.state);
+        disk.paged_out -= usize::from(was_paged_out);
     }
 
     /// Whether the record at `position` is not in memory.
-    pub(in crate::queue) fn is_missing(&self, position: u64) -> bool {
-        self.has_away() && self.slot(position).is_some_and(Slot::is_away)
+    pub(in crate::queue) fn needs_load(&self, position: u64) -> bool {
+        self.has_paged_out() && self.slot(position).is_some_and(Slot::is_paged_out)
     }
 
     pub(in crate::queue) fn slot(&self, position: u64) -> Option<&Slot> {
@@ -230,12 +244,18 @@ impl Level {
     }
 
     /// Asks for the blocks that are away among the `n` slots from the one of `position` on.
-    pub(in crate::queue) fn request(&mut self, position: u64, n: usize, loads: &mut Vec<ChunkId>) {
+    pub(in crate::queue) fn request_chunks(
+        &mut self,
+        position: u64,
+        n: usize,
+        loads: &mut Vec<ChunkId>,
+    ) {
         let Some(from) = self.slot_index(position) else { return };
-        for slot in self.slots.range_mut(from..).take(n).filter(|slot| slot.is_away()) {
+        for slot in self.slots.range_mut(from..).take(n).filter(|slot| slot.is_paged_out()) {
             let Some(gcn) = slot.stored_gcn() else { continue };
-            if let Some(filed) = slot.filed.as_mut().filter(|filed| !filed.loading) {
-                filed.loading = true;
+            if let Some(chunk_ref) = slot.chunk_ref.as_mut().filter(|chunk_ref| !chunk_ref.loading)
+            {
+                chunk_ref.loading = true;
                 loads.push(ChunkId { first: Seq::new(self.priority, slot.first), gcn });
             }
         }
@@ -243,58 +263,58 @@ impl Level {
 
     /// Lets the block of the slot at `first` leave memory, now or as soon as it is stored. Says
     /// how many bytes that frees and whether it has left, or `None` if it is in no chunk.
-    pub(in crate::queue) fn let_go(&mut self, first: u64) -> Option<(usize, bool)> {
+    pub(in crate::queue) fn evict(&mut self, first: u64) -> Option<(usize, bool)> {
         let at = self.slot_index(first)?;
         let slot = &mut self.slots[at];
         let stored = slot.stored_gcn().is_some();
-        let filed = slot.filed.as_mut().filter(|_| slot.block.is_some())?;
+        let chunk_ref = slot.chunk_ref.as_mut().filter(|_| slot.block.is_some())?;
         if !stored {
-            filed.leaving = true;
+            chunk_ref.leaving = true;
             return Some((slot.memory(), false));
         }
-        let freed = slot.leave();
-        self.disk.get_or_insert_default().note_away();
+        let freed = slot.evict();
+        self.disk.get_or_insert_default().note_paged_out();
         Some((freed, true))
     }
 
     /// The slot that waits for a chunk.
     pub(in crate::queue) fn waits_for(&self, id: ChunkId) -> Option<&Slot> {
         let slot = self.slot(id.first.index())?;
-        let loading = slot.filed.as_ref().is_some_and(|filed| filed.loading);
+        let loading = slot.chunk_ref.as_ref().is_some_and(|chunk_ref| chunk_ref.loading);
         let same = slot.first == id.first.index() && slot.stored_gcn() == Some(id.gcn);
-        (loading && same && slot.is_away()).then_some(slot)
+        (loading && same && slot.is_paged_out()).then_some(slot)
     }
 
     /// Gives the block of the slot at `first` back.
-    pub(in crate::queue) fn come_back(&mut self, first: u64, data: &Bytes) -> Result<(), Corrupt> {
+    pub(in crate::queue) fn load(&mut self, first: u64, data: &Bytes) -> Result<(), Corrupt> {
         if let Some(at) = self.slot_index(first) {
-            self.slots[at].come_back(self.priority, data)?;
-            self.disk.get_or_insert_default().away -= 1;
+            self.slots[at].load(self.priority, data)?;
+            self.disk.get_or_insert_default().paged_out -= 1;
         }
         Ok(())
     }
 
     /// How much of a stretch of live and done records is ready, and how much is out.
-    pub(in crate::queue) fn shares(&self, range: &Range<u64>) -> Finished {
+    pub(in crate::queue) fn amounts_by_state(&self, range: &Range<u64>) -> Finished {
         let mut live = Vec::new();
         self.live_parts(range.clone(), &mut live);
-        let mut shares = Finished::default();
+        let mut amounts = Finished::default();
         for part in live {
             let mut at = part.start;
             while at < part.end {
-                let (stop, ready) = self.ready_stretch(at..part.end);
-                let share = if ready { &mut shares.ready } else { &mut shares.out };
-                *share += self.amount(at..stop);
+                let (stop, ready) = self.leading_ready_run(at..part.end);
+                let amount = if ready { &mut amounts.ready } else { &mut amounts.outstanding };
+                *amount += self.amount(at..stop);
                 at = stop;
             }
         }
-        (shares.dead, shares.delayed) = self.held(range);
-        shares.out = shares.out - shares.dead - shares.delayed;
-        shares
+        (amounts.dead, amounts.delayed) = self.parked_amounts(range);
+        amounts.outstanding = amounts.outstanding - amounts.dead - amounts.delayed;
+        amounts
     }
 
     /// The longest stretch from the start of `range` that is all ready or not at all.
-    fn ready_stretch(&self, range: Range<u64>) -> (u64, bool) {
+    fn leading_ready_run(&self, range: Range<u64>) -> (u64, bool) {
         if range.start >= self.read {
             return (range.end, true);
         }
@@ -311,26 +331,26 @@ impl Level {
         for slot in self.slots_from(range.start).take_while(|slot| slot.first < range.end) {
             let part = range.start.max(slot.first)..range.end.min(slot.end());
             match parts.last_mut() {
-                Some((last, true)) if last.end == part.start && !slot.is_away() => {
+                Some((last, true)) if last.end == part.start && !slot.is_paged_out() => {
                     last.end = part.end;
                 }
-                _ => parts.push((part, !slot.is_away())),
+                _ => parts.push((part, !slot.is_paged_out())),
             }
         }
     }
 
     /// How much is not in memory.
-    pub(in crate::queue) fn away(&self) -> Amount {
+    pub(in crate::queue) fn paged_out_amount(&self) -> Amount {
         let none = Amount::default();
-        if !self.has_away() {
+        if !self.has_paged_out() {
             return none;
         }
-        let away = self.slots.iter().filter(|slot| slot.is_away());
-        away.fold(none, |sum, slot| sum + self.amount_of(slot))
+        let paged_out = self.slots.iter().filter(|slot| slot.is_paged_out());
+        paged_out.fold(none, |sum, slot| sum + self.amount_of(slot))
     }
 
     fn amount_of(&self, slot: &Slot) -> Amount {
-        let shares = self.shares(&slot.positions());
-        shares.ready + shares.out + shares.dead + shares.delayed
+        let amounts = self.amounts_by_state(&slot.positions());
+        amounts.ready + amounts.outstanding + amounts.dead + amounts.delayed
     }
 }

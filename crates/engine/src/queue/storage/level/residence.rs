@@ -2,7 +2,7 @@
 
 use super::Level;
 use crate::queue::stats::{Amount, QueueResidence};
-use crate::queue::storage::slot::{Kind, Slot};
+use crate::queue::storage::slot::{Durability, Slot};
 use std::ops::Range;
 
 impl Level {
@@ -37,9 +37,9 @@ impl Level {
 /// How much of a stretch of live records survives a restart. Of a block that is away only such records are kept.
 fn persistent(slot: &Slot, part: &Range<u64>) -> Amount {
     match (slot.kind, &slot.block) {
-        (Kind::Transient, _) => Amount::default(),
-        (Kind::Persistent, _) | (Kind::Mixed, None) => slot.amount(part),
-        (Kind::Mixed, Some(block)) => slot
+        (Durability::Transient, _) => Amount::default(),
+        (Durability::Persistent, _) | (Durability::Mixed, None) => slot.amount(part),
+        (Durability::Mixed, Some(block)) => slot
             .records(part)
             .filter(|record| block.is_persistent(*record))
             .map(|record| Amount { n: 1, bytes: block.body_bytes(record..record + 1) })

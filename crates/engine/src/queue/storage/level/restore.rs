@@ -17,8 +17,9 @@ impl Level {
         let fits = before.is_none_or(|before| before.end() <= slot.first)
             && after.is_none_or(|after| slot.end() <= after.first);
         if fits {
-            self.any_expires |= slot.filed.as_ref().is_some_and(|filed| filed.min_expiry > 0);
-            self.disk.get_or_insert_default().note_away();
+            self.any_expires |=
+                slot.chunk_ref.as_ref().is_some_and(|chunk_ref| chunk_ref.min_expiry > 0);
+            self.disk.get_or_insert_default().note_paged_out();
             self.slots.insert(at, slot);
         }
         fits
@@ -34,8 +35,8 @@ impl Level {
         op: u64,
     ) -> u64 {
         self.any_expires |= block.any_expires();
-        let place = self.slots.partition_point(|other| other.first < first);
-        if let Some(before) = place.checked_sub(1).and_then(|at| self.slots.get_mut(at))
+        let index = self.slots.partition_point(|other| other.first < first);
+        if let Some(before) = index.checked_sub(1).and_then(|at| self.slots.get_mut(at))
             && let Some(gap) = first.checked_sub(before.end()).filter(|n| *n < HOLES_IN_A_ROW_MAX)
             && let Some(own) = before.own_block()
             && !own.is_full()
@@ -48,7 +49,7 @@ impl Level {
         }
         let slot = Slot::new(first, block, at, op);
         if slot.is_live() {
-            self.slots.insert(place, slot);
+            self.slots.insert(index, slot);
         }
         first
     }
@@ -60,23 +61,23 @@ impl Level {
 
     /// All that is live and not held is ready again, wherever it was; what was not to be seen yet still is not, unless
     /// something behind it is. Says how much that is.
-    pub(in crate::queue) fn all_back(&mut self, redelivered: bool) -> Amount {
+    pub(in crate::queue) fn requeue_all(&mut self, redelivered: bool) -> Amount {
         let visible = self.visible;
-        let amount = self.restored(self.next, redelivered);
+        let amount = self.finish_restore(self.next, redelivered);
         self.visible = visible;
         amount
     }
 
     /// All is here: what is live is ready, and the next record gets the position `next`, or a later
     /// one if there is something. What is held is not ready. Says how much is.
-    pub(in crate::queue) fn restored(&mut self, next: u64, redelivered: bool) -> Amount {
+    pub(in crate::queue) fn finish_restore(&mut self, next: u64, redelivered: bool) -> Amount {
         let live = self.live_ranges();
         let next = self.slots.back().map_or(next, |slot| slot.end().max(next));
         let tail = live.last().filter(|last| last.end == next);
         self.read = tail.as_ref().map_or(next, |last| last.start);
         (self.next, self.visible) = (next, next);
         if let Some(marks) = &mut self.marks {
-            marks.keep_lasting(&live);
+            marks.retain_live(&live);
             if marks.is_empty() {
                 self.marks = None;
             }
@@ -85,12 +86,12 @@ impl Level {
         let amount = amount.fold(Amount::default(), |sum, part| sum + part);
         self.returned = live;
         self.returned.remove(self.read..next);
-        let held = self.marks.as_ref().map(|marks| marks.held_parts(&(0..next)));
-        let held = held.into_iter().flatten().flatten();
-        let held = held.fold(Amount::default(), |sum, part| sum + self.unready(&part));
+        let parked = self.marks.as_ref().map(|marks| marks.parked_parts(&(0..next)));
+        let parked = parked.into_iter().flatten().flatten();
+        let parked = parked.fold(Amount::default(), |sum, part| sum + self.remove_ready(&part));
         if redelivered {
             self.mark_all_redelivered();
         }
-        amount - held
+        amount - parked
     }
 }

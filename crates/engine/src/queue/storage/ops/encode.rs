@@ -34,7 +34,7 @@ use crate::queue::features::deduplication::SeenKey;
 use crate::queue::storage::chunk::{write_chunk, write_chunk_head};
 use crate::time::Timestamp;
 use crate::wire::put_varint;
-use elision::{Over, push_part};
+use elision::{Elision, push_part};
 use smallvec::SmallVec;
 use std::ops::Range;
 
@@ -46,17 +46,17 @@ const ACK: u8 = 2;
 const DROP: u8 = 3;
 const RETURN: u8 = 4;
 const PURGE: u8 = 5;
-/// Came back without a failure; [`RETURN`] is after one, [`RETURN_ELSEWHERE`] after one in another queue.
+/// Came back without a failure; [`RETURN`] is after one, [`RETURN_OTHER_QUEUE`] after one in another queue.
 const REQUEUE: u8 = 6;
 const DIE: u8 = 7;
 const DELAY: u8 = 8;
 const REMEMBER: u8 = 9;
 const PUBLISH_CHUNK: u8 = 10;
-const PUBLISH_CHUNK_APART: u8 = 11;
-const RETURN_ELSEWHERE: u8 = 12;
+const PUBLISH_CHUNK_SHARED: u8 = 11;
+const RETURN_OTHER_QUEUE: u8 = 12;
 
 /// Blocks from this size are written as chunks. For smaller ones it pays to become one with their neighbours.
-const CHUNK_FROM: usize = if cfg!(test) { 256 } else { 16 * 1024 };
+const CHUNK_BYTES_THRESHOLD: usize = if cfg!(test) { 256 } else { 16 * 1024 };
 
 /// As many positions in a row without a message end a publish op: in memory each costs as much as
 /// a small record, and beginning another block costs about this many.
@@ -100,26 +100,27 @@ fn encode_all(
 ) -> Vec<LoggedChunk> {
     let start = out.len();
     out.push(VERSION);
-    let mut writer = Writer { out, before: 0, over: Over::find(ops), whole: Vec::new(), bodies };
+    let mut writer =
+        Writer { out, before: 0, elision: Elision::find(ops), chunks: Vec::new(), bodies };
     for logged in ops.iter().filter(|logged| logged.trace != DiskFootprint::None) {
         writer.op(logged);
     }
-    let whole = writer.whole;
+    let chunks = writer.chunks;
     if out.len() == start + 1 {
         out.truncate(start);
     }
-    whole
+    chunks
 }
 
 /// Appends the bytes of one op with all that it says, transient messages too: what copies of the queue tell each other.
 /// [`decode_ops`] reads them, and [`find_chunk`] finds a block that is written as a chunk.
 pub fn encode_op(logged: &LoggedOp, out: &mut Vec<u8>) {
     out.push(VERSION);
-    let over = Over::default();
-    let mut writer = Writer { out, before: 0, over, whole: Vec::new(), bodies: None };
+    let elision = Elision::default();
+    let mut writer = Writer { out, before: 0, elision, chunks: Vec::new(), bodies: None };
     match &logged.op {
         Op::Publish { first, at, block }
-            if block.holes() == 0 && block.total_bytes() >= CHUNK_FROM =>
+            if block.holes() == 0 && block.total_bytes() >= CHUNK_BYTES_THRESHOLD =>
         {
             writer.publish_chunk(logged.index, *first, *at, block);
         }
@@ -132,8 +133,8 @@ struct Writer<'a> {
     out: &'a mut Vec<u8>,
     /// The number of the op before.
     before: u64,
-    over: Over,
-    whole: Vec<LoggedChunk>,
+    elision: Elision,
+    chunks: Vec<LoggedChunk>,
     /// Those that the record has; `None` if the ops are to be read without it.
     bodies: Option<&'a mut WrittenBodies>,
 }
@@ -145,7 +146,7 @@ impl Writer<'_> {
             Op::Ack(ranges) => self.ranges(ACK, logged, ranges),
             Op::Purge(ranges) => self.ranges(PURGE, logged, ranges),
             Op::Drop { range, reason } => {
-                if let Some(range) = self.known(logged, *range) {
+                if let Some(range) = self.written_part(logged, *range) {
                     self.head(DROP, logged.index);
                     self.range(range);
                     self.out.push(reason_to_u8(*reason));
@@ -156,7 +157,7 @@ impl Writer<'_> {
                 let kind = match from {
                     ReturnCause::Consumer => REQUEUE,
                     ReturnCause::Failure => RETURN,
-                    ReturnCause::OtherQueue => RETURN_ELSEWHERE,
+                    ReturnCause::OtherQueue => RETURN_OTHER_QUEUE,
                 };
                 self.head(kind, logged.index);
                 self.range(*range);
@@ -180,8 +181,9 @@ impl Writer<'_> {
 
     fn publish(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Block) {
         let mut parts = Vec::new();
-        self.over.left(first, block, &mut parts);
-        if parts.first() == Some(&(0..block.len())) && block.total_bytes() >= CHUNK_FROM {
+        self.elision.surviving_parts(first, block, &mut parts);
+        if parts.first() == Some(&(0..block.len())) && block.total_bytes() >= CHUNK_BYTES_THRESHOLD
+        {
             return self.publish_chunk(index, first, at, block);
         }
         let holes = |pair: &[Range<u32>]| u64::from(pair[1].start - pair[0].end);
@@ -200,8 +202,8 @@ impl Writer<'_> {
     }
 
     fn publish_chunk(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Block) {
-        if let Some(place) = self.bodies.as_ref().and_then(|bodies| bodies.find(block)) {
-            return self.publish_chunk_apart(index, first, at, block, place);
+        if let Some(location) = self.bodies.as_ref().and_then(|bodies| bodies.find(block)) {
+            return self.publish_chunk_shared(index, first, at, block, location);
         }
         self.head(PUBLISH_CHUNK, index);
         put_varint(self.out, at.0);
@@ -210,27 +212,27 @@ impl Writer<'_> {
         if let Some(bodies) = &mut self.bodies {
             bodies.note(block, self.out.len());
         }
-        self.whole.push(LoggedChunk { first, n, bytes: start..self.out.len(), bodies: None });
+        self.chunks.push(LoggedChunk { first, n, bytes: start..self.out.len(), bodies: None });
     }
 
-    /// The same for a block whose bodies the record has at `place`.
-    fn publish_chunk_apart(
+    /// The same for a block whose bodies the record has at `location`.
+    fn publish_chunk_shared(
         &mut self,
         index: OpIndex,
         first: Seq,
         at: Timestamp,
         block: &Block,
-        place: Range<usize>,
+        location: Range<usize>,
     ) {
-        self.head(PUBLISH_CHUNK_APART, index);
+        self.head(PUBLISH_CHUNK_SHARED, index);
         put_varint(self.out, at.0);
-        put_varint(self.out, place.start as u64);
-        put_varint(self.out, place.len() as u64);
+        put_varint(self.out, location.start as u64);
+        put_varint(self.out, location.len() as u64);
         let (start, n) = (self.out.len(), block.len());
         write_chunk_head(first, self.out);
         block.write_records(0..n, std::slice::from_ref(&(0..n)), self.out);
-        let (bytes, bodies) = (start..self.out.len(), Some(place));
-        self.whole.push(LoggedChunk { first, n, bytes, bodies });
+        let (bytes, bodies) = (start..self.out.len(), Some(location));
+        self.chunks.push(LoggedChunk { first, n, bytes, bodies });
     }
 
     fn publish_whole(&mut self, index: OpIndex, first: Seq, at: Timestamp, block: &Block) {
@@ -246,12 +248,16 @@ impl Writer<'_> {
     }
 
     /// The part of a range of which the disk has to hear.
-    fn known(&self, logged: &LoggedOp, range: SeqRange) -> Option<SeqRange> {
-        if logged.trace == DiskFootprint::Chunk { Some(range) } else { self.over.known(range) }
+    fn written_part(&self, logged: &LoggedOp, range: SeqRange) -> Option<SeqRange> {
+        if logged.trace == DiskFootprint::Chunk {
+            Some(range)
+        } else {
+            self.elision.written_part(range)
+        }
     }
 
     fn ranges(&mut self, kind: u8, logged: &LoggedOp, ranges: &[SeqRange]) {
-        let known = ranges.iter().filter_map(|range| self.known(logged, *range));
+        let known = ranges.iter().filter_map(|range| self.written_part(logged, *range));
         let known: SmallVec<[SeqRange; 4]> = known.collect();
         if !known.is_empty() {
             self.head(kind, logged.index);

@@ -22,9 +22,9 @@ fn a_duplicate_is_not_confirmed_while_the_inherited_original_is_uncommitted() {
     leader.publish(&["a"]);
     let bench = &mut promoted(&leader.bench.fx.ops).bench;
     bench.queue.publish(batch(&["a"]), bench.now, &mut bench.fx);
-    assert_eq!(bench.answers(), []);
+    assert_eq!(bench.confirms(), []);
     bench.queue.mark_durable(bench.queue.last_op().unwrap(), bench.now, &mut bench.fx);
-    assert_eq!(bench.answers().len(), 1);
+    assert_eq!(bench.confirms().len(), 1);
 }
 
 #[test]

@@ -26,13 +26,13 @@ fn is_live(message: &Message) -> bool {
 
 impl Harness {
     /// Whether a message survives a restart.
-    pub(super) fn lasts(&self, id: u64) -> bool {
+    pub(super) fn is_durable(&self, id: u64) -> bool {
         self.keep == Persistence::All || id.is_multiple_of(2)
     }
 
-    fn lasting(&self) -> impl Iterator<Item = &Message> {
+    fn durable_messages(&self) -> impl Iterator<Item = &Message> {
         let live = self.model.messages.iter().filter(|message| is_live(message));
-        live.filter(|message| self.lasts(message.id))
+        live.filter(|message| self.is_durable(message.id))
     }
 
     pub(super) fn answer_loads(&mut self) {
@@ -94,23 +94,23 @@ impl Harness {
 
     fn seal(&mut self) {
         self.disk.seal_for(&mut self.queue);
-        self.told.live = self.lasting().map(|message| message.id).collect();
+        self.on_disk.live = self.durable_messages().map(|message| message.id).collect();
         let done = self.model.messages.iter().filter(|message| !is_live(message));
-        self.told.done.extend(done.map(|message| message.id));
+        self.on_disk.done.extend(done.map(|message| message.id));
     }
 
     /// What would come back is what has to.
     pub(super) fn check_disk(&mut self) {
-        let (_, ids) = self.look(&self.disk);
-        let now: BTreeSet<u64> = self.lasting().map(|message| message.id).collect();
+        let (_, ids) = self.recover_from(&self.disk);
+        let now: BTreeSet<u64> = self.durable_messages().map(|message| message.id).collect();
         let back: BTreeSet<u64> = ids.iter().copied().collect();
-        assert!(back.is_superset(&(&self.told.live & &now)), "lost");
-        assert!(back.is_disjoint(&self.told.done), "come back to life");
-        assert!(back.iter().all(|id| self.lasts(*id)));
+        assert!(back.is_superset(&(&self.on_disk.live & &now)), "lost");
+        assert!(back.is_disjoint(&self.on_disk.done), "come back to life");
+        assert!(back.iter().all(|id| self.is_durable(*id)));
         let mut disk = self.disk.clone();
         disk.seal();
-        let (queue, ids) = self.look(&disk);
-        let mut expected: Vec<_> = self.lasting().collect();
+        let (queue, ids) = self.recover_from(&disk);
+        let mut expected: Vec<_> = self.durable_messages().collect();
         expected.sort_by_key(|message| std::cmp::Reverse(message.level));
         assert_eq!(ids, expected.iter().map(|message| message.id).collect::<Vec<_>>());
         let positions: BTreeSet<_> = contents(&queue).iter().map(|(seq, ..)| *seq).collect();
@@ -119,7 +119,7 @@ impl Harness {
     }
 
     /// The queue that a disk makes, all of it in memory, and the numbers of its messages.
-    fn look(&self, disk: &Disk) -> (Queue, Vec<u64>) {
+    fn recover_from(&self, disk: &Disk) -> (Queue, Vec<u64>) {
         let (mut fx, now) = (Effects::default(), Timestamp(0));
         let mut queue = disk.recover(QueueSettings::default(), self.keep, now, &mut fx);
         let before = queue.counts();
@@ -146,9 +146,9 @@ impl Harness {
         } else {
             self.disk.crash();
         }
-        let (mirror, ids) = self.look(&self.disk);
-        self.mirror = mirror;
-        self.forget_all_but(&ids);
+        let (follower, ids) = self.recover_from(&self.disk);
+        self.follower = follower;
+        self.reset_model_to(&ids);
         self.fx.clear();
         let settings = self.model.settings.clone();
         self.queue = self.disk.recover(settings, self.keep, Timestamp(self.now), &mut self.fx);
@@ -158,14 +158,14 @@ impl Harness {
     }
 
     /// The model after a restart that brought these messages back.
-    fn forget_all_but(&mut self, ids: &[u64]) {
+    fn reset_model_to(&mut self, ids: &[u64]) {
         let before = std::mem::take(&mut self.model);
         let limit = before.credit_limit;
         self.model = Model::new(before.settings, limit);
         let back = before.messages.into_iter().filter(|message| ids.contains(&message.id));
         self.model.messages = back
             .map(|message| {
-                let returns = self.mirror_returns(message.id);
+                let returns = self.follower_returns(message.id);
                 Message {
                     redelivered: true,
                     failed: returns.failed > 0,
@@ -181,13 +181,13 @@ impl Harness {
         self.awake.clear();
         self.taken.clear();
         (self.unanswered, self.n_deaths, self.n_refused) = (0, 0, 0);
-        self.told.live = ids.iter().copied().collect();
+        self.on_disk.live = ids.iter().copied().collect();
         assert_eq!(self.mode, Mode::Durable);
     }
 
-    fn mirror_returns(&self, id: u64) -> ReturnCounts {
-        let seq = contents(&self.mirror).into_iter().find(|(_, number, _)| *number == id);
-        let counts = self.mirror.delivery_counts();
+    fn follower_returns(&self, id: u64) -> ReturnCounts {
+        let seq = contents(&self.follower).into_iter().find(|(_, number, _)| *number == id);
+        let counts = self.follower.delivery_counts();
         let mut own = counts.filter(|(at, _)| seq.is_some_and(|(seq, ..)| seq == *at));
         own.next().map(|(_, returns)| returns).unwrap_or_default()
     }

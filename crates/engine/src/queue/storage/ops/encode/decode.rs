@@ -2,7 +2,7 @@
 
 use super::{
     ACK, CommitRecordReader, DELAY, DIE, DROP, LoggedChunk, PUBLISH, PUBLISH_CHUNK,
-    PUBLISH_CHUNK_APART, PURGE, REMEMBER, REQUEUE, RETURN, RETURN_ELSEWHERE, VERSION,
+    PUBLISH_CHUNK_SHARED, PURGE, REMEMBER, REQUEUE, RETURN, RETURN_OTHER_QUEUE, VERSION,
 };
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
@@ -24,9 +24,9 @@ pub fn decode_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, Op), Co
 /// The ops that [`encode_ops_to`](super::encode_ops_to) wrote to this place of a record, like [`decode_ops`].
 pub fn decode_ops_from(
     record: &mut CommitRecordReader<'_>,
-    place: Range<usize>,
+    location: Range<usize>,
 ) -> impl Iterator<Item = Result<(OpIndex, Op), Corrupt>> {
-    let mut ops = Ops::new(record.begin(place));
+    let mut ops = Ops::new(record.begin(location));
     std::iter::from_fn(move || ops.read(record))
 }
 
@@ -83,7 +83,7 @@ fn read_op(
     };
     let kind = reader.byte()?;
     let index = last.checked_add(reader.varint()?);
-    let index = index.ok_or_else(|| reader.damaged("the number of an op is too large"))?;
+    let index = index.ok_or_else(|| reader.corrupt("the number of an op is too large"))?;
     *before = Some(index);
     let op = match kind {
         PUBLISH => read_publish(reader)?,
@@ -94,7 +94,7 @@ fn read_op(
             record.note(start..reader.position(), first, &block, None);
             published(first, at, block, reader)?
         }
-        PUBLISH_CHUNK_APART => read_chunk_apart(reader, record)?,
+        PUBLISH_CHUNK_SHARED => read_chunk_shared(reader, record)?,
         ACK => Op::Ack(read_ranges(reader)?.collect::<Result<_, _>>()?),
         DROP => {
             let range = read_range(reader)?;
@@ -105,9 +105,9 @@ fn read_op(
         DELAY => Op::Delay { range: read_range(reader)?, until: Timestamp(reader.varint()?) },
         RETURN => returned(reader, ReturnCause::Failure)?,
         REQUEUE => returned(reader, ReturnCause::Consumer)?,
-        RETURN_ELSEWHERE => returned(reader, ReturnCause::OtherQueue)?,
+        RETURN_OTHER_QUEUE => returned(reader, ReturnCause::OtherQueue)?,
         PURGE => Op::Purge(read_ranges(reader)?.collect::<Result<_, _>>()?),
-        _ => return Err(reader.damaged("the kind of an op is unknown")),
+        _ => return Err(reader.corrupt("the kind of an op is unknown")),
     };
     Ok((OpIndex(index), op))
 }
@@ -146,13 +146,13 @@ fn reason_from_u8(reason: u8) -> Option<DropReason> {
 }
 
 fn read_reason(reader: &mut Reader<'_>) -> Result<DropReason, Corrupt> {
-    reason_from_u8(reader.byte()?).ok_or_else(|| reader.damaged("a reason is unknown"))
+    reason_from_u8(reader.byte()?).ok_or_else(|| reader.corrupt("a reason is unknown"))
 }
 
 /// The reason of a dead letter.
 pub(in crate::queue) fn read_death(reader: &mut Reader<'_>) -> Result<DropReason, Corrupt> {
     let reason = read_reason(reader)?;
-    if reason.death().is_some() { Ok(reason) } else { Err(reader.damaged("nothing dies of that")) }
+    if reason.death().is_some() { Ok(reason) } else { Err(reader.corrupt("nothing dies of that")) }
 }
 
 fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Corrupt> {
@@ -164,26 +164,26 @@ fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Corrupt> {
     published(first, at, block, reader)
 }
 
-fn read_chunk_apart(
+fn read_chunk_shared(
     reader: &mut Reader<'_>,
     record: &mut CommitRecordReader<'_>,
 ) -> Result<Op, Corrupt> {
     let at = Timestamp(reader.varint()?);
     let found = record.bodies(reader.varint()?, reader.varint()?);
-    let found = found.ok_or_else(|| reader.damaged("the record does not have the bodies"))?;
-    let (place, mut bodies) = (found.0, Reader::sharing(&found.1));
+    let found = found.ok_or_else(|| reader.corrupt("the record does not have the bodies"))?;
+    let (location, mut bodies) = (found.0, Reader::sharing(&found.1));
     let start = reader.position();
     let (first, block) = read_chunk(reader, Some(&mut bodies))?;
     if !bodies.is_at_end() {
-        return Err(reader.damaged("there are more bodies than messages"));
+        return Err(reader.corrupt("there are more bodies than messages"));
     }
-    record.note(start..reader.position(), first, &block, Some(place));
+    record.note(start..reader.position(), first, &block, Some(location));
     published(first, at, block, reader)
 }
 
 fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Result<Op, Corrupt> {
     if block.holes() == block.len() {
-        return Err(reader.damaged("nothing is published"));
+        return Err(reader.corrupt("nothing is published"));
     }
     Ok(Op::Publish { first, at, block: Arc::new(block) })
 }
@@ -193,7 +193,7 @@ fn read_ranges<'a, 'b>(
 ) -> Result<impl Iterator<Item = Result<SeqRange, Corrupt>> + use<'a, 'b>, Corrupt> {
     let n = reader.count(3)?;
     if n == 0 {
-        return Err(reader.damaged("an op is about nothing"));
+        return Err(reader.corrupt("an op is about nothing"));
     }
     Ok((0..n).map(move |_| read_range(reader)))
 }
@@ -202,7 +202,7 @@ fn read_range(reader: &mut Reader<'_>) -> Result<SeqRange, Corrupt> {
     let level = reader.byte()?;
     let (first, n) = (reader.varint()?, reader.varint_u32()?);
     let range = checked_range(reader, level, first, n)?;
-    if range.n > 0 { Ok(range) } else { Err(reader.damaged("a range is empty")) }
+    if range.n > 0 { Ok(range) } else { Err(reader.corrupt("a range is empty")) }
 }
 
 /// The range, if its positions are possible.
@@ -213,6 +213,6 @@ pub(in crate::queue) fn checked_range(
     n: u32,
 ) -> Result<SeqRange, Corrupt> {
     let end = first.checked_add(u64::from(n)).filter(|end| *end < 1 << Seq::INDEX_BITS);
-    end.ok_or_else(|| reader.damaged("a position is too large"))?;
+    end.ok_or_else(|| reader.corrupt("a position is too large"))?;
     Ok(SeqRange { first: Seq::new(level, first), n })
 }

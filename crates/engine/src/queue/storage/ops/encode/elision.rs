@@ -9,12 +9,12 @@ use std::ops::Range;
 
 /// What need not be written of some ops.
 #[derive(Debug, Default)]
-pub(super) struct Over {
-    levels: SmallVec<[OverLevel; 1]>,
+pub(super) struct Elision {
+    levels: SmallVec<[ElisionLevel; 1]>,
 }
 
 #[derive(Debug)]
-struct OverLevel {
+struct ElisionLevel {
     priority: u8,
     /// Everything from here on was published by these ops.
     from: u64,
@@ -22,25 +22,25 @@ struct OverLevel {
     done: RangeSet,
 }
 
-impl Over {
+impl Elision {
     pub(super) fn find(ops: &[LoggedOp]) -> Self {
-        let mut over = Self::default();
+        let mut elision = Self::default();
         for logged in ops {
             match &logged.op {
-                Op::Publish { first, .. } => over.published(*first),
-                Op::Ack(ranges) => ranges.iter().for_each(|range| over.done(*range)),
-                Op::Purge(ranges) => ranges.iter().for_each(|range| over.done(*range)),
-                Op::Drop { range, .. } => over.done(*range),
+                Op::Publish { first, .. } => elision.published(*first),
+                Op::Ack(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
+                Op::Purge(ranges) => ranges.iter().for_each(|range| elision.done(*range)),
+                Op::Drop { range, .. } => elision.done(*range),
                 Op::Return { .. } | Op::Die { .. } | Op::Delay { .. } | Op::Remember(_) => {}
             }
         }
-        over
+        elision
     }
 
     fn published(&mut self, first: Seq) {
         if self.level(first.level()).is_none() {
             let (priority, from) = (first.level(), first.index());
-            self.levels.push(OverLevel { priority, from, done: RangeSet::new() });
+            self.levels.push(ElisionLevel { priority, from, done: RangeSet::new() });
         }
     }
 
@@ -52,19 +52,19 @@ impl Over {
         }
     }
 
-    fn level(&self, priority: u8) -> Option<&OverLevel> {
+    fn level(&self, priority: u8) -> Option<&ElisionLevel> {
         self.levels.iter().find(|level| level.priority == priority)
     }
 
     /// The part of a range whose publishing the disk knows.
-    pub(super) fn known(&self, range: SeqRange) -> Option<SeqRange> {
+    pub(super) fn written_part(&self, range: SeqRange) -> Option<SeqRange> {
         let from = self.level(range.first.level()).map_or(u64::MAX, |level| level.from);
         let n = from.saturating_sub(range.first.index()).min(u64::from(range.n)) as u32;
         (n > 0).then_some(SeqRange { first: range.first, n })
     }
 
     /// The records of a published block that have to be written.
-    pub(super) fn left(&self, first: Seq, block: &Block, parts: &mut Vec<Range<u32>>) {
+    pub(super) fn surviving_parts(&self, first: Seq, block: &Block, parts: &mut Vec<Range<u32>>) {
         let start = first.index();
         let end = start + u64::from(block.len());
         let mut at = start;

@@ -53,16 +53,16 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// A queue that only counts: where each message was published, and what the disk was told.
 #[derive(Default)]
-struct Naive {
+struct Model {
     ops: Vec<LoggedOp>,
     next: [u64; 2],
     index: u64,
     /// Messages that are there, with body if they are persistent, and whether they were told.
-    there: BTreeMap<Seq, (Option<Vec<u8>>, bool)>,
+    live: BTreeMap<Seq, (Option<Vec<u8>>, bool)>,
     expected: Effect,
 }
 
-impl Naive {
+impl Model {
     fn push(&mut self, op: Op, trace: DiskFootprint) {
         self.index += 1;
         self.ops.push(LoggedOp { index: OpIndex(self.index), op, trace });
@@ -71,7 +71,7 @@ impl Naive {
     fn publish(&mut self, level: u8, bodies: &[(bool, Vec<u8>)]) {
         let first = Seq::new(level, self.next[usize::from(level)]);
         for (n, (persistent, body)) in (0..).zip(bodies) {
-            self.there.insert(first.plus(n), (persistent.then(|| body.clone()), false));
+            self.live.insert(first.plus(n), (persistent.then(|| body.clone()), false));
         }
         self.next[usize::from(level)] += bodies.len() as u64;
         let block = block(bodies);
@@ -88,9 +88,9 @@ impl Naive {
         let range = SeqRange { first: Seq::new(level, start), n };
         let mut trace = DiskFootprint::None;
         for seq in (0..u64::from(n)).map(|n| range.first.plus(n)) {
-            if let Some((Some(_), told)) = self.there.remove(&seq) {
+            if let Some((Some(_), written)) = self.live.remove(&seq) {
                 trace = DiskFootprint::Log;
-                if told {
+                if written {
                     self.expected.done.insert(seq);
                 }
             }
@@ -107,11 +107,11 @@ impl Naive {
         let mut bytes = Vec::new();
         encode_ops(&self.ops, &mut bytes);
         self.ops.clear();
-        for (seq, (body, told)) in &mut self.there {
-            if let Some(body) = body.as_ref().filter(|_| !*told) {
+        for (seq, (body, written)) in &mut self.live {
+            if let Some(body) = body.as_ref().filter(|_| !*written) {
                 self.expected.published.insert(*seq, body.clone());
             }
-            *told = true;
+            *written = true;
         }
         bytes
     }
@@ -150,14 +150,14 @@ fn note_done(range: SeqRange, effect: &mut Effect) {
 proptest! {
     #[test]
     fn what_is_left_is_what_the_disk_has_to_know(steps in prop::collection::vec(step(), 1..40)) {
-        let mut naive = Naive::default();
+        let mut model = Model::default();
         let mut effect = Effect::default();
         for step in steps.iter().chain([&Step::Seal]) {
             match step {
-                Step::Publish(level, bodies) => naive.publish(*level, bodies),
-                Step::Finish(level, at, n, how) => naive.finish(*level, *at, *n, *how),
+                Step::Publish(level, bodies) => model.publish(*level, bodies),
+                Step::Finish(level, at, n, how) => model.finish(*level, *at, *n, *how),
                 Step::Seal => {
-                    let bytes = naive.seal();
+                    let bytes = model.seal();
                     let before = effect.done.len() + effect.published.len();
                     read(&bytes, &mut effect);
                     let after = effect.done.len() + effect.published.len();
@@ -165,10 +165,10 @@ proptest! {
                 }
             }
         }
-        prop_assert_eq!(&effect.published, &naive.expected.published);
+        prop_assert_eq!(&effect.published, &model.expected.published);
         // More may be told to be done than was told to be there, but nothing that still is.
-        prop_assert!(effect.done.is_superset(&naive.expected.done));
-        prop_assert!(naive.there.keys().all(|seq| !effect.done.contains(seq)));
+        prop_assert!(effect.done.is_superset(&model.expected.done));
+        prop_assert!(model.live.keys().all(|seq| !effect.done.contains(seq)));
     }
 
     #[test]
@@ -186,15 +186,15 @@ proptest! {
         value in any::<u8>(),
         cut in any::<bool>(),
     ) {
-        let mut naive = Naive::default();
+        let mut model = Model::default();
         for step in &steps {
             match step {
-                Step::Publish(level, bodies) => naive.publish(*level, bodies),
-                Step::Finish(level, at, n, how) => naive.finish(*level, *at, *n, *how),
+                Step::Publish(level, bodies) => model.publish(*level, bodies),
+                Step::Finish(level, at, n, how) => model.finish(*level, *at, *n, *how),
                 Step::Seal => {}
             }
         }
-        let mut bytes = naive.seal();
+        let mut bytes = model.seal();
         if !bytes.is_empty() {
             let at = at.index(bytes.len());
             bytes[at] = value;
@@ -309,9 +309,9 @@ fn large_bodies_that_several_queues_have_are_in_a_record_once() {
     let [a, b] = [7, 8].map(|byte| Bytes::from(vec![byte; 1000]));
     let queues = [vec![&a, &b], vec![&a, &b], vec![&a, &b], vec![&b], vec![&b, &a]];
     let (mut record, mut written) = (Vec::new(), WrittenBodies::default());
-    let mut whole = Vec::new();
+    let mut chunks = Vec::new();
     let ends = queues.clone().map(|bodies| {
-        whole.extend(encode_ops_to(&mut record, &mut written, &[publish_shared(&bodies)]));
+        chunks.extend(encode_ops_to(&mut record, &mut written, &[publish_shared(&bodies)]));
         record.len()
     });
     assert!((2000..2300).contains(&ends[0]) && ends[3] < ends[0] + 500, "{ends:?}");
@@ -326,7 +326,7 @@ fn large_bodies_that_several_queues_have_are_in_a_record_once() {
     for (block, bodies) in blocks.iter().zip(&queues) {
         assert!(block.shared_bodies().iter().eq(bodies.iter().copied()));
     }
-    assert_eq!(read.take_chunks(), whole);
+    assert_eq!(read.take_chunks(), chunks);
     let address = |queue: usize| blocks[queue].shared_bodies()[0].as_ptr();
     assert_eq!(address(1), address(2), "in memory they are shared again");
     assert!(decode_ops(&record[ends[0]..ends[1]]).any(|op| op.is_err()), "the record has them");
