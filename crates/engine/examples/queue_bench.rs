@@ -1,8 +1,11 @@
-//! What a queue costs for each message, without sockets: publish, assign, take, settle.
-//! `cargo run --release -p leveret-engine --example queue_bench [seconds per case] [word in its name]`.
+//! Measures a queue's cost per message without sockets: publish, assign, take and settle.
+//!
+//! ```text
+//! cargo run --release -p leveret-engine --example queue_bench [seconds per case] [name filter]
+//! ```
 
-#![expect(clippy::print_stdout, reason = "a program for the terminal")]
-#![expect(clippy::disallowed_methods, reason = "it measures time")]
+#![expect(clippy::print_stdout, reason = "command-line program")]
+#![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 use leveret_engine::{
     Block, Body, Budget, ChannelKey, ConnectionId, ConsumerId, ConsumerSpec, Delivery, Effects,
@@ -13,13 +16,13 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Messages in a batch: what a read buffer of small messages holds.
+/// Messages per batch: about one read buffer of small messages.
 const BATCH: u32 = 500;
 
 /// Batches timed together.
 const ROUNDS: u32 = 20;
 
-/// A queue, its consumers, and a batch to publish again and again.
+/// A queue, its consumers, and a batch to publish repeatedly.
 struct Case {
     queue: Queue,
     consumers: Vec<ConsumerId>,
@@ -30,7 +33,7 @@ struct Case {
     held: Vec<Arc<Block>>,
     spare: Vec<Block>,
     unacked: Vec<Settle>,
-    /// Where the bytes of the ops go, if they are kept.
+    /// The buffer for encoded ops, if the queue has a log.
     written: Option<Vec<u8>>,
 }
 
@@ -89,7 +92,7 @@ impl Case {
         case
     }
 
-    /// Keeps the ops, all messages being persistent or none.
+    /// Enables the log. `keep` makes either all or none of the messages persistent.
     fn logged(mut self, keep: Persistence) -> Self {
         let log = LogMode::Kept { next: OpIndex(1), keep, shown: Visibility::AtOnce };
         self.queue.set_log(log, Timestamp(1), &mut self.fx);
@@ -97,7 +100,7 @@ impl Case {
         self
     }
 
-    /// Writes what was emitted, as a group commit that everything since the last call is in.
+    /// Encodes the ops emitted since the last call as one group commit.
     fn write(&mut self) {
         if let Some(written) = &mut self.written {
             written.clear();
@@ -107,7 +110,7 @@ impl Case {
         self.fx.clear();
     }
 
-    /// One batch into the queue, written before it comes out.
+    /// Publishes one batch and removes it in a later group commit, so that it is written.
     fn round_in_two_groups(&mut self) {
         let now = Timestamp(1000);
         let block = self.batch.clone();
@@ -117,8 +120,8 @@ impl Case {
         self.write();
     }
 
-    /// One batch through the queue. Building the batch is the publisher's cost and not the
-    /// queue's, so the block that came out last time goes in again, where it came out whole.
+    /// Passes one batch through the queue. Building the batch is the publisher's cost, so the
+    /// previous block is reused if it was delivered intact.
     fn round(&mut self) {
         let now = Timestamp(1000);
         let block = self.spare.pop().unwrap_or_else(|| self.batch.clone());
@@ -153,7 +156,7 @@ impl Case {
     }
 }
 
-/// Acknowledgements of `every` messages at a time, as far as they lie side by side.
+/// Appends acks for runs of up to `every` consecutive messages.
 fn push_acks(delivery: &Delivery, every: u32, settles: &mut Vec<Settle>) {
     let mut at = 0;
     while at < delivery.n {
@@ -169,7 +172,7 @@ fn measure(name: &str, time: Duration, mut case: Case) {
     report(name, time, || case.round());
 }
 
-/// What a copy of the batch costs; it is in those cases where the block does not come out whole.
+/// Measures a copy of the batch, which is included in the cases that cannot reuse the block.
 fn measure_copy(time: Duration) {
     let batch = batch(1);
     report("(copy of the batch)", time, || {
@@ -177,7 +180,7 @@ fn measure_copy(time: Duration) {
     });
 }
 
-/// What it costs to write the batch into a block.
+/// Measures writing the batch into a block.
 fn measure_push(time: Duration) {
     let mut spare = batch(1);
     report("(writing the batch)", time, || {
@@ -187,8 +190,8 @@ fn measure_push(time: Duration) {
     });
 }
 
-/// Runs chunks of rounds and shows the best and the median chunk: other load on the machine makes
-/// chunks slower, never faster.
+/// Times groups of rounds and prints the best and the median. Other load on the machine can only
+/// make a group slower.
 fn report(name: &str, time: Duration, mut round: impl FnMut()) {
     if std::env::args().nth(2).is_some_and(|word| !name.contains(&word)) {
         return;

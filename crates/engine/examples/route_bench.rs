@@ -1,7 +1,10 @@
-//! What routing and changing the topology cost: `cargo run --release -p leveret-engine --example
-//! route_bench`. Times are CPU time per call.
+//! Measures routing and topology changes, in CPU time per call.
+//!
+//! ```text
+//! cargo run --release -p leveret-engine --example route_bench
+//! ```
 
-#![expect(clippy::print_stdout, reason = "a program for the terminal")]
+#![expect(clippy::print_stdout, reason = "command-line program")]
 
 use leveret_codec::{Table, TableView, Value};
 use leveret_engine::command::VhostSpec;
@@ -60,7 +63,7 @@ fn bind(topology: &mut Topology, exchange: &str, i: usize, key: &str, arguments:
     );
 }
 
-/// CPU time of this thread, which other programs on the machine do not count into.
+/// Returns this thread's CPU time in nanoseconds, which excludes other load on the machine.
 fn cpu_ns() -> u64 {
     number_in("/proc/thread-self/schedstat", 0)
 }
@@ -70,7 +73,7 @@ fn number_in(path: &str, position: usize) -> u64 {
     text.split(' ').nth(position).and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// Nanoseconds per call, over as many rounds as the kernel's accounting needs to be exact.
+/// Returns nanoseconds per call, measured long enough for the kernel's accounting to be accurate.
 fn time(n: usize, mut call: impl FnMut(usize)) -> f64 {
     let (start, mut calls) = (cpu_ns(), 0);
     while cpu_ns() - start < 300_000_000 {
@@ -150,7 +153,7 @@ fn topic() {
     time_routes(&topology, "topic, 102,000 bindings, # at the front", "amq.topic", &messages);
 }
 
-/// A trie of 100,000 patterns, each with wildcards.
+/// Measures a trie of 100,000 patterns that all have wildcards.
 fn wildcards() {
     let mut topology = topology();
     declare_queues(&mut topology, 1000);

@@ -1,5 +1,8 @@
-//! A block: records one after another in one growing buffer, the unit of memory, of disk and of
-//! delivery. Hot path. It knows its records' lengths and expiries; it does not know a queue.
+//! A block: consecutive message records in one buffer. It is the unit of allocation, disk IO and
+//! delivery. Hot path.
+//!
+//! A block knows the lengths and expiries of its records, but nothing about queues. A *hole* is a
+//! placeholder record for an absent message; it keeps later records at their positions.
 
 mod stored;
 #[cfg(test)]
@@ -12,38 +15,39 @@ use crate::time::Timestamp;
 use bytes::Bytes;
 use std::ops::Range;
 
-/// A block of this many bytes (shared bodies included) takes no further record. Large enough that
-/// the work per block vanishes, small enough that one unacknowledged record pins little.
+/// The size, including shared bodies, at which a block is full. It is large enough to amortise
+/// per-block work, and small enough that one unacknowledged record pins little memory.
 pub const BLOCK_TARGET: usize = 64 * 1024;
 
-/// The first allocation of a block, so that an idle queue stays small.
+/// The size of a block's first allocation, chosen so that an idle queue stays small.
 const FIRST_BYTES: usize = 256;
 
-/// Where a record ends, and the bytes of all bodies up to there, with those of properties that count.
+/// A record's end offset, and the running total of counted bytes (bodies, and properties where they
+/// count) up to and including it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct IndexEntry {
     end: u32,
     bodies: u32,
 }
 
-/// Records one after another. Appended to by one owner; read by everyone once it is in an `Arc`.
+/// A sequence of records. One owner appends to it; once shared in an `Arc` it is read-only.
 #[derive(Clone, Debug, Default)]
 pub struct Block {
     bytes: Vec<u8>,
     index: Vec<IndexEntry>,
     bodies: Vec<Bytes>,
-    /// How many records have an expiry.
+    /// The number of records with an expiry.
     expiring: u32,
-    /// How many records are persistent.
+    /// The number of persistent records.
     persistent: u32,
-    /// How many records stand for messages that are not there.
+    /// The number of holes.
     holes: u32,
-    /// The lowest and the highest priority among the records; without records (0, 0).
+    /// The lowest and highest priority among the records; (0, 0) if empty.
     priorities: (u8, u8),
 }
 
 impl Block {
-    /// An empty block that has allocated nothing.
+    /// Creates an empty block without allocating.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -57,13 +61,13 @@ impl Block {
         }
     }
 
-    /// An empty block with room for `bytes` bytes in `records` records.
+    /// Creates an empty block with capacity for `bytes` bytes and `records` records.
     #[must_use]
     pub fn with_capacity(bytes: usize, records: usize) -> Self {
         Self { bytes: Vec::with_capacity(bytes), index: Vec::with_capacity(records), ..Self::new() }
     }
 
-    /// Forgets the records and keeps the memory.
+    /// Removes all records and keeps the allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.index.clear();
@@ -91,7 +95,7 @@ impl Block {
         self.push_entry(new.body.len());
     }
 
-    /// Appends what stands for a message that is not there.
+    /// Appends a hole.
     pub(crate) fn push_hole(&mut self) {
         self.make_room(HEAD);
         self.bytes.extend_from_slice(&HOLE_BYTES);
@@ -99,7 +103,8 @@ impl Block {
         self.push_entry(0);
     }
 
-    /// Doubles the buffer when it is full, but not beyond what a block may hold.
+    /// Reserves `len` more bytes. The buffer doubles, but not beyond [`BLOCK_TARGET`] unless
+    /// needed.
     fn make_room(&mut self, len: usize) {
         let needed = self.bytes.len() + len;
         let capacity = self.bytes.capacity();
@@ -129,25 +134,25 @@ impl Block {
         }
     }
 
-    /// How many records.
+    /// Returns the number of records.
     #[must_use]
     pub fn len(&self) -> u32 {
         self.index.len() as u32
     }
 
-    /// Whether there is no record.
+    /// Whether the block has no records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.index.is_empty()
     }
 
-    /// Bytes of the records, shared bodies not included.
+    /// Returns the size of the records in bytes, excluding shared bodies.
     #[must_use]
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether the block should take no further record.
+    /// Whether the block has reached [`BLOCK_TARGET`].
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.bytes.len() + self.shared_bytes() >= BLOCK_TARGET
@@ -172,28 +177,30 @@ impl Block {
         self.start_of(at)..self.index[at as usize].end as usize
     }
 
-    /// Record number `at`.
+    /// Returns the record at index `at`.
     ///
     /// # Panics
     ///
-    /// If there are not so many.
+    /// If `at` is out of bounds.
     #[must_use]
     #[expect(
         clippy::expect_used,
         reason = "blocks are only filled by push, append_from and from_parts"
     )]
     pub fn record(&self, at: u32) -> Record<'_> {
-        Record::new(&self.bytes[self.span(at)], &self.bodies).expect("a block's records are whole")
+        Record::new(&self.bytes[self.span(at)], &self.bodies)
+            .expect("a block holds only complete records")
     }
 
-    /// Bytes of the bodies of these records, and of their properties if they were in a quorum queue, in constant time.
+    /// Returns the body bytes of these records in constant time. Includes the properties of records
+    /// that were published to a quorum queue.
     #[must_use]
     pub fn body_bytes(&self, range: Range<u32>) -> u64 {
         u64::from(self.bodies_before(range.end) - self.bodies_before(range.start))
     }
 
-    /// How many of the records from `from` up to `end` it takes until their bodies fill `room`
-    /// bytes; the last one may exceed it. 0 without room or without records.
+    /// Returns how many records of `range` are needed to fill `room` body bytes. The last one may
+    /// exceed it. Returns 0 if `room` is 0 or the range is empty.
     #[must_use]
     pub fn fill(&self, range: Range<u32>, room: u64) -> u32 {
         if range.is_empty() || room == 0 {
@@ -209,7 +216,7 @@ impl Block {
         n.min(u32::try_from(below).unwrap_or(n).saturating_add(1))
     }
 
-    /// When record `at` expires.
+    /// Returns the expiry of record `at`.
     #[must_use]
     pub fn expires_at(&self, at: u32) -> Option<Timestamp> {
         let start = self.start_of(at);
@@ -228,7 +235,7 @@ impl Block {
         self.persistent > 0
     }
 
-    /// Whether all records are persistent, holes aside.
+    /// Whether all records other than holes are persistent.
     pub(crate) fn all_persistent(&self) -> bool {
         self.persistent + self.holes == self.len()
     }
@@ -249,7 +256,7 @@ impl Block {
         }
     }
 
-    /// Lets the properties of all records count in [`Self::body_bytes`].
+    /// Includes the properties of all records in [`Self::body_bytes`].
     pub(crate) fn count_properties(&mut self) {
         let mut sum = 0;
         for at in 0..self.len() {
@@ -260,35 +267,35 @@ impl Block {
         }
     }
 
-    /// How many records stand for messages that are not there.
+    /// Returns the number of holes.
     pub(crate) fn holes(&self) -> u32 {
         self.holes
     }
 
-    /// Whether record `at` stands for a message that is not there.
+    /// Whether record `at` is a placeholder for an absent message.
     #[must_use]
     pub fn is_hole(&self, at: u32) -> bool {
         record::is_hole(&self.bytes[self.start_of(at)..])
     }
 
-    /// Bytes of the records and of the bodies that are kept by reference.
+    /// Returns the size of the records in bytes, including shared bodies.
     pub(crate) fn total_bytes(&self) -> usize {
         self.bytes.len() + self.shared_bytes()
     }
 
-    /// The lowest and the highest priority among the records.
+    /// Returns the lowest and highest priority among the records.
     #[must_use]
     pub fn priorities(&self) -> (u8, u8) {
         self.priorities
     }
 
-    /// The priority of record `at`.
+    /// Returns the priority of record `at`.
     #[must_use]
     pub fn priority(&self, at: u32) -> u8 {
         self.bytes[self.start_of(at) + PRIORITY]
     }
 
-    /// Sets when record `at` expires.
+    /// Sets the expiry of record `at`.
     pub fn set_expiry(&mut self, at: u32, expires_at: Option<Timestamp>) {
         self.expiring -= u32::from(self.expires_at(at).is_some());
         self.expiring += u32::from(expires_at.is_some());
@@ -297,7 +304,7 @@ impl Block {
             .copy_from_slice(&record::expiry_to_bytes(expires_at));
     }
 
-    /// Lets every record expire at `at`, unless it expires earlier by itself.
+    /// Caps the expiry of every record at `at`.
     pub fn limit_expiry(&mut self, at: Timestamp) {
         for record in 0..self.len() {
             if self.expires_at(record).is_none_or(|own| own > at) {
@@ -306,26 +313,28 @@ impl Block {
         }
     }
 
-    /// Notes in every record when it came, in the place of an expiry: what is in a stream has none.
+    /// Stores the arrival time in every record's expiry field, which streams do not otherwise use.
     pub(crate) fn stamp(&mut self, now: Timestamp) {
         for record in 0..self.len() {
             self.set_expiry(record, Some(now));
         }
     }
 
-    /// When record `at` of a stream came.
+    /// Returns the arrival time of record `at` of a stream.
     pub(crate) fn arrived_at(&self, at: u32) -> Option<Timestamp> {
         self.expires_at(at)
     }
 
-    /// Marks record `at` as one that had failed deliveries before: see [`Record::redelivered`] and [`Record::failures`].
+    /// Marks record `at` as having had failed deliveries; see [`Record::redelivered`] and
+    /// [`Record::failures`].
     pub fn mark_redelivered(&mut self, at: u32, failures: u16) {
         let span = self.span(at);
         record::mark_redelivered(&mut self.bytes[span.clone()]);
         self.bytes[span][FAILURES].copy_from_slice(&failures.to_le_bytes());
     }
 
-    /// Takes the number of failed deliveries out of a dead letter, so that its queue counts on from there.
+    /// Returns and clears a dead letter's count of failed deliveries, so that its new queue can
+    /// continue the count.
     pub(crate) fn take_failures(&mut self) -> u16 {
         if !self.is_redelivered() {
             return 0;
@@ -335,17 +344,18 @@ impl Block {
         failures
     }
 
-    /// Whether it is one record, with that mark: dead letters come one by one.
+    /// Whether the block is a single record marked as redelivered. Dead letters arrive one per
+    /// block.
     pub(crate) fn is_redelivered(&self) -> bool {
         self.len() == 1 && record::is_redelivered(&self.bytes)
     }
 
-    /// Hides the mark of the first record.
+    /// Hides the first record's redelivered flag from consumers.
     pub(crate) fn hide_redelivered(&mut self) {
         record::hide_redelivered(&mut self.bytes);
     }
 
-    /// Marks record `at` as one whose CC header is not routed by: see [`Record::cc_spent`].
+    /// Excludes the CC header of record `at` from routing; see [`Record::cc_spent`].
     pub fn mark_cc_spent(&mut self, at: u32) {
         let span = self.span(at);
         record::mark_cc_spent(&mut self.bytes[span]);
@@ -374,7 +384,7 @@ impl Block {
         }));
     }
 
-    /// Takes over what [`Self::append_from`] needs to know of the records before it copies them.
+    /// Updates the summary fields for the records that [`Self::append_from`] is about to copy.
     fn note_summary(&mut self, other: &Self, range: &Range<u32>) {
         let (low, high) = other.priorities;
         self.note_priority(low);
@@ -398,7 +408,7 @@ impl Block {
         }
     }
 
-    /// Copies records one by one, since their shared bodies get other numbers here.
+    /// Copies records one by one, because their shared bodies must be renumbered.
     fn append_each(&mut self, other: &Self, range: Range<u32>) {
         for at in range {
             let record = other.record(at);
@@ -418,20 +428,21 @@ impl Block {
         }
     }
 
-    /// The records' bytes, to be stored; with [`Self::shared_bodies`] all that there is.
+    /// Returns the bytes of the records. With [`Self::shared_bodies`] they describe the whole
+    /// block.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The bodies that are kept by reference, in the order of their records.
+    /// Returns the bodies held by reference, in record order.
     #[must_use]
     pub fn shared_bodies(&self) -> &[Bytes] {
         &self.bodies
     }
 
-    /// The block that [`Self::bytes`] and [`Self::shared_bodies`] came from; `None` if they do not
-    /// make whole records.
+    /// Rebuilds a block from [`Self::bytes`] and [`Self::shared_bodies`]. Returns `None` if they do
+    /// not form complete records.
     #[must_use]
     pub fn from_parts(bytes: Vec<u8>, bodies: Vec<Bytes>) -> Option<Self> {
         let mut block = Self { bodies, ..Self::new() };
@@ -461,7 +472,7 @@ impl Block {
         Some(block)
     }
 
-    /// Gives memory back if much of it is unused.
+    /// Releases spare capacity if there is a lot of it.
     pub fn trim(&mut self) {
         if self.bytes.capacity() > self.bytes.len() + self.bytes.len() / 4 + FIRST_BYTES {
             self.bytes.shrink_to_fit();
@@ -469,7 +480,7 @@ impl Block {
         }
     }
 
-    /// Bytes of memory that the block holds, shared bodies included.
+    /// Returns the bytes of memory that the block holds, including shared bodies.
     #[must_use]
     pub fn memory(&self) -> usize {
         size_of::<Self>()

@@ -1,5 +1,5 @@
-//! Dead letters: a message that left its queue by rejection, expiry or a limit, and the message
-//! that is published in its place. Which queues that reaches is decided by whoever routes it.
+//! Dead-lettering: builds the message that is published when one is rejected, expires or exceeds a
+//! limit. The caller routes it.
 
 mod origin;
 mod republish;
@@ -15,53 +15,55 @@ pub use crate::renamed::dead_letter::*;
 pub use origin::{Death, first_death};
 pub use republish::Republished;
 
-/// Messages of one queue that are to be published to its dead-letter exchange.
+/// A run of one queue's messages to publish to its dead-letter exchange.
 #[derive(Clone, Debug)]
 pub struct DeadLetter {
-    /// Where they are.
+    /// The block that holds the records.
     pub block: Arc<Block>,
-    /// The first record.
+    /// The index of the first record in the block.
     pub first: u32,
-    /// How many records.
+    /// The number of records.
     pub n: u32,
-    /// Why they left.
+    /// Why the messages are dead-lettered.
     pub reason: DeathReason,
-    /// How many deliveries failed, besides those in queues before. If any did, the copies are marked as delivered before.
+    /// The number of failed deliveries not yet recorded in the records. If it is non-zero, the
+    /// republished messages are marked as redelivered.
     pub failures: u16,
-    /// The vhost of the queue they left.
+    /// The vhost of the source queue.
     pub vhost: Arc<str>,
-    /// The queue they left.
+    /// The id of the source queue.
     pub source: QueueId,
-    /// Its name.
+    /// The name of the source queue.
     pub queue: Arc<str>,
-    /// Where they go.
+    /// The dead-letter exchange and routing key.
     pub target: DeadLetterTarget,
-    /// The position of the first, the others follow, if their queue keeps them until it is told by
-    /// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter) what became of each.
+    /// The position of the first message, if the source queue has parked the run. The caller must
+    /// then report each message's outcome to
+    /// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter).
     pub held_at: Option<Seq>,
 }
 
-/// Messages that died, or dead letters that have arrived, to be counted.
+/// A count of dead messages, or of confirmed dead letters, for the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeathCount {
-    /// The type of the queue they left.
+    /// The type of the source queue.
     pub kind: QueueKind,
-    /// Why they died; `None` if they are letters that every target has confirmed.
+    /// Why the messages died; `None` counts dead letters that every target has confirmed.
     pub reason: Option<DeathReason>,
-    /// How they are published again; `None` if they are not.
+    /// The dead-letter strategy; `None` if the queue has no dead-letter exchange.
     pub strategy: Option<DeadLetterStrategy>,
-    /// How many.
+    /// The number of messages.
     pub n: u64,
 }
 
 /// Why a message was dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DeathReason {
-    /// Returned more often than the delivery limit allows.
+    /// It exceeded the delivery limit.
     DeliveryLimit,
-    /// Its time was up.
+    /// Its TTL ran out.
     Expired,
-    /// The queue was too long.
+    /// The queue exceeded a length limit.
     MaxLength,
     /// A consumer rejected it without requeue.
     Rejected,
@@ -72,7 +74,7 @@ impl DeathReason {
     pub const ALL: [Self; 4] =
         [Self::DeliveryLimit, Self::Expired, Self::MaxLength, Self::Rejected];
 
-    /// The word that stands in an `x-death` header.
+    /// Returns the `reason` value for the `x-death` header.
     // rabbitmq: dead lettering
     #[must_use]
     pub const fn as_str(self) -> &'static str {

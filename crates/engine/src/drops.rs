@@ -1,4 +1,4 @@
-//! Messages that are dropped for good: where, why and how many.
+//! Accounting for permanently dropped messages: where, why and how many.
 //!
 //! Only the node that decides on a drop reports it. Applying an op on a follower or during recovery
 //! reports nothing, so a cluster counts each drop once.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// How many recent entries of a batch are searched for one to merge with.
 const MERGE_DEPTH: usize = 4;
 
-/// Why messages were dropped for good.
+/// Why messages were dropped permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropCause {
     /// The TTL ran out and the queue has no dead-letter exchange.
@@ -73,7 +73,7 @@ impl DropCause {
         Self::Retention,
     ];
 
-    /// The `reason` in metrics and log lines.
+    /// Returns the `reason` in metrics and log lines.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -115,8 +115,8 @@ impl DropCause {
         )
     }
 
-    /// The cause for messages that leave a queue by a drop op and are not dead-lettered; `None` if
-    /// they continue elsewhere.
+    /// Returns the cause for messages that leave a queue by a drop op and are not dead-lettered, or
+    /// `None` if they continue elsewhere.
     pub(crate) fn of_op(reason: DropReason) -> Option<Self> {
         Some(match reason {
             DropReason::DeliveryLimit => Self::DeliveryLimit,
@@ -144,11 +144,11 @@ pub enum DropSite {
 pub struct Dropped {
     /// The vhost.
     pub vhost: Arc<str>,
-    /// The queue or exchange.
+    /// The queue or exchange that dropped them.
     pub site: DropSite,
-    /// Why.
+    /// The cause of the drop.
     pub cause: DropCause,
-    /// How many.
+    /// The number of messages.
     pub n: u64,
 }
 
@@ -194,7 +194,7 @@ impl Dropped {
 /// The drops of one cause on one node since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DropTotal {
-    /// Why.
+    /// The cause that is counted.
     pub cause: DropCause,
     /// Messages dropped.
     pub n_messages: u64,

@@ -1,5 +1,5 @@
-//! The firehose: copies of what is published and delivered in a vhost whose tracing is on, for its exchange
-//! `amq.rabbitmq.trace`. Who sees a message tells what is known of it; routing the copy is somebody else's.
+//! The firehose tracer: builds a message for `amq.rabbitmq.trace` for each publish and delivery in
+//! a vhost with tracing enabled. The caller supplies the context and routes the result.
 // rabbitmq: rabbit_trace
 
 use leveret_codec::{
@@ -11,51 +11,52 @@ use crate::record::{NewRecord, Record};
 
 pub use crate::renamed::firehose::*;
 
-/// The exchange that the copies are published to. What is in it already is not copied again.
+/// The exchange that trace messages are published to. Its own messages are not traced.
 pub const EXCHANGE: &str = "amq.rabbitmq.trace";
 
-/// What is known of a message that is seen.
+/// The context in which a message is traced.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation<'a> {
-    /// The node where it is seen.
+    /// The name of the tracing node.
     pub node: &'a str,
     /// The vhost.
     pub vhost: &'a str,
-    /// The client's connection by its name, `peer -> broker`.
+    /// The name of the client's connection, `peer -> broker`.
     pub connection: &'a str,
-    /// The channel's number.
+    /// The channel number.
     pub channel: u16,
     /// The client's user.
     pub user: &'a str,
-    /// What happens to it.
+    /// The traced event.
     pub event: Event<'a>,
 }
 
-/// What happens to a message that is seen.
+/// A traced event.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
-    /// It was published and routed to these queues.
+    /// The message was published and routed to these queues.
     Published(&'a [&'a str]),
-    /// It is handed to a client.
+    /// The message was delivered to a client.
     Delivered {
-        /// From this queue.
+        /// The source queue.
         queue: &'a str,
-        /// Whether it was delivered before.
+        /// Whether the message was delivered before.
         redelivered: bool,
     },
 }
 
-/// A copy of a message and the key that it is to be routed by.
+/// A trace message and its routing key.
 #[derive(Debug)]
 pub struct TraceMessage {
-    /// `publish.` and the exchange, or `deliver.` and the queue.
+    /// `publish.<exchange>` or `deliver.<queue>`.
     pub routing_key: Vec<u8>,
-    /// Its one record: the body as it was, and in the headers what is known.
+    /// One record, with the original body and the context in its headers.
     pub block: Block,
 }
 
 impl TraceMessage {
-    /// The copy of a message; none of what is a copy itself, and where a name is so long that there is no such key.
+    /// Builds the trace message for a record. Returns `None` if the record is itself a trace
+    /// message, or if the routing key would exceed 255 bytes.
     #[must_use]
     pub fn new(record: &Record<'_>, observed: &Observation<'_>) -> Option<Self> {
         let (prefix, name) = match observed.event {
@@ -88,7 +89,7 @@ impl TraceMessage {
     }
 }
 
-/// In the order of their names, as RabbitMQ has them.
+/// Writes the headers sorted by name, as RabbitMQ does.
 fn write_headers(table: &mut TableWriter<'_>, record: &Record<'_>, observed: &Observation<'_>) {
     table.value("channel", ValueView::Int(observed.channel.into()));
     table.string("connection", observed.connection);
@@ -110,7 +111,8 @@ fn write_strings(array: &mut ArrayWriter<'_>, texts: impl IntoIterator<Item = im
     texts.into_iter().for_each(|text| array.string(text));
 }
 
-/// Those that are there, last first, numbers in 32 bits as RabbitMQ has them.
+/// Writes the properties that are present, in reverse order and with 32-bit numbers, as RabbitMQ
+/// does.
 fn write_properties(table: &mut TableWriter<'_>, properties: &[u8]) {
     let all = Properties::new(properties);
     let text = |table: &mut TableWriter<'_>, key: &str, value: Option<&[u8]>| {
@@ -146,7 +148,7 @@ mod tests {
     use super::*;
     use crate::record::Body;
 
-    fn observed(exchange: &str, event: Event<'_>) -> Option<TraceMessage> {
+    fn trace(exchange: &str, event: Event<'_>) -> Option<TraceMessage> {
         let address = [&[exchange.len() as u8], exchange.as_bytes(), b"\x03key"].concat();
         let mut block = Block::new();
         block.push(&NewRecord {
@@ -165,8 +167,8 @@ mod tests {
     }
 
     #[test]
-    fn the_copy_says_where_it_was_seen_and_is_a_plain_message() {
-        let traced = observed("x", Event::Published(&["q", "r"])).expect("a copy");
+    fn trace_message_is_transient_and_carries_its_context() {
+        let traced = trace("x", Event::Published(&["q", "r"])).expect("a trace message");
         assert_eq!(traced.routing_key, b"publish.x");
         let record = traced.block.record(0);
         assert_eq!(
@@ -184,10 +186,10 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_not_copied_and_neither_is_what_has_no_key() {
-        assert!(observed(EXCHANGE, Event::Published(&[])).is_none());
-        assert!(observed(&"x".repeat(255), Event::Published(&[])).is_none());
+    fn trace_messages_and_overlong_keys_are_not_traced() {
+        assert!(trace(EXCHANGE, Event::Published(&[])).is_none());
+        assert!(trace(&"x".repeat(255), Event::Published(&[])).is_none());
         let delivered = Event::Delivered { queue: "q", redelivered: true };
-        assert_eq!(observed("", delivered).expect("a copy").routing_key, b"deliver.q");
+        assert_eq!(trace("", delivered).expect("a trace message").routing_key, b"deliver.q");
     }
 }

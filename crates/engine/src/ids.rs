@@ -1,57 +1,58 @@
-//! The identities that pass between the crates: connections, channels, consumers, queues.
-//! Plain numbers with a type each; names are in [`crate::names`].
+//! Typed identifiers shared between the crates: connections, channels, consumers, queues and
+//! message positions. Names are in [`crate::names`].
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A client's connection. Never reused while the node runs.
+/// The id of a client connection. Never reused while the node runs.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct ConnectionId(pub u64);
 
-/// A consumer. Never reused while the node runs; 0 stands for `basic.get`.
+/// The id of a consumer. Never reused while the node runs; 0 stands for `basic.get`.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct ConsumerId(pub u64);
 
 impl ConsumerId {
-    /// What a delivery by `basic.get` carries in place of a consumer.
+    /// The pseudo consumer of a `basic.get` delivery.
     pub const GET: Self = Self(0);
 }
 
-/// A queue. Never reused on a node, so that what was stored for a deleted queue is never read
-/// by a later one of the same name. The ids of durable queues are the same on every node and
-/// survive a restart; those of transient queues have [`QueueId::TRANSIENT`] set and are the
-/// node's own.
+/// The id of a queue. Never reused on a node, so that a new queue never reads the stored data of a
+/// deleted one with the same name.
+///
+/// The id of a durable queue is the same on every node and survives restarts. The id of a transient
+/// queue has [`QueueId::TRANSIENT`] set and is allocated by its own node.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct QueueId(pub u64);
 
 impl QueueId {
-    /// The bit that marks the id of a queue that does not survive its node.
+    /// The bit that marks a transient queue, which does not survive its node.
     pub const TRANSIENT: u64 = 1 << 63;
 
-    /// Whether the queue is one that does not survive its node.
+    /// Whether the queue is transient.
     #[must_use]
     pub fn is_transient(self) -> bool {
         self.0 & Self::TRANSIENT != 0
     }
 
-    /// Bits of a transient id below the count of starts.
+    /// The number of low bits of a transient id that count queues. The boot number lies above them.
     pub(crate) const TRANSIENT_COUNT_BITS: u32 = 43;
 
-    /// In which start of its node a transient queue was made; the lower 20 bits.
+    /// Returns the low 20 bits of the boot number under which a transient queue was created.
     #[must_use]
     pub fn boot(self) -> u32 {
         ((self.0 & !Self::TRANSIENT) >> Self::TRANSIENT_COUNT_BITS) as u32
     }
 }
 
-/// A channel of a connection. `incarnation` counts `channel.open` on the connection, so that an
-/// answer for a channel that was closed never reaches the next one of the same number.
+/// The identity of a channel. `incarnation` counts `channel.open` on the connection, so that a
+/// response for a closed channel never reaches a later channel with the same number.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -60,7 +61,7 @@ pub struct ChannelKey {
     pub connection: ConnectionId,
     /// The channel number on the wire.
     pub number: u16,
-    /// Which `channel.open` of the connection made it.
+    /// The sequence number of the `channel.open` that created the channel.
     pub incarnation: u32,
 }
 
@@ -84,52 +85,52 @@ impl fmt::Display for QueueId {
 pub struct Seq(pub u64);
 
 impl Seq {
-    /// Bits of the index within a level.
+    /// The number of bits in the index within a level.
     pub const INDEX_BITS: u32 = 56;
 
-    /// The position `index` of priority `level`.
+    /// Returns the position `index` of priority `level`.
     #[must_use]
     pub const fn new(level: u8, index: u64) -> Self {
         debug_assert!(index >> Self::INDEX_BITS == 0);
         Self((level as u64) << Self::INDEX_BITS | index)
     }
 
-    /// The priority level.
+    /// Returns the priority level.
     #[must_use]
     pub const fn level(self) -> u8 {
         (self.0 >> Self::INDEX_BITS) as u8
     }
 
-    /// The index within the level.
+    /// Returns the index within the level.
     #[must_use]
     pub const fn index(self) -> u64 {
         self.0 & ((1 << Self::INDEX_BITS) - 1)
     }
 
-    /// The position `n` further on in the same level.
+    /// Returns the position `n` later in the same level.
     #[must_use]
     pub const fn plus(self, n: u64) -> Self {
         Self(self.0 + n)
     }
 }
 
-/// `n` messages that follow one another in one priority level of a queue.
+/// A range of `n` consecutive positions in one priority level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SeqRange {
-    /// The first of them.
+    /// The first position.
     pub first: Seq,
-    /// How many.
+    /// The number of positions.
     pub n: u32,
 }
 
 impl SeqRange {
-    /// The position after the last one.
+    /// Returns the position after the last one.
     #[must_use]
     pub const fn end(self) -> Seq {
         self.first.plus(self.n as u64)
     }
 
-    /// Whether `seq` is one of them.
+    /// Whether `seq` is in the range.
     #[must_use]
     pub const fn contains(self, seq: Seq) -> bool {
         seq.0 >= self.first.0 && seq.0 < self.end().0

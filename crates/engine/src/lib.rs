@@ -1,20 +1,21 @@
-//! What a broker knows and decides, without IO: vhosts, exchanges, bindings, queues, dead letters,
-//! policies, permissions, limits.
+//! The broker's rules, without IO: vhosts, exchanges, bindings, queues, dead-lettering, policies,
+//! permissions and limits.
 //!
-//! Nothing here reads a socket or a clock, draws a random number, starts a thread or knows a disk:
-//! time and randomness are arguments, and what must be written, sent or woken comes back as a value.
+//! This crate uses no sockets, clock, random number generator, threads or disk. Time and randomness
+//! are arguments, and anything to write, send or wake is returned as a value.
 //!
-//! Two halves that meet in the node:
+//! It has two halves, which the node connects:
 //!
-//! - [`Topology`] is everything but messages. It changes only by [`Command`]s, so that nodes that
-//!   apply the same commands agree. It turns an exchange and a routing key into queues.
-//! - A queue is a log of blocks of messages, and decides which consumer gets which.
+//! - [`Topology`] holds all metadata and routes a message to queues. It changes only through
+//!   [`Command`]s, so nodes that apply the same commands have the same state.
+//! - [`Queue`] stores messages as a log of [`Block`]s and assigns them to consumers. Its messages
+//!   change only through [`Op`]s, which the node stores and replicates.
 //!
-//! Read in this order:
+//! The modules below are listed in reading order.
 
 #![forbid(unsafe_code)]
 
-// What both halves share.
+// Shared by both halves.
 pub mod error;
 pub mod ids;
 pub mod limits;
@@ -51,7 +52,7 @@ pub use command::{
     Applied, BindingSpec, Change, Command, Destination, ExchangeDeclare, Outcome, QueueDeclare,
 };
 pub use exchange::{Exchange, ExchangeKind, ExchangeState, RouteDecision};
-/// The arguments of commands, as they came over the wire.
+/// AMQP field tables, used for the arguments of commands.
 pub use leveret_codec::{Table, Value};
 pub use parameter::ParameterValue;
 pub use policy::Policy;
@@ -93,7 +94,7 @@ pub use queue::{ConsumerView, Queue, Settle, Settlement};
 pub use record::{BODY_BY_REFERENCE, Body, NewRecord, Record};
 pub use wire::Corrupt;
 
-// What management and watchers see.
+// Events, tracing and management views.
 pub mod event;
 mod trace_context;
 pub mod view;

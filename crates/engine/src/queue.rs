@@ -1,7 +1,8 @@
-//! A queue: a log of blocks for each priority, and who gets what is in it. Hot path.
+//! The queue state machine: one log of blocks per priority, and the delivery state of each message.
+//! Hot path.
 //!
-//! Pure: time is an argument and everything that must happen elsewhere comes back in [`Effects`].
-//! What the queue holds changes only by [`Op`]s that it emits itself (see [`storage::ops`]).
+//! A queue does no IO. Time is an argument, and work for the caller is returned in [`Effects`]. The
+//! set of stored messages changes only through [`Op`]s that the queue emits (see [`storage::ops`]).
 //!
 //! ```text
 //!  publish ─▶ ready ──assign──▶ assigned ──take──▶ unacked ──settle──▶ done
@@ -9,12 +10,16 @@
 //!               └──────────────────┴──────────────────┘
 //! ```
 //!
+//! [`Queue`] is one type under one lock. Its methods are grouped into [`delivery`], [`storage`] and
+//! [`features`]; publishing is in `publish` and leader changes are in `replica`.
+//!
 //! # Waking consumers
 //!
-//! *Invariant:* a consumer that has something assigned is *awake*: its connection was told so by
-//! [`Effects::wake`], or its last [`Queue::take`] answered `true`. It stays awake until a `take`
-//! answers `false`, and then it has nothing assigned. So whoever calls `take` for every consumer
-//! named in `wake`, and again as long as it answers `true`, never leaves a message behind.
+//! *Invariant:* a consumer with assigned messages is *awake*: either its connection was notified
+//! through [`Effects::wake`], or its last [`Queue::take`] returned `true`. It stays awake until
+//! `take` returns `false`, at which point nothing is assigned to it. A caller that calls `take` for
+//! every consumer in `wake`, and repeats the call while it returns `true`, therefore never strands
+//! a message.
 
 mod backpressure;
 pub mod delivery;
@@ -56,51 +61,53 @@ use storage::paging::DiskState;
 pub use crate::renamed::queue::*;
 pub use delivery::settle::{Settle, Settlement};
 
-/// A queue of messages.
+/// A classic queue, quorum queue or stream.
 #[derive(Debug)]
 pub struct Queue {
     id: QueueId,
     vhost: Arc<str>,
     name: Arc<str>,
     settings: Arc<QueueSettings>,
-    /// The priorities that were ever used, highest first.
+    /// One level for each priority used so far, highest first.
     levels: Vec<Level>,
     ready: Amount,
-    /// Assigned to or taken by those that have to acknowledge.
+    /// Messages assigned to or taken by clients that must acknowledge them.
     unacked: Amount,
-    /// Assigned to consumers that do not acknowledge.
+    /// Messages assigned to no-ack consumers and not yet taken.
     in_flight: Amount,
-    /// How many messages of a quorum queue `basic.get` has and has not settled.
+    /// Quorum queues only: the number of unsettled messages fetched with `basic.get`.
     unsettled_gets: u32,
-    /// What came back to a quorum queue, in that order.
+    /// Quorum queues only: requeued messages, in the order of their requeueing.
     #[expect(
         clippy::box_collection,
-        reason = "most queues have none, and a node may have very many"
+        reason = "usually absent, and a node may hold very many queues"
     )]
     requeue_order: Option<Box<VecDeque<SeqRange>>>,
-    /// Whether a quorum queue that was too long still refuses what comes.
+    /// Quorum queues only: whether publishes are still rejected after the length limit was
+    /// exceeded.
     is_rejecting: bool,
     stats: QueueStats,
-    /// `None` until there is something.
+    /// `None` until a message is discarded.
     discarded: Option<Box<Discarded>>,
     latency: LatencySampler,
-    /// How much was finished when [`Queue::needs_backpressure`] last saw it change, and when that was.
+    /// The count of finished messages when [`Queue::needs_backpressure`] last saw it change, and
+    /// the time of that change.
     progress: (u64, Timestamp),
-    /// `None` while there is no consumer.
+    /// `None` while the queue has no consumers.
     consumers: Option<Box<Consumers>>,
-    /// `None` while nobody keeps the ops.
+    /// `None` unless ops are stored or replicated.
     log: Option<Box<LogState>>,
-    /// `None` until something has to do with a disk.
+    /// `None` until the queue first checkpoints, recovers or loads a chunk.
     disk: Option<Box<DiskState>>,
-    /// `None` while nothing is held.
+    /// `None` until a message is parked.
     parked: Option<Box<Parked>>,
-    /// `None` unless duplicates are left out.
+    /// `None` unless deduplication is enabled.
     dedup: Option<Box<DeduplicationWindow>>,
-    /// `None` for everything but a stream.
+    /// `None` unless the queue is a stream.
     stream: Option<Box<Segments>>,
-    /// When the queue was last in use, as `x-expires` counts it.
+    /// The last use of the queue, as defined by `x-expires`.
     last_used: Timestamp,
-    /// What is published has this position of its priority or a later one.
+    /// The lowest position that a newly published message may get, in any priority.
     min_position: u64,
     replica: ReplicaState,
     /// Whether other nodes may have consumers that are not known here yet.
@@ -111,19 +118,19 @@ pub struct Queue {
     closed: bool,
 }
 
-/// A consumer of a queue, to be shown.
+/// A read-only view of a consumer, for management.
 #[derive(Clone, Copy, Debug)]
 pub struct ConsumerView<'a> {
-    /// What it asked for.
+    /// The parameters of its `basic.consume`.
     pub spec: &'a ConsumerSpec,
-    /// Whether it may be served: not waiting behind a single active consumer.
+    /// Whether it may receive messages, that is, it is not waiting behind a single active consumer.
     pub active: bool,
-    /// How many messages it has not acknowledged.
+    /// The number of its unacknowledged messages.
     pub unacked: u32,
 }
 
 impl Queue {
-    /// An empty queue that keeps no log and may deliver.
+    /// Creates an empty queue that is its own leader, has delivery enabled and emits no ops.
     #[must_use]
     pub fn new(
         id: QueueId,
@@ -169,31 +176,32 @@ impl Queue {
         }
     }
 
-    /// Which queue it is.
+    /// Returns the queue's id.
     #[must_use]
     pub fn id(&self) -> QueueId {
         self.id
     }
 
-    /// The vhost it is in.
+    /// Returns the name of the queue's vhost.
     #[must_use]
     pub fn vhost(&self) -> &Arc<str> {
         &self.vhost
     }
 
-    /// Its name.
+    /// Returns the queue's name.
     #[must_use]
     pub fn name(&self) -> &Arc<str> {
         &self.name
     }
 
-    /// What it is set to do.
+    /// Returns the effective settings.
     #[must_use]
     pub fn settings(&self) -> &QueueSettings {
         &self.settings
     }
 
-    /// Changes what it is set to do. Limits hold at once; a TTL holds for what comes from now on.
+    /// Replaces the settings. Length limits apply at once; a message TTL applies only to later
+    /// publishes.
     pub fn set_settings(
         &mut self,
         settings: impl Into<Arc<QueueSettings>>,
@@ -210,13 +218,14 @@ impl Queue {
         self.expire(now, fx);
     }
 
-    /// Adds a consumer. It is served at once; the caller sends `consume-ok` before what it takes.
+    /// Adds a consumer and assigns messages to it at once. The caller must send `consume-ok` before
+    /// the first delivery.
     ///
     /// # Errors
     ///
-    /// [`BrokerError::ExclusiveUse`] if there is an exclusive consumer, or if this one wants to be
-    /// exclusive and there are others or the queue has a single active consumer; never from a
-    /// stream or a quorum queue.
+    /// [`BrokerError::ExclusiveUse`] if the queue has an exclusive consumer, or if this consumer is
+    /// exclusive and the queue has other consumers or uses single active consumer. Streams and
+    /// quorum queues never return this error.
     // rabbitmq: basic.consume, exclusive
     pub fn consume(
         &mut self,
@@ -247,8 +256,11 @@ impl Queue {
         Ok(())
     }
 
-    /// Ends a consumer. What it did not take goes back in its place, as if it had never been assigned
-    /// unless somebody has a later message; what it took stays with its channel, to be settled. Unknown ones are ignored.
+    /// Cancels a consumer. Unknown consumers are ignored.
+    ///
+    /// Assigned messages that it has not taken return to their positions, and are marked as
+    /// redelivered only if a later message was already handed out. Messages that it has taken stay
+    /// with its channel until they are settled.
     // rabbitmq: basic.cancel
     pub fn cancel(
         &mut self,
@@ -277,8 +289,9 @@ impl Queue {
         self.expire(now, fx);
     }
 
-    /// Ends all consumers without telling them: the queue is led elsewhere from now on, where they consume on, a stream
-    /// where they have come to. What they have is not given back here.
+    /// Removes all consumers without notifying them, and returns their specs so that they can
+    /// resume on the new queue leader. A stream consumer's spec starts at its current offset.
+    /// Unacknowledged messages are not requeued here.
     pub fn detach_consumers(&mut self) -> Vec<ConsumerSpec> {
         (self.consumer_wait, self.consumer_left) = (ConsumerWait::None, false);
         self.unassign_all();
@@ -296,7 +309,8 @@ impl Queue {
         specs
     }
 
-    /// What was taken and is not settled, but for what consumers have been assigned and did not take: that is made ready.
+    /// Returns the ranges that are delivered and unacknowledged. First makes assigned but untaken
+    /// messages ready again.
     pub fn unacked_ranges(&mut self) -> Vec<SeqRange> {
         self.unassign_all();
         let mut ranges = Vec::new();
@@ -308,7 +322,7 @@ impl Queue {
         ranges
     }
 
-    /// Makes what some consumers have assigned ready again.
+    /// Makes the messages assigned to these consumers ready again.
     fn unassign(&mut self, consumers: &mut Consumers, keys: &[u32]) {
         let mut all = Vec::new();
         for key in keys {
@@ -316,7 +330,7 @@ impl Queue {
             let no_ack = consumer.spec.no_ack;
             all.extend(consumer.drain_assigned().into_iter().map(|assigned| (assigned, no_ack)));
         }
-        // The last one first: none of them is in the way of those before.
+        // Go from last to first, so that no range counts as overtaken by a later one.
         all.sort_unstable_by_key(|(assigned, _)| Reverse(assigned.first));
         for (assigned, no_ack) in all {
             let (range, level) = (positions(assigned), assigned.first.level());
@@ -336,8 +350,8 @@ impl Queue {
         self.consumers = (!consumers.is_vacant()).then_some(consumers);
     }
 
-    /// Tells the queue that a consumer may have credit again: the limit that it shares with its
-    /// channel's other consumers has room. See [`ChannelCredit`].
+    /// Notifies the queue that the prefetch limit a consumer shares with its channel may have room
+    /// again. See [`ChannelCredit`].
     pub fn credit_changed(&mut self, consumer: ConsumerId, now: Timestamp, fx: &mut Effects) {
         if let Some(consumers) = &mut self.consumers
             && let Some(key) = consumers.key(consumer)
@@ -347,8 +361,8 @@ impl Queue {
         }
     }
 
-    /// Lets a consumer that has no part in a limit of its channel share this one from now on. What it
-    /// has not acknowledged counts, even beyond the limit.
+    /// Subjects a consumer to its channel's shared prefetch limit, unless it already is. Its
+    /// unacknowledged messages count against the limit even if they exceed it.
     pub fn share_credit(&mut self, consumer: ConsumerId, credit: Arc<ChannelCredit>) {
         if let Some(consumers) = &mut self.consumers
             && let Some(key) = consumers.key(consumer)
@@ -358,7 +372,7 @@ impl Queue {
         }
     }
 
-    /// Removes all that is ready and says how much that was. Unacknowledged messages stay.
+    /// Removes all ready messages and returns their number. Unacknowledged messages stay.
     // rabbitmq: queue.purge
     pub fn purge(&mut self, fx: &mut Effects) -> u64 {
         if !self.replica.is_leader {
@@ -381,8 +395,8 @@ impl Queue {
         n
     }
 
-    /// Ends the queue: its consumers are cancelled, publishers that still wait are told yes,
-    /// nothing is dead-lettered. Says how many messages were ready.
+    /// Closes a deleted queue and returns the number of ready messages. Consumers are cancelled,
+    /// pending publishes are confirmed, and nothing is dead-lettered.
     // rabbitmq: queue.delete
     pub fn close(&mut self, _now: Timestamp, fx: &mut Effects) -> u64 {
         if let Some(consumers) = self.consumers.take() {
@@ -400,12 +414,14 @@ impl Queue {
         self.ready.n
     }
 
-    /// Lets dead letters stay until their targets have them, whatever the strategy: targets may be on other nodes.
+    /// Parks dead letters until their targets confirm them, whatever the dead-letter strategy.
+    /// Needed when targets may be on other nodes.
     pub fn always_park_dead_letters(&mut self) {
         self.replica.always_parks_dead_letters = true;
     }
 
-    /// Restarts the time after which an unused queue goes: for a declare, which is no use of a quorum queue.
+    /// Restarts the `x-expires` timer after a redeclare. For a quorum queue a redeclare does not
+    /// count as use.
     // rabbitmq: seen with 4.3 and 3.10
     pub fn touch(&mut self, now: Timestamp) {
         if !self.settings.quorum_consumers {
@@ -413,8 +429,8 @@ impl Queue {
         }
     }
 
-    /// Allows or forbids that anything is handed to consumers or expires: a replica that does not
-    /// lead, or is not sure that it does, must not.
+    /// Enables or disables delivery and expiry. Both must be disabled on a follower, and on a
+    /// leader that is not sure that it still leads.
     pub fn set_delivery_enabled(&mut self, enabled: bool, now: Timestamp, fx: &mut Effects) {
         self.replica.delivery_enabled = enabled && self.replica.is_leader;
         self.send_dead_letters(fx);
@@ -423,7 +439,8 @@ impl Queue {
         self.assign(now, fx);
     }
 
-    /// How much the queue holds. What readers of a stream have not acknowledged is in it all the same.
+    /// Returns the current message and consumer counts. In a stream, messages that readers have not
+    /// acknowledged count as ready.
     #[must_use]
     pub fn counts(&self) -> QueueCounts {
         QueueCounts {
@@ -440,8 +457,9 @@ impl Queue {
         }
     }
 
-    /// A quorum queue counts a cancelled consumer until it has settled everything, and what `basic.get` has and has not
-    /// settled as a consumer each; where it serves one at a time, those that wait are not counted.
+    /// Returns the consumer count that clients see. A quorum queue also counts each cancelled
+    /// consumer with unsettled messages, and each unsettled `basic.get`. With single active
+    /// consumer it does not count the waiting consumers.
     // rabbitmq: seen with 4.3 and 3.10
     fn consumer_count(&self) -> u32 {
         let consumers = self.consumers.as_ref();
@@ -456,25 +474,25 @@ impl Queue {
         consumers.map_or(0, |consumers| consumers.all().count() as u32) + self.unsettled_gets
     }
 
-    /// What happened in the queue.
+    /// Returns the cumulative message counters.
     #[must_use]
     pub fn stats(&self) -> &QueueStats {
         &self.stats
     }
 
-    /// What no consumer was done with.
+    /// Returns the counters of messages that were dropped, purged or refused.
     #[must_use]
     pub fn discarded(&self) -> Discarded {
         self.discarded.as_deref().copied().unwrap_or_default()
     }
 
-    /// The consumers in the order they came.
+    /// Returns the consumers, oldest first.
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerView<'_>> {
         let all = self.consumers.iter().flat_map(|consumers| consumers.iter());
         all.map(|(consumer, active)| consumer.view(active))
     }
 
-    /// One of them.
+    /// Returns one consumer, unless it is unknown or cancelled.
     #[must_use]
     pub fn consumer(&self, id: ConsumerId) -> Option<ConsumerView<'_>> {
         let consumers = self.consumers.as_ref()?;
@@ -483,7 +501,7 @@ impl Queue {
         Some(consumer.view(consumers.may_be_served(key)))
     }
 
-    /// When the oldest ready message arrived, or a little earlier.
+    /// Returns the arrival time of the oldest ready message, or a slightly earlier time.
     #[must_use]
     pub fn oldest_ready(&self) -> Option<Timestamp> {
         let heads = self
@@ -493,7 +511,8 @@ impl Queue {
         heads.min()
     }
 
-    /// Where the messages are. Looks at every block, and at every message of those that hold both kinds.
+    /// Returns how many messages are in memory and how many are persistent. Visits every block, and
+    /// every message of a block that mixes persistent and transient messages.
     #[must_use]
     pub fn residence(&self) -> QueueResidence {
         let mut sum = QueueResidence::default();
@@ -506,21 +525,21 @@ impl Queue {
         sum
     }
 
-    /// Whether a message that came now would be handed to a consumer at once.
+    /// Whether a consumer could receive a new message immediately.
     #[must_use]
     pub fn has_ready_consumer(&self) -> bool {
         self.consumers.as_ref().is_some_and(|consumers| consumers.eligible().next().is_some())
     }
 
-    /// Bytes of memory that the messages take, with the lists that hold them.
+    /// Returns the bytes of memory used by the messages and their index structures.
     #[must_use]
     pub fn memory(&self) -> usize {
         let seen = self.dedup.as_ref().map_or(0, |seen| seen.memory());
         self.levels.iter().map(Level::memory).sum::<usize>() + seen
     }
 
-    /// All that the queue holds, ready or not, for a checkpoint: the ranges of each priority and
-    /// the position that its next message gets.
+    /// Returns, for each priority, the ranges of all stored messages (ready or not) and the
+    /// position of the next message.
     pub fn live_ranges(&self) -> impl Iterator<Item = (u8, Vec<SeqRange>, Seq)> {
         self.levels.iter().map(|level| {
             let mut ranges = Vec::new();
@@ -531,7 +550,8 @@ impl Queue {
         })
     }
 
-    /// How often each message came back, where it ever did; of a queue that counts deliveries.
+    /// Returns the return counts of all messages that were returned at least once. Empty unless the
+    /// queue counts deliveries.
     pub fn delivery_counts(&self) -> impl Iterator<Item = (Seq, ReturnCounts)> {
         self.levels.iter().flat_map(|level| {
             let marks = level.marks.iter().flat_map(|marks| marks.all_returns());
@@ -543,11 +563,11 @@ impl Queue {
         self.levels.iter().position(|level| level.priority == priority)
     }
 
-    /// The level of a priority, made if there was none.
+    /// Returns the level for a priority, creating it if needed.
     fn level_for(&mut self, priority: u8) -> &mut Level {
         let at = self.levels.partition_point(|level| level.priority > priority);
         if self.levels.get(at).is_none_or(|level| level.priority != priority) {
-            // Most queues have one.
+            // Most queues have a single level, so do not over-allocate.
             self.levels.reserve_exact(1);
             self.levels.insert(at, Level::new(priority));
         }
@@ -560,7 +580,7 @@ fn positions(range: impl Into<SeqRange>) -> Range<u64> {
     range.first.index()..range.first.index() + u64::from(range.n)
 }
 
-/// Positions of a level as ranges, as many as it takes for their lengths to fit.
+/// Appends positions of a level as [`SeqRange`]s, split so that each length fits a `u32`.
 fn push_seq_ranges(priority: u8, range: Range<u64>, ranges: &mut Vec<SeqRange>) {
     let mut at = range.start;
     while at < range.end {
@@ -570,7 +590,7 @@ fn push_seq_ranges(priority: u8, range: Range<u64>, ranges: &mut Vec<SeqRange>) 
     }
 }
 
-/// The range of a level as one [`SeqRange`]; only for what is known to be shorter than 2^32.
+/// Converts positions of a level to one [`SeqRange`]. The range must be shorter than 2^32.
 fn seq_range(priority: u8, range: &Range<u64>) -> SeqRange {
     SeqRange { first: Seq::new(priority, range.start), n: (range.end - range.start) as u32 }
 }

@@ -1,25 +1,27 @@
-//! The bytes of one message as a queue keeps it, and a view of them. Hot path.
-//! Properties and address are kept exactly as they came from the wire and are not looked into here.
+//! The stored form of one message, and a view of it. Hot path. The address and properties are kept
+//! exactly as received, and are not parsed here.
 //!
 //! ```text
-//! total u32 | body u32 | expires u48 | failures u16 | properties u32 | address u16 | flags u8 | priority u8   (24 bytes, little endian)
-//! | address: exchange and routing key as short strings, length bytes included, then hidden keys likewise
-//! | properties: property flags and values
-//! | body, or a u32 that numbers one of the block's shared bodies
+//! header, 24 bytes, little endian:
+//!     total u32 | body u32 | expires u48 | failures u16 | properties u32 | address u16
+//!     | flags u8 | priority u8
+//! address: exchange, routing key and any hidden keys, as short strings with their length bytes
+//! properties: property flags and values
+//! body, or the u32 index of one of the block's shared bodies
 //! ```
 //!
-//! In a stream, where nothing expires, `expires` is the time of arrival.
+//! In a stream, where nothing expires, `expires` holds the arrival time.
 
 mod keys;
 
 use crate::time::Timestamp;
 use bytes::Bytes;
 
-/// A body of at least this many bytes is kept by reference instead of being copied into the block:
-/// below it a copy costs less than counting references and a vectored write.
+/// A body of at least this many bytes is held by reference instead of being copied into the block.
+/// Below it, a copy is cheaper than reference counting and a vectored write.
 pub const BODY_BY_REFERENCE: usize = 4096;
 
-/// Bytes of a record before its address.
+/// The size of a record's fixed header.
 pub(crate) const HEAD: usize = 24;
 
 /// `delivery_mode` was 2.
@@ -28,32 +30,34 @@ const PERSISTENT: u8 = 1;
 const SHARED: u8 = 2;
 /// The message had a failed delivery in a queue that it was dead-lettered from.
 const REDELIVERED: u8 = 4;
-/// More short strings follow the routing key.
+/// Hidden (BCC) keys follow the routing key.
 const HIDDEN_KEYS: u8 = 8;
 /// The CC header no longer takes part in routing.
 const CC_SPENT: u8 = 16;
-/// There is no message: see [`HOLE_BYTES`].
+/// The record is a hole; see [`HOLE_BYTES`].
 const HOLE: u8 = 32;
-/// Like `REDELIVERED`, but it shows only where the message goes when it dies again.
+/// Like `REDELIVERED`, but shown to consumers only after the message is dead-lettered again.
 const FAILED_BEFORE: u8 = 64;
-/// The properties count for the length of a queue as the body does.
+/// The properties count towards the queue's byte length, like the body.
 const COUNTS_PROPERTIES: u8 = 128;
 /// The flags that a stored message may have.
 const STORED_FLAGS: u8 = !HOLE;
 
-/// Where the expiry is inside a record.
+/// The byte range of the expiry in the header.
 pub(crate) const EXPIRES: std::ops::Range<usize> = 8..14;
-/// Where it says how many deliveries failed in queues that the message was dead-lettered from.
+/// The byte range of the count of failed deliveries in queues that the message was dead-lettered
+/// from.
 pub(crate) const FAILURES: std::ops::Range<usize> = 14..16;
-/// Where the flags are inside a record.
+/// The offset of the flags in the header.
 pub(crate) const FLAGS: usize = 22;
-/// Where the priority is inside a record.
+/// The offset of the priority in the header.
 pub(crate) const PRIORITY: usize = 23;
 
-/// What messages with the same address and properties have in common besides those: their lengths, flags and priority.
+/// The header bytes that [`Record::has_same_metadata`] compares: the lengths of properties and
+/// address, the flags and the priority.
 const METADATA: std::ops::Range<usize> = 16..24;
 
-/// What stands for a position whose message is done, so that those behind it keep their places.
+/// A hole: the placeholder for a finished message, which keeps later records at their positions.
 pub(crate) const HOLE_BYTES: [u8; HEAD] = {
     let mut head = [0; HEAD];
     head[0] = HEAD as u8;
@@ -66,12 +70,12 @@ pub(crate) const HOLE_BYTES: [u8; HEAD] = {
 pub enum Body<'a> {
     /// Bytes that are copied into the block.
     Inline(&'a [u8]),
-    /// Bytes that are kept by reference.
+    /// Bytes that are held by reference.
     Shared(&'a Bytes),
 }
 
 impl<'a> Body<'a> {
-    /// The bytes, wherever they are.
+    /// Returns the bytes of the body.
     #[must_use]
     pub fn bytes(self) -> &'a [u8] {
         match self {
@@ -80,25 +84,25 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// How many bytes.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(self) -> usize {
         self.bytes().len()
     }
 
-    /// Whether the body has no bytes.
+    /// Whether the body is empty.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
 }
 
-/// A message that is about to be written into a block.
+/// A message to append to a block.
 #[derive(Clone, Copy, Debug)]
 pub struct NewRecord<'a> {
-    /// Exchange and routing key as short strings, length bytes included. More short strings may
-    /// follow: keys that are routed by and never shown, those of the BCC header. At most
-    /// `u16::MAX` bytes in all.
+    /// Exchange and routing key as short strings, including their length bytes. The keys of the BCC
+    /// header may follow as further short strings; they are used for routing but never delivered.
+    /// At most `u16::MAX` bytes in total.
     pub address: &'a [u8],
     /// Property flags and values as received.
     pub properties: &'a [u8],
@@ -106,14 +110,14 @@ pub struct NewRecord<'a> {
     pub persistent: bool,
     /// The `priority` property, 0 if absent.
     pub priority: u8,
-    /// When the message expires by its own `expiration`; the queue's TTL is applied by the queue.
+    /// The expiry from the message's own `expiration` property. The queue applies its TTL later.
     pub expires_at: Option<Timestamp>,
     /// The body, at most `u32::MAX` bytes.
     pub body: Body<'a>,
 }
 
 impl NewRecord<'_> {
-    /// Bytes the record takes in a block.
+    /// Returns the size of the record in a block, in bytes.
     #[must_use]
     pub fn stored_len(&self) -> usize {
         let body = match self.body {
@@ -123,7 +127,7 @@ impl NewRecord<'_> {
         HEAD + self.address.len() + self.properties.len() + body
     }
 
-    /// The fixed part of the record.
+    /// Encodes the fixed header.
     pub(crate) fn head(&self) -> [u8; HEAD] {
         let mut head = [0; HEAD];
         let mut flags = if self.persistent { PERSISTENT } else { 0 };
@@ -153,15 +157,15 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// The record whose bytes these are; `None` if they are too short for its own lengths.
+    /// Wraps the bytes of one record. Returns `None` if their length does not match the header.
     pub(crate) fn new(bytes: &'a [u8], bodies: &'a [Bytes]) -> Option<Self> {
         let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
         let record = Self { head, rest, bodies };
         (record.body_start() + record.stored_body_len() == rest.len()).then_some(record)
     }
 
-    /// The record at the start of stored bytes, and how many of them it is; `None` if there is no
-    /// whole message.
+    /// Parses the record at the start of stored bytes, and returns it with its length. Returns
+    /// `None` if it is truncated or a hole.
     pub(crate) fn stored(bytes: &'a [u8]) -> Option<(Self, usize)> {
         let total = u32::from_le_bytes(*bytes.first_chunk::<4>()?) as usize;
         let record = Self::new(bytes.get(..total)?, &[])?;
@@ -192,13 +196,13 @@ impl<'a> Record<'a> {
         self.head[FLAGS] & SHARED != 0
     }
 
-    /// Which of the block's shared bodies is this one's.
+    /// Returns the index of this record's body among the block's shared bodies.
     pub(crate) fn shared_index(&self) -> Option<usize> {
         let at = self.rest.get(self.body_start()..)?.first_chunk::<4>()?;
         self.is_shared().then(|| u32::from_le_bytes(*at) as usize)
     }
 
-    /// Whether it has the same address, properties, priority and marks as another.
+    /// Whether both records have the same address, properties, priority and flags.
     #[must_use]
     #[inline]
     pub fn has_same_metadata(&self, other: &Self) -> bool {
@@ -206,8 +210,8 @@ impl<'a> Record<'a> {
             && self.rest.get(..self.body_start()) == other.rest.get(..other.body_start())
     }
 
-    /// Exchange and routing key as short strings, length bytes included: as `basic.deliver` and
-    /// `basic.get-ok` carry them.
+    /// Returns exchange and routing key as short strings with their length bytes, as
+    /// `basic.deliver` and `basic.get-ok` carry them.
     #[must_use]
     pub fn address(&self) -> &'a [u8] {
         let whole = self.whole_address();
@@ -217,13 +221,13 @@ impl<'a> Record<'a> {
         whole.get(..visible_len(whole)).unwrap_or_default()
     }
 
-    /// The address and the hidden keys, as [`NewRecord::address`] takes them.
+    /// Returns the address followed by the hidden keys, in the format of [`NewRecord::address`].
     #[must_use]
     pub fn whole_address(&self) -> &'a [u8] {
         self.rest.get(..self.address_len()).unwrap_or_default()
     }
 
-    /// Keys that the message is routed by and that nobody is shown: those of the BCC header.
+    /// Returns the keys from the BCC header, which are used for routing but never delivered.
     pub fn hidden_keys(&self) -> impl Iterator<Item = &'a [u8]> {
         let mut rest = self.whole_address().get(self.address().len()..).unwrap_or_default();
         std::iter::from_fn(move || {
@@ -233,32 +237,32 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// Whether the keys of the CC header no longer take part in routing: the message was
-    /// dead-lettered with another key.
+    /// Whether the CC header is excluded from routing, because the message was dead-lettered with
+    /// another routing key.
     #[must_use]
     pub fn cc_spent(&self) -> bool {
         self.head[FLAGS] & CC_SPENT != 0
     }
 
-    /// The exchange it was published to.
+    /// Returns the exchange that the message was published to.
     #[must_use]
     pub fn exchange(&self) -> &'a [u8] {
         short_string(self.address()).0
     }
 
-    /// The routing key it was published with.
+    /// Returns the routing key that the message was published with.
     #[must_use]
     pub fn routing_key(&self) -> &'a [u8] {
         short_string(short_string(self.address()).1).0
     }
 
-    /// Property flags and values as received.
+    /// Returns the property flags and values as received.
     #[must_use]
     pub fn properties(&self) -> &'a [u8] {
         self.rest.get(self.address_len()..self.body_start()).unwrap_or_default()
     }
 
-    /// The body.
+    /// Returns the body.
     #[must_use]
     pub fn body(&self) -> Body<'a> {
         if let Some(body) = self.shared_index().and_then(|at| self.bodies.get(at)) {
@@ -267,13 +271,14 @@ impl<'a> Record<'a> {
         Body::Inline(self.rest.get(self.body_start()..).unwrap_or_default())
     }
 
-    /// Bytes of the body, without touching it.
+    /// Returns the length of the body without accessing it.
     #[must_use]
     pub fn body_len(&self) -> usize {
         self.u32_at::<4>() as usize
     }
 
-    /// How much it adds to the bytes of a queue: its body, and its properties where those count.
+    /// Returns the bytes that the message adds to a queue's length: its body, plus its properties
+    /// where those count.
     pub(crate) fn counted_len(&self) -> usize {
         let counts = self.head[FLAGS] & COUNTS_PROPERTIES != 0;
         self.body_len() + if counts { self.properties_len() } else { 0 }
@@ -285,33 +290,34 @@ impl<'a> Record<'a> {
         self.head[FLAGS] & PERSISTENT != 0
     }
 
-    /// Whether the message had a failed delivery in a queue that it was dead-lettered from:
-    /// it is delivered with `redelivered` set even the first time.
+    /// Whether the message had a failed delivery in a queue that it was dead-lettered from. Its
+    /// first delivery then already has `redelivered` set.
     #[must_use]
     pub fn redelivered(&self) -> bool {
         self.head[FLAGS] & REDELIVERED != 0
     }
 
-    /// How many deliveries failed in queues that the message was dead-lettered from, as far as is known.
+    /// Returns the known number of failed deliveries in queues that the message was dead-lettered
+    /// from.
     #[must_use]
     pub fn failures(&self) -> u16 {
         u16::from_le_bytes([self.head[FAILURES.start], self.head[FAILURES.start + 1]])
     }
 
-    /// Whether the message had a failed delivery in any queue that it was dead-lettered from,
-    /// whether its consumers are told or not.
+    /// Whether the message had a failed delivery in any queue that it was dead-lettered from, even
+    /// if that is hidden from consumers.
     #[must_use]
     pub fn failed_before(&self) -> bool {
         self.head[FLAGS] & (REDELIVERED | FAILED_BEFORE) != 0
     }
 
-    /// The `priority` property, 0 if absent.
+    /// Returns the `priority` property, or 0 if absent.
     #[must_use]
     pub fn priority(&self) -> u8 {
         self.head[PRIORITY]
     }
 
-    /// When it expires, by its own expiration or the queue's TTL.
+    /// Returns the expiry, from the message's own `expiration` or the queue's TTL.
     #[must_use]
     pub fn expires_at(&self) -> Option<Timestamp> {
         expiry_from_bytes(&self.head[EXPIRES])
@@ -323,7 +329,7 @@ pub(crate) fn is_persistent(head: &[u8]) -> bool {
     head[FLAGS] & PERSISTENT != 0
 }
 
-/// Whether the record that begins with `head` stands for nothing.
+/// Whether the record that begins with `head` is a hole.
 pub(crate) fn is_hole(head: &[u8]) -> bool {
     head[FLAGS] & HOLE != 0
 }
@@ -333,12 +339,12 @@ pub(crate) fn make_persistent(bytes: &mut [u8]) {
     bytes[FLAGS] |= PERSISTENT;
 }
 
-/// Lets the properties of a record count: see [`Record::counted_len`].
+/// Includes a record's properties in [`Record::counted_len`].
 pub(crate) fn count_properties(bytes: &mut [u8]) {
     bytes[FLAGS] |= COUNTS_PROPERTIES;
 }
 
-/// Sets the mark behind [`Record::redelivered`] in the bytes of a record.
+/// Sets the [`Record::redelivered`] flag in the bytes of a record.
 pub(crate) fn mark_redelivered(bytes: &mut [u8]) {
     bytes[FLAGS] |= REDELIVERED;
 }
@@ -348,32 +354,32 @@ pub(crate) fn is_redelivered(head: &[u8]) -> bool {
     head[FLAGS] & REDELIVERED != 0
 }
 
-/// Leaves of the mark behind [`Record::redelivered`] only [`Record::failed_before`].
+/// Clears [`Record::redelivered`] while keeping [`Record::failed_before`] true.
 pub(crate) fn hide_redelivered(bytes: &mut [u8]) {
     bytes[FLAGS] = bytes[FLAGS] & !REDELIVERED | FAILED_BEFORE;
 }
 
-/// Sets the mark behind [`Record::cc_spent`] in the bytes of a record.
+/// Sets the [`Record::cc_spent`] flag in the bytes of a record.
 pub(crate) fn mark_cc_spent(bytes: &mut [u8]) {
     bytes[FLAGS] |= CC_SPENT;
 }
 
-/// Bytes of the first two short strings.
+/// Returns the length of the first two short strings: exchange and routing key.
 fn visible_len(address: &[u8]) -> usize {
     let (_, rest) = short_string(address);
     address.len() - short_string(rest).1.len()
 }
 
-/// The latest expiry that has a stored form, in some thousand years.
+/// The latest storable expiry, thousands of years from now.
 const EXPIRY_MAX: u64 = (1 << 48) - 1;
 
-/// The stored form of an expiry: 0 is never, so the epoch itself becomes the millisecond after it.
+/// Encodes an expiry. 0 means never, so timestamp 0 is stored as 1.
 pub(crate) fn expiry_to_bytes(at: Option<Timestamp>) -> [u8; 6] {
     let [b0, b1, b2, b3, b4, b5, ..] = at.map_or(0, |at| at.0.clamp(1, EXPIRY_MAX)).to_le_bytes();
     [b0, b1, b2, b3, b4, b5]
 }
 
-/// The expiry behind its stored form.
+/// Decodes an expiry.
 #[inline]
 pub(crate) fn expiry_from_bytes(stored: &[u8]) -> Option<Timestamp> {
     let [b0, b1, b2, b3, b4, b5] = *stored.first_chunk()?;

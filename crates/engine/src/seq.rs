@@ -1,55 +1,55 @@
-//! Sets of positions within one priority level of a queue, kept as ranges: what was returned, what
-//! was delivered before. Cost is per range, not per message.
+//! A set of positions within one priority level, stored as ranges. Operations cost per range, not
+//! per message.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Positions as disjoint ranges that do not touch each other.
+/// A set of positions, stored as disjoint, non-adjacent ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RangeSet {
-    /// Start of a range to its end.
+    /// Maps the start of each range to its end.
     ranges: BTreeMap<u64, u64>,
     len: u64,
 }
 
 impl RangeSet {
-    /// The empty set.
+    /// Creates an empty set.
     #[must_use]
     pub const fn new() -> Self {
         Self { ranges: BTreeMap::new(), len: 0 }
     }
 
-    /// How many positions.
+    /// Returns the number of positions.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Whether there is no position.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// How many ranges.
+    /// Returns the number of ranges.
     #[must_use]
     pub fn n_ranges(&self) -> usize {
         self.ranges.len()
     }
 
-    /// The lowest range.
+    /// Returns the lowest range.
     #[must_use]
     pub fn first(&self) -> Option<Range<u64>> {
         self.ranges.first_key_value().map(|(start, end)| *start..*end)
     }
 
-    /// The highest range.
+    /// Returns the highest range.
     #[must_use]
     pub fn last(&self) -> Option<Range<u64>> {
         self.ranges.last_key_value().map(|(start, end)| *start..*end)
     }
 
-    /// The ranges, lowest first.
+    /// Returns the ranges, lowest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Range<u64>> + '_ {
         self.ranges.iter().map(|(start, end)| *start..*end)
     }
@@ -60,7 +60,7 @@ impl RangeSet {
         self.ranges.range(..=at).next_back().is_some_and(|(_, end)| at < *end)
     }
 
-    /// Adds positions; those that are there already stay.
+    /// Adds a range, which may overlap existing positions.
     pub fn insert(&mut self, range: Range<u64>) {
         if range.is_empty() {
             return;
@@ -75,13 +75,13 @@ impl RangeSet {
         self.ranges.insert(merged.start, merged.end);
     }
 
-    /// The highest range that overlaps or touches `range`.
+    /// Returns the highest range that overlaps or touches `range`.
     fn last_touching(&self, range: &Range<u64>) -> Option<(u64, u64)> {
         let (start, end) = self.ranges.range(..=range.end).next_back()?;
         (*end >= range.start).then_some((*start, *end))
     }
 
-    /// Removes positions and says how many of them were there.
+    /// Removes a range, and returns how many of its positions were in the set.
     pub fn remove(&mut self, range: Range<u64>) -> u64 {
         let before = self.len;
         while let Some((start, end)) = self.last_overlapping(&range) {
@@ -108,8 +108,8 @@ impl RangeSet {
         }
     }
 
-    /// The longest stretch from the start of `range` that is wholly in the set or wholly outside
-    /// it: its end, and whether it is inside.
+    /// Returns the end of the leading run of `range` that is entirely inside or entirely outside
+    /// the set, and whether it is inside.
     #[must_use]
     pub fn leading_run(&self, range: Range<u64>) -> (u64, bool) {
         if self.is_empty() {
@@ -133,7 +133,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_as_a_set_of_numbers(
+        fn matches_a_btree_set(
             steps in prop::collection::vec((any::<bool>(), 0u64..60, 0u64..12), 1..80)
         ) {
             let mut set = RangeSet::new();

@@ -1,21 +1,22 @@
-//! Numbers and byte strings as the disk keeps them: written compactly, read strictly. Whatever the
-//! bytes are, reading ends with a value or a [`Corrupt`], never with a panic or a large allocation.
+//! Varints and byte strings in the storage formats. Decoding is strict: any input yields a value or
+//! [`Corrupt`], never a panic or a large allocation.
 
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 use thiserror::Error;
 
-/// Stored bytes that cannot have been written by this program: the disk's fault, or ours.
+/// The error for stored bytes that this build cannot decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("stored bytes are damaged at offset {at}: {what}")]
+#[error("stored data is corrupt at offset {at}: {what}")]
 pub struct Corrupt {
-    /// What is wrong with them.
+    /// A description of the defect.
     pub what: &'static str,
-    /// Where, in bytes from the start.
+    /// The byte offset at which it was detected.
     pub at: usize,
 }
 
-/// A number with seven bits to a byte, lowest first; the last byte has its top bit clear.
+/// Appends an LEB128 varint: seven bits per byte, lowest first, with the top bit clear in the last
+/// byte.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -24,12 +25,12 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Reads stored bytes from the front.
+/// A cursor over stored bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     len: usize,
-    /// What the bytes are a part of, so that parts of them can be kept without a copy.
+    /// The underlying buffer, if slices of it can be retained without copying.
     whole: Option<&'a Bytes>,
 }
 
@@ -38,7 +39,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes, len: bytes.len(), whole: None }
     }
 
-    /// Reads bytes of which parts may be kept; they keep the whole.
+    /// Creates a reader whose [`Self::take_bytes`] returns slices that keep all of `bytes` alive.
     pub(crate) fn sharing(bytes: &'a Bytes) -> Self {
         Self { whole: Some(bytes), ..Self::new(bytes) }
     }
@@ -47,24 +48,24 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// How many bytes have been read.
+    /// Returns the number of bytes read.
     pub(crate) fn position(&self) -> usize {
         self.len - self.rest.len()
     }
 
-    /// The error that something is wrong here.
+    /// Builds an error at the current offset.
     pub(crate) fn corrupt(&self, what: &'static str) -> Corrupt {
         Corrupt { what, at: self.position() }
     }
 
     pub(crate) fn byte(&mut self) -> Result<u8, Corrupt> {
         let (first, rest) =
-            self.rest.split_first().ok_or_else(|| self.corrupt("a byte is missing"))?;
+            self.rest.split_first().ok_or_else(|| self.corrupt("unexpected end of data"))?;
         self.rest = rest;
         Ok(*first)
     }
 
-    /// A number as [`put_varint`] writes it, and only so: not longer than it has to be.
+    /// Reads a varint written by [`put_varint`]. Rejects over-long encodings.
     pub(crate) fn varint(&mut self) -> Result<u64, Corrupt> {
         let mut value = 0;
         for shift in (0..u64::BITS).step_by(7) {
@@ -78,48 +79,49 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(self.corrupt("a number is malformed"))
+        Err(self.corrupt("malformed varint"))
     }
 
-    /// A number that fits 32 bits.
+    /// Reads a varint that must fit 32 bits.
     pub(crate) fn varint_u32(&mut self) -> Result<u32, Corrupt> {
         let value = self.varint()?;
-        u32::try_from(value).map_err(|_| self.corrupt("a number is too large"))
+        u32::try_from(value).map_err(|_| self.corrupt("varint exceeds 32 bits"))
     }
 
-    /// How many items follow, each of at least `item` bytes.
+    /// Reads an item count, and checks that the remaining input can hold that many items of at
+    /// least `item` bytes.
     pub(crate) fn count(&mut self, item: usize) -> Result<usize, Corrupt> {
         let n = usize::try_from(self.varint()?).ok();
         n.filter(|n| n.saturating_mul(item) <= self.rest.len())
-            .ok_or_else(|| self.corrupt("more items are announced than there can be"))
+            .ok_or_else(|| self.corrupt("item count exceeds the remaining data"))
     }
 
     pub(crate) fn take(&mut self, n: usize) -> Result<&'a [u8], Corrupt> {
         let (front, rest) = self
             .rest
             .split_at_checked(n)
-            .ok_or_else(|| self.corrupt("fewer bytes are left than announced"))?;
+            .ok_or_else(|| self.corrupt("length exceeds the remaining data"))?;
         self.rest = rest;
         Ok(front)
     }
 
-    /// Like [`Self::take`], to be kept.
+    /// Like [`Self::take`], but returns owned bytes.
     pub(crate) fn take_bytes(&mut self, n: usize) -> Result<Bytes, Corrupt> {
         let whole = self.whole;
         let bytes = self.take(n)?;
         Ok(whole.map_or_else(|| Bytes::copy_from_slice(bytes), |whole| whole.slice_ref(bytes)))
     }
 
-    /// Whether the bytes begin with a version that this program knows.
+    /// Reads the version byte and checks that it is `known`.
     pub(crate) fn version(&mut self, known: u8) -> Result<(), Corrupt> {
         self.version_of(known..=known).map(|_| ())
     }
 
-    /// The version with which the bytes begin, one of several that this program knows.
+    /// Reads the version byte and checks that it is within `known`.
     pub(crate) fn version_of(&mut self, known: RangeInclusive<u8>) -> Result<u8, Corrupt> {
         let version = self.byte()?;
         let is_known = known.contains(&version);
-        is_known.then_some(version).ok_or_else(|| self.corrupt("the format version is unknown"))
+        is_known.then_some(version).ok_or_else(|| self.corrupt("unknown format version"))
     }
 }
 
@@ -130,7 +132,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back(values in prop::collection::vec(
+        fn varints_round_trip(values in prop::collection::vec(
             prop_oneof![any::<u64>(), 0u64..300, Just(u64::MAX)], 0..9)
         ) {
             let mut bytes = Vec::new();
@@ -143,7 +145,7 @@ mod tests {
         }
 
         #[test]
-        fn only_the_shortest_form_of_a_number_is_read(bytes in prop::collection::vec(any::<u8>(), 0..12)) {
+        fn only_the_shortest_varint_encoding_is_accepted(bytes in prop::collection::vec(any::<u8>(), 0..12)) {
             let mut reader = Reader::new(&bytes);
             if let Ok(value) = reader.varint() {
                 let mut again = Vec::new();

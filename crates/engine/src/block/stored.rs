@@ -1,22 +1,23 @@
-//! A run of a block's records as the disk keeps it. Records are copied as they lie, many at a time;
-//! positions whose messages are not kept are told apart by their number only.
+//! The storage format for a run of a block's records. Records are copied verbatim and in bulk;
+//! omitted positions are stored only as gap lengths.
 //!
 //! ```text
-//! positions | parts | (gap, records) of each part | bytes of all records | the records | the shared bodies
+//! positions | parts | (gap, records) of each part | bytes of all records
+//!   | the records | the shared bodies
 //! ```
 //!
-//! All but the records and bodies are variable-length numbers.
+//! Every field except the records and bodies is a varint.
 
 use super::{Block, IndexEntry};
 use crate::record::{HEAD, Record};
 use crate::wire::{Corrupt, Reader, put_varint};
 use std::ops::Range;
 
-/// How many positions without a message a stored run may have. They cost memory when it is read.
+/// The maximum number of holes in a stored run. It bounds the memory needed to decode one.
 const HOLES_MAX: u64 = 1 << 20;
 
 impl Block {
-    /// The bytes of these records, for another node.
+    /// Encodes these records for transfer to another node.
     #[must_use]
     pub fn pack(&self, records: Range<u32>) -> Vec<u8> {
         let mut out = Vec::new();
@@ -24,23 +25,24 @@ impl Block {
         out
     }
 
-    /// The block that [`Self::pack`] made bytes of.
+    /// Decodes the output of [`Self::pack`].
     ///
     /// # Errors
-    /// [`Corrupt`] when they are no bytes of a block.
+    ///
+    /// [`Corrupt`] if the bytes are not exactly one non-empty block without holes.
     pub fn unpack(bytes: &[u8]) -> Result<Self, Corrupt> {
         let mut reader = Reader::new(bytes);
         let block = Self::read_run(&mut reader)?;
         if block.is_empty() || block.holes() > 0 {
-            return Err(reader.corrupt("a message is missing"));
+            return Err(reader.corrupt("block is empty or has holes"));
         }
         if reader.is_at_end() {
             return Ok(block);
         }
-        Err(reader.corrupt("there is more than a block"))
+        Err(reader.corrupt("trailing bytes after block"))
     }
 
-    /// Writes the records in `kept`, lowest first and not touching each other, out of `span`.
+    /// Encodes the `kept` records of `span`. The ranges must be ascending and must not touch.
     pub(crate) fn write_run(&self, span: Range<u32>, kept: &[Range<u32>], out: &mut Vec<u8>) {
         self.write_records(span, kept, out);
         if !self.bodies.is_empty() {
@@ -53,7 +55,7 @@ impl Block {
         }
     }
 
-    /// The same without the shared bodies, which come last.
+    /// Like [`Self::write_run`], but without the trailing shared bodies.
     pub(crate) fn write_records(&self, span: Range<u32>, kept: &[Range<u32>], out: &mut Vec<u8>) {
         put_varint(out, u64::from(span.end - span.start));
         put_varint(out, kept.len() as u64);
@@ -71,12 +73,12 @@ impl Block {
         }
     }
 
-    /// Reads what [`Self::write_run`] wrote. A position without a message becomes a hole.
+    /// Decodes the output of [`Self::write_run`]. Omitted positions become holes.
     pub(crate) fn read_run(reader: &mut Reader<'_>) -> Result<Self, Corrupt> {
         Self::read_records(reader, None)
     }
 
-    /// Reads a run whose shared bodies are what comes next in `bodies`; without that they follow the records.
+    /// Decodes a run whose shared bodies are read from `bodies`, or else follow the records.
     pub(crate) fn read_records(
         reader: &mut Reader<'_>,
         mut bodies: Option<&mut Reader<'_>>,
@@ -88,7 +90,7 @@ impl Block {
         for at in 0..n_parts {
             let (gap, len) = (reader.varint()?, reader.varint()?);
             if len == 0 || (gap == 0 && at > 0) {
-                return Err(reader.corrupt("a part is empty"));
+                return Err(reader.corrupt("empty or adjacent part"));
             }
             end = end.saturating_add(gap).saturating_add(len);
             kept = kept.saturating_add(len);
@@ -99,11 +101,11 @@ impl Block {
         let Some(holes) = n.checked_sub(kept).filter(|holes| {
             end <= n && *holes <= HOLES_MAX && kept <= room && n <= u64::from(u32::MAX)
         }) else {
-            return Err(reader.corrupt("the parts do not fit the run"));
+            return Err(reader.corrupt("parts do not fit the run"));
         };
         let total = bytes as u64 + holes * HEAD as u64;
         if total > u64::from(u32::MAX) {
-            return Err(reader.corrupt("the run is too long"));
+            return Err(reader.corrupt("run too long"));
         }
         let mut block = Self::with_capacity(total as usize, n as usize);
         let mut records = reader.take(bytes)?;
@@ -115,7 +117,7 @@ impl Block {
             };
         }
         if !records.is_empty() {
-            return Err(reader.corrupt("there are more records than announced"));
+            return Err(reader.corrupt("more records than declared"));
         }
         block.push_holes(n - end);
         Ok(block)
@@ -125,7 +127,8 @@ impl Block {
         (0..n).for_each(|_| self.push_hole());
     }
 
-    /// Appends `n` stored records, whose bodies by reference `bodies` reads; gives the rest back.
+    /// Appends `n` stored records, reading their shared bodies from `bodies`. Returns the rest of
+    /// `records`.
     fn read_part<'a>(
         &mut self,
         records: &'a [u8],
@@ -137,7 +140,7 @@ impl Block {
         let mut shared = Vec::new();
         for _ in 0..n {
             let (record, len) = Record::stored(records.get(at..).unwrap_or_default())
-                .ok_or_else(|| bodies.corrupt("a record is not whole"))?;
+                .ok_or_else(|| bodies.corrupt("truncated record"))?;
             at += len;
             self.note_priority(record.priority());
             self.expiring += u32::from(record.expires_at().is_some());
@@ -150,7 +153,7 @@ impl Block {
             let before = self.index.last().map_or(0, |last| last.bodies);
             let sum =
                 u32::try_from(record.counted_len()).ok().and_then(|len| before.checked_add(len));
-            let sum = sum.ok_or_else(|| bodies.corrupt("the bodies are too long"))?;
+            let sum = sum.ok_or_else(|| bodies.corrupt("bodies too long"))?;
             self.index.push(IndexEntry { end: (base + at) as u32, bodies: sum });
         }
         self.bytes.extend_from_slice(&records[..at]);

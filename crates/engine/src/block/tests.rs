@@ -1,4 +1,4 @@
-//! Records come out of a block as they went in, however they were moved about.
+//! Records round-trip through appending, copying and encoding.
 
 use super::*;
 use crate::wire::Reader;
@@ -82,7 +82,7 @@ fn check(block: &Block, records: &[Plain]) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn records_come_out_as_they_went_in(records in prop::collection::vec(plain(), 0..20)) {
+    fn records_round_trip(records in prop::collection::vec(plain(), 0..20)) {
         let block = block(&records);
         check(&block, &records)?;
         let copy = Block::from_parts(block.bytes().to_vec(), block.shared_bodies().to_vec());
@@ -90,7 +90,7 @@ proptest! {
     }
 
     #[test]
-    fn parts_of_blocks_can_be_put_together(
+    fn append_from_preserves_records_and_byte_counts(
         first in prop::collection::vec(plain(), 0..8),
         second in prop::collection::vec(plain(), 1..12),
         from in 0usize..12,
@@ -124,7 +124,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bytes_are_refused_or_make_whole_records(
+    fn corrupt_parts_are_rejected_or_yield_complete_records(
         records in prop::collection::vec(plain(), 1..6),
         at in any::<prop::sample::Index>(),
         value in any::<u8>(),
@@ -143,7 +143,7 @@ proptest! {
     }
 }
 
-/// Stretches of a run of `n` records, from where each begins and ends as a share of 64.
+/// Builds ascending ranges within `n` records from (gap, length) pairs.
 fn parts(n: u32, cuts: &[(u32, u32)]) -> Vec<Range<u32>> {
     let mut parts = Vec::new();
     let mut at = 0;
@@ -160,7 +160,7 @@ fn parts(n: u32, cuts: &[(u32, u32)]) -> Vec<Range<u32>> {
 
 proptest! {
     #[test]
-    fn stored_run_comes_back_with_holes_for_what_was_left_out(
+    fn stored_run_round_trips_with_holes_for_omitted_records(
         records in prop::collection::vec(plain(), 1..30),
         cuts in prop::collection::vec((0u32..5, 1u32..8), 0..8),
         skip in 0u32..5,
@@ -198,12 +198,12 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_make_a_run_or_are_refused(bytes in prop::collection::vec(any::<u8>(), 0..120)) {
+    fn decoding_an_arbitrary_run_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..120)) {
         let _ = Block::read_run(&mut Reader::new(&bytes));
     }
 
     #[test]
-    fn damaged_run_makes_whole_records_or_is_refused(
+    fn corrupt_run_is_rejected_or_yields_complete_records(
         records in prop::collection::vec(plain(), 1..6),
         at in any::<prop::sample::Index>(),
         value in any::<u8>(),
@@ -301,7 +301,7 @@ fn block_is_full_at_its_target_shared_bodies_included() {
 
 proptest! {
     #[test]
-    fn records_come_to_another_node_as_they_are(
+    fn pack_and_unpack_round_trip(
         records in prop::collection::vec(plain(), 1..9),
         from in 0u32..8,
         flip in any::<(usize, u8)>(),
@@ -313,7 +313,7 @@ proptest! {
         let mut corrupt = bytes.clone();
         let at = flip.0 % corrupt.len();
         corrupt[at] ^= flip.1;
-        // It is read as something or not at all.
+        // Decoding may succeed or fail, but must not panic.
         let _ = Block::unpack(&corrupt);
         prop_assert!(Block::unpack(&bytes[..bytes.len() - 1]).is_err());
     }

@@ -1,4 +1,4 @@
-//! Where a dead letter died first, read from its `x-death`: what is needed to send it back there.
+//! Reads a message's first death from its `x-death` header, so that a redrive can send it back.
 
 use super::republish::{X_DEATH, tables, text};
 use crate::time::Timestamp;
@@ -7,20 +7,20 @@ use leveret_codec::{Properties, ValueView};
 /// One entry of `x-death`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Death<'a> {
-    /// The queue it died in.
+    /// The queue in which the message died.
     pub queue: &'a str,
-    /// Why: `rejected`, `expired`, `maxlen` or `delivery_limit`.
+    /// The reason: `rejected`, `expired`, `maxlen` or `delivery_limit`.
     pub reason: &'a str,
-    /// The exchange it had come through.
+    /// The exchange that the message was published to.
     pub exchange: &'a [u8],
-    /// The key it had come with.
+    /// The routing key that the message was published with.
     pub routing_key: &'a [u8],
-    /// When, to the second; `None` where a program wrote the entry without.
+    /// The time of death, in whole seconds; `None` if a client wrote the entry without one.
     pub at: Option<Timestamp>,
 }
 
-/// The oldest entry of `x-death`, which stands at the end unless an old entry was counted up: then times tell.
-/// `None` for a message that never died, and where what stands there cannot be understood.
+/// Returns the oldest entry of `x-death`, or `None` if there is no valid entry. A repeated death
+/// moves its entry to the front, so the earliest time wins, and the last entry breaks ties.
 // rabbitmq: x-death; the time of an entry is that of its first death
 #[must_use]
 pub fn first_death(properties: &[u8]) -> Option<Death<'_>> {
@@ -74,11 +74,11 @@ mod tests {
     }
 
     #[test]
-    fn the_first_death_is_the_last_entry_unless_times_say_otherwise() {
+    fn first_death_is_the_earliest_entry_or_else_the_last() {
         for (deaths, queue) in [
             (&[("a", "rejected", 5)][..], "a"),
             (&[("b", "expired", 9), ("a", "rejected", 5)], "a"),
-            // Died in `a` a second time: its entry was counted up and moved to the front.
+            // The message died in `a` again, so that entry moved to the front.
             (&[("a", "rejected", 5), ("b", "expired", 9)], "a"),
             (&[("b", "expired", 5), ("a", "rejected", 5)], "a"),
         ] {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_never_died_has_no_first_death() {
+    fn message_without_x_death_has_no_first_death() {
         assert_eq!(first_death(&[0, 0]), None);
         assert_eq!(first_death(&properties(&[])), None);
         assert_eq!(first_death(b"\xff"), None);

@@ -1,4 +1,4 @@
-//! The message that is published in place of a dead one: address, properties with `x-death`, body.
+//! Builds the republished form of a dead letter: new address, properties with `x-death`, same body.
 
 use super::{DeadLetter, DeathReason};
 use crate::block::Block;
@@ -14,28 +14,28 @@ use std::sync::Arc;
 pub(super) const X_DEATH: &[u8] = b"x-death";
 const REJECTED: &[u8] = b"rejected";
 
-/// The headers that tell of the first and of the last death, without the word that ends them.
+/// The prefixes of the headers that describe the first and the last death.
 const FIRST: &str = "x-first-death-";
 const LAST: &str = "x-last-death-";
 
-/// A dead letter as it is published. Not mandatory, not confirmed, no permission asked.
+/// A dead letter that is ready to route. It is not mandatory and needs no permission check.
 #[derive(Debug)]
 pub struct Republished<'a> {
     record: Record<'a>,
     exchange: Arc<str>,
-    /// The new key, if it has no longer its own.
+    /// The dead-letter routing key, if it replaces the original one.
     routing_key: Option<Arc<str>>,
     address: Vec<u8>,
     properties: Vec<u8>,
     redelivered: bool,
     failures: u16,
     reason: DeathReason,
-    /// Queue and whether it was rejected there, most recent death first.
+    /// Each death's queue and whether it was a rejection, most recent first.
     deaths: Vec<(Vec<u8>, bool)>,
 }
 
 impl DeadLetter {
-    /// The messages to publish, in their order.
+    /// Returns the messages to publish, in order.
     pub fn republish(&self, now: Timestamp) -> impl Iterator<Item = Republished<'_>> {
         (self.first..self.first + self.n).map(move |at| self.republish_one(at, now))
     }
@@ -56,7 +56,7 @@ impl DeadLetter {
         }
     }
 
-    /// The new exchange and key; hidden keys stay where the key does.
+    /// Builds the new address. Hidden keys are kept only if the routing key is.
     fn address(&self, record: &Record<'_>) -> Vec<u8> {
         let mut address = Vec::with_capacity(record.whole_address().len() + 16);
         put_short(&mut address, self.target.exchange.as_bytes());
@@ -70,9 +70,11 @@ impl DeadLetter {
         address
     }
 
-    /// The properties with this death written down and without expiration, so that the message
-    /// does not expire again where it goes; and all its deaths. Deaths that are told of without
-    /// a first one were written by a program: then only those go on.
+    /// Returns the new properties and the list of all deaths.
+    ///
+    /// The properties record this death and omit `expiration`, so that the message does not expire
+    /// again in its target. An `x-death` without `x-first-death-queue` was written by a client; in
+    /// that case only `x-death` is updated.
     // rabbitmq: dead lettering
     fn properties(&self, record: &Record<'_>, now: Timestamp) -> (Vec<u8>, Vec<(Vec<u8>, bool)>) {
         let before = Properties::new(record.properties());
@@ -102,7 +104,7 @@ impl DeadLetter {
         };
         let mut after = Vec::with_capacity(record.properties().len() + table.len() + 4);
         if rewrite(record.properties(), &changes, &mut after).is_err() {
-            // They were checked when the message was published.
+            // Unreachable in practice: the properties were validated on publish.
             after = record.properties().to_vec();
         }
         (after, deaths)
@@ -112,7 +114,7 @@ impl DeadLetter {
         self.reason == DeathReason::Rejected
     }
 
-    /// Exchange, queue and reason of this death.
+    /// Returns the exchange, queue and reason of this death.
     fn facts<'r>(&'r self, record: &Record<'r>) -> [&'r [u8]; 3] {
         [record.exchange(), self.queue.as_bytes(), self.reason.as_str().as_bytes()]
     }
@@ -122,14 +124,14 @@ impl DeadLetter {
             && text(death, "reason") == Some(self.reason.as_str().as_bytes())
     }
 
-    /// Whether the message died here for this reason before.
+    /// Whether the message already died in this queue for this reason.
     fn died_here_before(&self, x_death: ArrayView<'_>) -> bool {
         tables(x_death).any(|death| self.is_same_death(death))
     }
 
-    /// This death comes first: its entry counted up if there is one, or a new one. The others
-    /// follow as they stand, whoever wrote them: programs that publish a message again with its
-    /// headers rely on the count going on.
+    /// Writes `x-death` with this death first, as a new entry or with its count incremented. The
+    /// other entries follow unchanged, even if a client wrote them: clients that republish a
+    /// message with its headers rely on the count continuing.
     fn write_deaths(
         &self,
         array: &mut ArrayWriter<'_>,
@@ -166,7 +168,7 @@ impl DeadLetter {
         });
     }
 
-    /// The first death stays what it was, if there was one.
+    /// Writes the `x-first-death-*` headers, keeping those of an earlier death.
     fn write_first(
         &self,
         writer: &mut TableWriter<'_>,
@@ -184,14 +186,14 @@ impl DeadLetter {
 }
 
 impl Republished<'_> {
-    /// The exchange it is published to; it need not exist.
+    /// Returns the dead-letter exchange, which may not exist.
     #[must_use]
     pub fn exchange(&self) -> &str {
         &self.exchange
     }
 
-    /// The keys it is routed by: its queue's dead-letter routing key, or else its own with those
-    /// of its CC and BCC headers.
+    /// Returns the routing keys: the queue's dead-letter routing key, or else the message's own key
+    /// and those of its CC and BCC headers.
     #[must_use]
     pub fn routing_keys(&self) -> SmallVec<[&[u8]; 4]> {
         match &self.routing_key {
@@ -200,20 +202,20 @@ impl Republished<'_> {
         }
     }
 
-    /// The headers it has now.
+    /// Returns the updated headers.
     #[must_use]
     pub fn headers(&self) -> Option<TableView<'_>> {
         Properties::new(&self.properties).headers()
     }
 
-    /// The property bytes it has now.
+    /// Returns the updated property bytes.
     #[must_use]
     pub fn properties(&self) -> &[u8] {
         &self.properties
     }
 
-    /// Whether sending it to this queue would close a loop that no consumer takes part in: it
-    /// died there before, and was not rejected by anybody since. Such a message is dropped.
+    /// Whether routing to `queue` would close a fully automatic cycle: the message died there
+    /// before and has not been rejected since. Such a message is dropped.
     // rabbitmq: dead lettering/cycles
     #[must_use]
     pub fn is_cycle(&self, queue: &str) -> bool {
@@ -224,7 +226,7 @@ impl Republished<'_> {
         upto.is_some_and(|upto| !self.deaths[..=upto].iter().any(|(_, rejected)| *rejected))
     }
 
-    /// Appends it to a block.
+    /// Appends the message to a block.
     pub fn push_to(&self, block: &mut Block) {
         block.push(&NewRecord {
             address: &self.address,
@@ -243,7 +245,7 @@ impl Republished<'_> {
     }
 }
 
-/// Whether a header is one that dead-lettering writes itself.
+/// Whether a header is one that dead-lettering writes.
 fn is_death(field: &Field<'_>) -> bool {
     field.key == X_DEATH
         || [FIRST, LAST].iter().any(|kind| {
@@ -258,7 +260,7 @@ fn write_facts(writer: &mut TableWriter<'_>, kind: &str, [exchange, queue, reaso
     writer.string(format!("{kind}reason"), reason);
 }
 
-/// Copies an entry with its count one higher.
+/// Copies an `x-death` entry with its count incremented.
 fn increment_count(table: &mut TableWriter<'_>, death: TableView<'_>) {
     let count = death.get("count").and_then(ValueView::as_i64);
     if count.is_none() {

@@ -1,4 +1,4 @@
-//! What a dead letter looks like, against what RabbitMQ 4.3 sent.
+//! Compares republished dead letters with the output of RabbitMQ 4.3.
 
 use super::{DeadLetter, DeathReason, Republished};
 use crate::block::Block;
@@ -56,7 +56,7 @@ fn die(block: Block, queue: &str, reason: DeathReason, exchange: &str, key: Opti
     after
 }
 
-/// Headers as text, in their order.
+/// Formats headers as text, in their stored order.
 fn show(value: ValueView<'_>) -> String {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     match value {
@@ -91,7 +91,7 @@ fn table(fill: impl FnOnce(&mut Table)) -> Vec<u8> {
 }
 
 #[test]
-fn rejected_message_keeps_everything_but_its_address_and_tells_of_its_death() {
+fn rejected_message_gets_a_new_address_and_death_headers() {
     let own = table(|t| t.insert("own", Value::Int(1)));
     let after = die(
         message(b"\x01x\x01k", &properties(Some(&own), None)),
@@ -130,7 +130,7 @@ fn expiration_moves_into_x_death() {
 }
 
 #[test]
-fn retry_loop_counts_up_and_moves_to_the_front() {
+fn repeated_death_increments_its_entry_and_moves_it_to_the_front() {
     let mut block = message(b"\x00\x04work", &properties(None, Some("60000")));
     for _ in 0..2 {
         block = die(block, "work", DeathReason::Rejected, "", Some("wait"));
@@ -183,7 +183,7 @@ fn x_death_that_a_client_published_again_is_continued() {
 }
 
 #[test]
-fn x_death_that_a_program_made_up_goes_on_alone() {
+fn client_written_x_death_gets_no_first_or_last_death_headers() {
     let own = table(|t| {
         let mut death = Table::default();
         death.insert("count", Value::Long(7));
@@ -207,7 +207,7 @@ fn keys(letter: &DeadLetter) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn without_a_key_of_its_own_a_dead_letter_goes_by_all_keys_of_the_message() {
+fn without_a_dead_letter_key_all_original_keys_are_used() {
     let once = letter(with_cc_and_bcc(), "q", DeathReason::Rejected, "dlx", None);
     assert_eq!(keys(&once), [b"q", b"c", b"b"]);
     let block = die(with_cc_and_bcc(), "q", DeathReason::Rejected, "dlx", None);
@@ -217,7 +217,7 @@ fn without_a_key_of_its_own_a_dead_letter_goes_by_all_keys_of_the_message() {
 }
 
 #[test]
-fn with_a_key_of_its_own_a_dead_letter_goes_by_that_alone_from_then_on() {
+fn dead_letter_key_permanently_replaces_all_original_keys() {
     let once = letter(with_cc_and_bcc(), "q", DeathReason::Rejected, "dlx", Some("n"));
     assert_eq!(keys(&once), [b"n"]);
     let block = die(with_cc_and_bcc(), "q", DeathReason::Rejected, "dlx", Some("n"));
@@ -232,7 +232,7 @@ fn republished(letter: &DeadLetter) -> Republished<'_> {
 }
 
 #[test]
-fn automatic_cycle_is_cut_and_one_with_a_rejection_is_not() {
+fn only_a_cycle_without_a_rejection_is_detected() {
     let plain = || message(b"\x00\x01a", &properties(None, None));
     let at_a = letter(plain(), "a", DeathReason::Expired, "", Some("b"));
     assert!(!republished(&at_a).is_cycle("b"));
@@ -261,6 +261,6 @@ fn failed_delivery_marks_the_dead_letter_as_redelivered() {
     republished(&letter).push_to(&mut after);
     assert!(after.record(0).redelivered() && after.record(0).failures() == 2);
     let later = die(after, "d", DeathReason::Expired, "", Some("e"));
-    assert!(later.record(0).redelivered(), "and all that follow");
+    assert!(later.record(0).redelivered(), "later deaths keep the flag");
     assert_eq!(later.record(0).failures(), 2);
 }

@@ -1,21 +1,23 @@
-//! When publishers should let consumers catch up. Only a hint: nothing waits for it here.
+//! Detects when publishers should slow down so that consumers can catch up. This is only a hint;
+//! the queue never blocks.
 
 use super::Queue;
 use crate::time::Timestamp;
 
-/// Ready messages beyond which a queue whose consumers are busy is pressed: some milliseconds of work for them, and
-/// still in the processor's cache when they are small.
+/// The number of ready messages above which a queue with busy consumers asks for backpressure. It
+/// is a few milliseconds of consumer work, and fits in the CPU cache if messages are small.
 const BACKLOG_RECORDS: u64 = 64 * 1024;
 
-/// The same in bytes of bodies: large ones are few in a read, so resting earlier would leave consumers without work.
+/// The same threshold in body bytes. A socket read holds few large messages, so throttling earlier
+/// would leave consumers idle.
 const BACKLOG_BYTES: u64 = 64 * 1024 * 1024;
 
-/// How long ago consumers may have finished something and still be taken to be at it, in milliseconds.
+/// Consumers count as busy for this many milliseconds after they last finished a message.
 const PROGRESS_MS: u64 = 20;
 
 impl Queue {
-    /// Whether messages come faster than consumers finish them, while they do finish some. A queue that nobody takes
-    /// from is not pressed: it is there to hold messages.
+    /// Whether the backlog is long although consumers are making progress. A queue without active
+    /// consumption never asks for backpressure, because its job is to buffer.
     #[must_use]
     pub fn needs_backpressure(&mut self, now: Timestamp) -> bool {
         let (is_long, finished) = if self.is_stream() {

@@ -1,4 +1,4 @@
-//! Reports the messages that a queue drops for good, through [`Effects::dropped`].
+//! Reports the messages that a queue drops permanently, through [`Effects::dropped`].
 
 use super::effects::{ConfirmOutcome, ConfirmRun, confirms_for, n_unconfirmed};
 use super::storage::ops::DropReason;
@@ -16,7 +16,7 @@ impl Queue {
         }
     }
 
-    /// How many messages a deletion would drop: ready, delivered but not acknowledged, or held.
+    /// Returns how many messages a deletion would drop: ready, unacknowledged or parked.
     #[must_use]
     pub fn n_messages(&self) -> u64 {
         let counts = self.counts();
@@ -32,7 +32,8 @@ impl Queue {
         }
     }
 
-    /// Refuses records. Those without a confirm are dropped, since their publisher is not told.
+    /// Refuses records. Those without a publisher confirm are reported as dropped, because their
+    /// publisher is not notified.
     pub(super) fn refuse_records(
         &self,
         confirms: &[ConfirmRun],

@@ -1,5 +1,5 @@
-//! What goes into a queue and what comes out of it: batches of messages, answers to publishers,
-//! deliveries, wake-ups. Plain values; nothing here decides anything.
+//! The inputs and outputs of a queue: publish batches, publisher confirms, deliveries and wake-ups.
+//! Plain data without logic.
 
 use crate::block::Block;
 use crate::dead_letter::{DeadLetter, DeathCount};
@@ -15,52 +15,53 @@ use std::sync::Arc;
 
 pub use crate::renamed::effects::*;
 
-/// A batch of messages for one queue, in the order of their publishing.
+/// A batch of messages for one queue, in publish order.
 #[derive(Debug, Default)]
 pub struct PublishBatch {
     /// The messages.
     pub block: Block,
-    /// Which of them are to be confirmed.
+    /// The messages that need a publisher confirm.
     pub confirms: SmallVec<[ConfirmRun; 2]>,
 }
 
-/// Messages of a batch that one channel wants confirmed: `n` records from `first_record` carry the
-/// publish sequence numbers from `first_tag`. A record in no run needs no answer.
+/// Consecutive messages of a batch that one channel wants confirmed. The `n` records starting at
+/// `first_record` have the publish sequence numbers starting at `first_tag`. A record outside every
+/// run needs no confirm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfirmRun {
-    /// The first record of the run in its block.
+    /// The index of the run's first record in the block.
     pub first_record: u32,
-    /// How many.
+    /// The number of messages.
     pub n: u32,
-    /// Who wants to know.
+    /// The publishing channel.
     pub channel: ChannelKey,
-    /// The publish sequence number of the first.
+    /// The publish sequence number of the first message.
     pub first_tag: u64,
 }
 
-/// The queue's answer for `n` messages of a channel.
+/// One queue's publisher confirm for `n` consecutive messages of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Confirm {
-    /// Whose messages.
+    /// The publishing channel.
     pub channel: ChannelKey,
-    /// The publish sequence number of the first.
+    /// The publish sequence number of the first message.
     pub first_tag: u64,
-    /// How many.
+    /// The number of messages.
     pub n: u32,
-    /// What became of them.
+    /// Whether the queue accepted them.
     pub outcome: ConfirmOutcome,
 }
 
-/// Whether a queue took a message.
+/// Whether a queue accepted a published message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfirmOutcome {
-    /// The queue holds it as safely as it promises to.
+    /// The queue has stored the message with the durability that it promises (`basic.ack`).
     Accepted,
-    /// The queue refused it.
+    /// The queue refused the message (`basic.nack`).
     Rejected,
 }
 
-/// The answer to whoever wants one for a range of records.
+/// Returns the confirms for those of `records` that are in a confirm run.
 pub fn confirms_for(
     confirms: &[ConfirmRun],
     records: Range<u32>,
@@ -78,7 +79,7 @@ pub fn confirms_for(
     })
 }
 
-/// How many of `records` are in no confirm run, so that their publisher gets no answer.
+/// Returns how many of `records` are in no confirm run, so that their publisher gets no confirm.
 #[must_use]
 pub fn n_unconfirmed(confirms: &[ConfirmRun], records: Range<u32>) -> u64 {
     let n_records = records.len() as u64;
@@ -87,30 +88,31 @@ pub fn n_unconfirmed(confirms: &[ConfirmRun], records: Range<u32>) -> u64 {
     n_records.saturating_sub(answered.sum())
 }
 
-/// Messages on their way to a consumer: `n` records of a block, in order.
+/// A run of `n` consecutive records of a block, to be sent to a consumer.
 #[derive(Clone, Debug)]
 pub struct Delivery {
-    /// For whom; [`ConsumerId::GET`] is `basic.get`.
+    /// The recipient; [`ConsumerId::GET`] for `basic.get`.
     pub consumer: ConsumerId,
-    /// Where they are.
+    /// The block that holds the records.
     pub block: Arc<Block>,
-    /// The first record.
+    /// The index of the first record in the block.
     pub first: u32,
-    /// How many.
+    /// The number of records.
     pub n: u32,
-    /// The position of the first in the queue; the others follow.
+    /// The queue position of the first message. The others follow consecutively.
     pub first_seq: Seq,
-    /// Whether they were delivered before. A single record may say so by itself as well:
+    /// Whether this queue delivered the messages before. A record can also carry its own flag:
     /// [`crate::record::Record::redelivered`].
     pub redelivered: bool,
-    /// How often each of them came back, if the queue counts that.
+    /// How often each of the messages was returned, if the queue counts deliveries.
     pub returns: ReturnCounts,
-    /// Whether they stay where they are, and each is told its offset: the index of its position.
+    /// Whether the messages come from a stream. They then stay in the queue, and each is delivered
+    /// with its offset, the index of its position.
     pub from_stream: bool,
 }
 
 impl Delivery {
-    /// Leaves out the first `n` messages, of which there are at least as many.
+    /// Skips the first `n` messages. `n` must not exceed the length of the run.
     pub fn skip(&mut self, n: u32) {
         self.first += n;
         self.n -= n;
@@ -118,63 +120,65 @@ impl Delivery {
     }
 }
 
-/// What an output buffer may still take.
+/// The remaining capacity of a connection's output buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// How many messages.
+    /// The number of messages.
     pub records: u32,
-    /// How many bytes of bodies; the last message may exceed it.
+    /// The number of body bytes. The last message may exceed it.
     pub bytes: u32,
 }
 
 impl Budget {
-    /// Whether nothing more may be taken.
+    /// Whether the budget is exhausted.
     pub(super) fn is_spent(&self) -> bool {
         self.records == 0 || self.bytes == 0
     }
 
-    /// Counts what was taken: at most as many messages as it allows.
+    /// Subtracts taken messages. `records` must not exceed the remaining number.
     pub(super) fn spend(&mut self, records: u32, bytes: u64) {
         self.records -= records;
         self.bytes = self.bytes.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
     }
 }
 
-/// Why a queue wants to be deleted.
+/// Why a queue requests its own deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeleteCause {
-    /// Its last consumer left and it is auto-delete.
+    /// The queue is auto-delete and its last consumer has left.
     Unused,
-    /// It was unused for as long as `x-expires` says.
+    /// The queue has been unused for the `x-expires` period.
     Expired,
 }
 
-/// What the caller of a queue has to do afterwards. Reusable: [`Effects::clear`] keeps the memory.
+/// The work that the caller must do after a call into a queue. [`Effects::clear`] keeps the
+/// allocations for reuse.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Consumers that have something to take and do not know it yet.
+    /// Consumers to notify that they have messages to take.
     pub wake: SmallVec<[(ConnectionId, ConsumerId); 4]>,
-    /// Answers to publishers.
+    /// Publisher confirms to send, positive and negative.
     pub settled: Vec<Confirm>,
     /// Messages to publish to a dead-letter exchange, in this order.
     pub dead_letters: Vec<DeadLetter>,
-    /// Messages that waited for their time, to be routed by their exchange, in this order.
+    /// Delayed messages that are due, for their exchange to route in this order.
     pub due: Vec<DueMessage>,
     /// Consumers that the queue cancelled.
     pub cancelled: Vec<(ConnectionId, ChannelKey, ConsumerId)>,
     /// Ops to store and to replicate, if the queue keeps a log.
     pub ops: Vec<LoggedOp>,
-    /// Chunks to read, for [`Queue::chunk_loaded`](crate::queue::Queue::chunk_loaded). None is asked for twice.
+    /// Chunks to read and pass to [`Queue::chunk_loaded`](crate::queue::Queue::chunk_loaded). A
+    /// pending load is never requested twice.
     pub loads: Vec<ChunkId>,
-    /// The queue is to be deleted. Said again on every tick until it is.
+    /// A request to delete the queue. It is repeated on every tick until the queue is deleted.
     pub delete: Option<DeleteCause>,
-    /// An empty block whose memory is free to be used for the next batch.
+    /// An empty block whose allocation can be reused for the next batch.
     pub spare: Option<Block>,
-    /// How long a message took, to be counted.
+    /// A latency sample to record.
     pub timed: Option<LatencySample>,
-    /// Who died, to be counted.
+    /// Dead-letter counts to add to the metrics.
     pub deaths: SmallVec<[DeathCount; 1]>,
-    /// Messages dropped for good, to be counted and logged.
+    /// Messages dropped permanently, to be counted and logged.
     pub dropped: Vec<Dropped>,
 }
 
@@ -192,7 +196,7 @@ impl Effects {
             && self.delete.is_none()
     }
 
-    /// Forgets everything but the spare block.
+    /// Clears everything except the spare block.
     pub fn clear(&mut self) {
         self.wake.clear();
         self.settled.clear();

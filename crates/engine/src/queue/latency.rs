@@ -1,6 +1,7 @@
-//! How long messages wait in a queue, and how long until their consumers acknowledge them. One message at a time is
-//! followed, and stands for all that were handed out since the one before, so that nothing is noted for each. Hot path:
-//! a comparison for each range.
+//! Samples how long messages wait in the queue, and how long consumers take to acknowledge them.
+//!
+//! Only one message is tracked at a time. Its sample is weighted by the number of deliveries since
+//! the previous sample, so no per-message state is needed. Hot path: one comparison per range.
 
 use super::Effects;
 use crate::ids::{Seq, SeqRange};
@@ -8,39 +9,40 @@ use crate::time::Timestamp;
 
 pub use crate::renamed::latency::*;
 
-/// A part of the way of a message.
+/// A measured stage of a message's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// From its publish until it is handed out.
+    /// From publish to delivery.
     Queue,
-    /// From there until it is acknowledged.
+    /// From delivery to acknowledgement.
     Consumer,
 }
 
-/// How long messages took for a stage.
+/// One weighted latency measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LatencySample {
-    /// Which.
+    /// The measured stage.
     pub stage: Stage,
-    /// Milliseconds.
+    /// The duration in milliseconds.
     pub ms: u64,
-    /// For how many messages that stands.
+    /// The number of messages that the sample represents.
     pub n: u64,
 }
 
-/// The message that is followed.
+/// Tracks the currently sampled message.
 #[derive(Debug, Default)]
 pub(super) struct LatencySampler {
-    /// Which, where it is and since when.
+    /// The message's position, its stage and the start of that stage.
     at: Option<(Seq, Stage, Timestamp)>,
-    /// How many messages had been handed out when it was, or the one before it.
+    /// The queue's delivery count when the latest sampled message was delivered.
     n_delivered: u64,
-    /// For how many it stands.
+    /// The weight of the current sample.
     n: u64,
 }
 
 impl LatencySampler {
-    /// A message came. It is followed if no other is, or one that lets it pass.
+    /// Starts tracking a published message, unless one is tracked already that this message does
+    /// not overtake by priority.
     pub(super) fn on_published(&mut self, seq: Seq, now: Timestamp) {
         let passes = |(other, stage, _): (Seq, Stage, Timestamp)| {
             stage == Stage::Queue && seq.level() > other.level()
@@ -50,7 +52,7 @@ impl LatencySampler {
         }
     }
 
-    /// Messages were handed out: with all before them `n_delivered`.
+    /// Records a delivery. `n_delivered` is the queue's delivery count including `range`.
     pub(super) fn on_taken(
         &mut self,
         range: SeqRange,
@@ -65,7 +67,7 @@ impl LatencySampler {
         }
     }
 
-    /// Messages were acknowledged.
+    /// Records an acknowledgement.
     pub(super) fn on_acked(&self, range: SeqRange, now: Timestamp, fx: &mut Effects) {
         if let Some((_, Stage::Consumer, since)) = self.sample_in(range) {
             fx.timed =
@@ -73,7 +75,7 @@ impl LatencySampler {
         }
     }
 
-    /// Messages are done, or come again.
+    /// Stops tracking if the sampled message is among those that are done or requeued.
     pub(super) fn on_left(&mut self, range: SeqRange) {
         if self.sample_in(range).is_some() {
             self.at = None;

@@ -1,4 +1,4 @@
-//! Messages come in: TTL, limits, priorities, and the answers to publishers. Hot path.
+//! Publishing: applies TTL, length limits and priorities, and issues publisher confirms. Hot path.
 
 use super::effects::{ConfirmRun, PublishBatch, confirms_for};
 use super::features::expiry::{expired_by, first_expiry};
@@ -14,17 +14,18 @@ use leveret_codec::Properties;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The priority of a message in a quorum queue whose publisher gave none.
+/// The priority of a message without a `priority` property in a quorum queue.
 const QUORUM_PRIORITY: u8 = 4;
 
-/// How many messages of several priorities are handed out one by one when they come together: each costs about as
-/// much as a whole batch.
+/// The largest mixed-priority batch that is delivered one message at a time. Each such message
+/// costs about as much as a whole batch.
 const ONE_BY_ONE_MAX: u32 = 32;
 
-/// How many failed deliveries in other queues count, each by an op: more than the usual delivery limit of 20.
+/// The maximum number of failed deliveries carried over from other queues, each as one op. It
+/// exceeds the default delivery limit of 20.
 const FAILURES_COUNTED_MAX: u16 = 32;
 
-/// The priority of a record; `default` where its publisher gave none.
+/// Returns a record's priority, or `default` if it has no `priority` property.
 fn level_of(block: &Block, at: u32, default: u8) -> u8 {
     match block.priority(at) {
         0 if default > 0 => {
@@ -35,7 +36,7 @@ fn level_of(block: &Block, at: u32, default: u8) -> u8 {
 }
 
 impl Queue {
-    /// Takes a batch. What can be handed to a consumer at once never counts as ready.
+    /// Publishes a batch. Messages that are assigned to a consumer at once never count as ready.
     pub fn publish(&mut self, batch: PublishBatch, now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader {
             return self.refuse_records(&batch.confirms, 0..batch.block.len(), fx);
@@ -56,7 +57,7 @@ impl Queue {
         self.publish_unique(batch, now, fx);
     }
 
-    /// Takes a batch without duplicates.
+    /// Publishes a batch that contains no duplicates.
     pub(super) fn publish_unique(&mut self, batch: PublishBatch, now: Timestamp, fx: &mut Effects) {
         let PublishBatch { mut block, confirms } = batch;
         if block.is_empty() {
@@ -102,8 +103,9 @@ impl Queue {
         self.expire(now, fx);
     }
 
-    /// Whether a message is gone unless it is taken at once, even behind others that live longer. Dead letters wait until
-    /// they are at the head, and so does what other copies of the queue have to know of before it can be taken.
+    /// Whether a message is dropped unless it is delivered at once, even behind unexpired messages.
+    /// Messages that will be dead-lettered, or that must be replicated first, instead expire at the
+    /// head.
     // rabbitmq: seen with 4.3 and 3.10
     fn drops_undelivered(&self) -> bool {
         self.settings.message_ttl == Some(0)
@@ -113,7 +115,7 @@ impl Queue {
             && !self.hides_new()
     }
 
-    /// Drops what has come since the priorities ended at `before` and is ready still.
+    /// Drops the messages that are still ready and were appended after the positions in `before`.
     fn drop_undelivered(&mut self, before: &[(u8, u64)], fx: &mut Effects) {
         for at in 0..self.levels.len() {
             let (priority, end) = (self.levels[at].priority, self.levels[at].next());
@@ -125,19 +127,20 @@ impl Queue {
         }
     }
 
-    /// Whether a consumer of a classic queue waits for the next message: it is not told what failed elsewhere.
+    /// Whether a consumer of a classic queue is waiting for the next message. A dead letter
+    /// delivered to it is not flagged as redelivered for failures in other queues.
     // rabbitmq: seen with 4.3
     fn has_waiting_classic_consumer(&self) -> bool {
         !self.settings.quorum_consumers && self.has_waiting_consumer()
     }
 
-    /// Whether the next message goes to a consumer at once.
+    /// Whether the next message would go straight to a consumer.
     fn has_waiting_consumer(&self) -> bool {
         self.ready.n == 0 && self.has_ready_consumer()
     }
 
-    /// Whether a few messages of several priorities came while consumers wait: they take them in the order in which they
-    /// came. Of many the more urgent ones go first.
+    /// Whether a small mixed-priority batch meets waiting consumers, which then receive it in
+    /// publish order. A large batch is delivered in priority order.
     fn delivers_one_by_one(&self, block: &Block) -> bool {
         let (low, high) = block.priorities();
         self.settings.max_priority.is_some()
@@ -146,8 +149,8 @@ impl Queue {
             && self.has_waiting_consumer()
     }
 
-    /// Takes the messages that fit, refuses the others. What was taken is handed out before the
-    /// next is looked at, so the limit is met exactly as if they had come one by one.
+    /// Accepts the messages that fit and refuses the others. Accepted messages are assigned before
+    /// the next is checked, so the limit behaves exactly as if they had arrived one by one.
     // rabbitmq: maxlength, reject-publish
     fn publish_within_limits(
         &mut self,
@@ -253,7 +256,7 @@ impl Queue {
         self.park_published(first, &delays, now, fx);
     }
 
-    /// Tells publishers that records were accepted, now or when the log has them.
+    /// Confirms accepted records, immediately or once their op is visible or durable.
     fn confirm(
         &mut self,
         confirms: &[ConfirmRun],

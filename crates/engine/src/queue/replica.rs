@@ -1,5 +1,7 @@
-//! A copy that does not lead: it holds what the ops made of it and does nothing by itself. No consumer is served, nothing
-//! expires, no limit is enforced, no op is emitted; [`Queue::apply`] is the one way in which it changes.
+//! Leader and follower roles of a queue replica, and the transitions between them.
+//!
+//! A follower changes only through [`Queue::apply`]. It serves no consumers, expires nothing,
+//! enforces no limits and emits no ops.
 
 use super::storage::level::Level;
 use super::storage::ops::{LogMode, OpIndex, Visibility};
@@ -8,13 +10,13 @@ use crate::ids::Seq;
 use crate::queue::stats::Amount;
 use crate::time::Timestamp;
 
-/// Bits of a position that count messages; those above count leaders.
+/// The low bits of a position count messages; the bits above them count leader epochs.
 const MESSAGE_BITS: u32 = 40;
 
-/// The last leader that is counted.
+/// The highest epoch count that fits in a position.
 const LEADER_MAX: u64 = (1 << (Seq::INDEX_BITS - MESSAGE_BITS)) - 1;
 
-/// The replication role of one replica of a queue. The node sets it; the queue only reads it.
+/// The replication role of one replica of a queue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplicaState {
     /// Whether this replica is the queue leader.
@@ -44,20 +46,23 @@ impl ReplicaState {
 }
 
 impl Queue {
-    /// Whether this copy leads: it takes publishes, serves consumers and emits ops. A queue with one copy always does.
+    /// Whether this replica is the leader, which accepts publishes, serves consumers and emits ops.
+    /// The only replica of a queue always is.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.replica.is_leader
     }
 
-    /// What [`Queue::set_delivery_enabled`] has said, unless it has rested or stood down since.
+    /// Returns the value from [`Queue::set_delivery_enabled`], or `false` after a pause or
+    /// step-down.
     #[must_use]
     pub fn is_delivery_enabled(&self) -> bool {
         self.replica.delivery_enabled
     }
 
-    /// Stops leading. What consumers have is ready again, and they are served no more until they are taken elsewhere;
-    /// publishers that still wait for an answer are told no: what they published may be there or not.
+    /// Becomes a follower. Unacknowledged messages become ready, and consumers are not served until
+    /// they move to the new leader. Pending publishes are nacked, although their messages may
+    /// survive.
     pub fn step_down(&mut self, fx: &mut Effects) {
         self.replica.is_leader = false;
         self.replica.delivery_enabled = false;
@@ -67,19 +72,21 @@ impl Queue {
         self.requeue_all();
     }
 
-    /// Nobody leads for a while, and no other copy could: what consumers have is ready again, and nothing is delivered until
-    /// [`Queue::set_delivery_enabled`] says so. Publishers are answered as before.
+    /// Pauses delivery while the queue is leaderless and no other replica could take over.
+    /// Unacknowledged messages become ready, and nothing is delivered until
+    /// [`Queue::set_delivery_enabled`]. Publisher confirms continue.
     pub fn pause(&mut self) {
         self.replica.delivery_enabled = false;
         self.requeue_all();
     }
 
-    /// Makes everything ready again that anybody has.
+    /// Makes all assigned and unacknowledged messages ready.
     fn requeue_all(&mut self) {
         self.replica.was_interrupted = true;
         self.unassign_all();
         if let Some(mut consumers) = self.consumers.take() {
-            // Or one that is handed a message again would have it twice, and settle it once.
+            // Otherwise a redelivered message would count twice against the consumer's prefetch,
+            // but be settled only once.
             consumers.clear_unacked();
             self.restore_consumers(consumers);
         }
@@ -92,7 +99,8 @@ impl Queue {
         self.rebuild_parked();
     }
 
-    /// Holds nothing any more, and does not lead. Its consumers stay until they are taken elsewhere.
+    /// Discards all messages and becomes a follower. Consumers stay until they move to the new
+    /// leader.
     pub fn reset(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         let (vhost, name) = (self.vhost.clone(), self.name.clone());
         let empty = Self::new(self.id, vhost, name, self.settings.clone(), now);
@@ -105,8 +113,8 @@ impl Queue {
         self.step_down(fx);
     }
 
-    /// Begins to lead, with the op after `last` as its next one. All that is here is taken for delivered before. Nothing is
-    /// delivered until [`Queue::set_delivery_enabled`] says so.
+    /// Becomes the leader, continuing the log after op `last`. All stored messages are marked as
+    /// delivered before. Nothing is delivered until [`Queue::set_delivery_enabled`].
     pub fn become_leader(&mut self, last: OpIndex, now: Timestamp, fx: &mut Effects) {
         self.skip_op(last);
         if self.replica.is_leader {
@@ -122,15 +130,17 @@ impl Queue {
         self.drop_excess(fx);
     }
 
-    /// Leads after `n` others, who may have delivered what was lost with them. Clients still settle that, so what is published
-    /// from now on gets positions that nothing has had.
+    /// Moves new messages to positions that none of the `n` earlier leaders used. Those leaders may
+    /// have delivered messages that were lost with them, and clients may still settle these
+    /// positions. Streams are exempt.
     pub fn skip_earlier_epochs(&mut self, n: u64) {
         if !self.is_stream() {
             self.min_position = n.min(LEADER_MAX) << MESSAGE_BITS;
         }
     }
 
-    /// Takes back what consumers have assigned and did not take yet: it must not be delivered any more.
+    /// Makes all assigned but untaken messages ready again, because they must no longer be
+    /// delivered.
     pub fn unassign_all(&mut self) {
         let Some(mut consumers) = self.consumers.take() else { return };
         let ids: Vec<_> = consumers.iter().map(|(consumer, _)| consumer.spec.id).collect();
@@ -140,12 +150,13 @@ impl Queue {
         self.restore_consumers(consumers);
     }
 
-    /// Whether there are other copies: they have to know a message before it is delivered, and a chunk that is written stays
-    /// as it is, since it may be on its way to one of them.
+    /// Sets whether the queue has other replicas. If so, messages are delivered only once
+    /// replicated, and stored chunks are never rewritten, because a snapshot transfer may be
+    /// reading them.
     pub fn set_replicated(&mut self, replicated: bool, now: Timestamp, fx: &mut Effects) {
         self.replica.is_replicated = replicated;
         if replicated {
-            // The records of a copy are another matter.
+            // From here on ops go to the replication log, so earlier record locations do not apply.
             self.forget_commit_records();
             self.levels.iter_mut().for_each(Level::make_persistent);
         }
@@ -161,7 +172,7 @@ impl Queue {
         }
     }
 
-    /// No message that an op before this one published is here; 0 if that is not known.
+    /// Returns a lower bound for the ops that published the live messages; 0 if unknown.
     #[must_use]
     pub fn oldest_op(&self) -> OpIndex {
         let oldest = self.levels.iter().filter_map(Level::oldest_op).min();

@@ -1,8 +1,8 @@
-//! What a queue counts. Plain numbers, updated per range of messages.
+//! A queue's gauges and counters. They are plain numbers, updated once per range of messages.
 
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 
-/// Messages and the bytes of their bodies.
+/// A message count with the total size of the bodies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Amount {
     pub(super) n: u64,
@@ -35,110 +35,111 @@ impl SubAssign for Amount {
     }
 }
 
-/// How much a queue holds now.
+/// A queue's current message and consumer counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueCounts {
     /// Messages that wait for a consumer.
     pub ready: u64,
-    /// Bytes of their bodies.
+    /// Body bytes of the ready messages.
     pub ready_bytes: u64,
-    /// Messages that were handed to consumers that have to acknowledge them.
+    /// Messages assigned or delivered to consumers that must acknowledge them.
     pub unacked: u64,
-    /// Bytes of their bodies.
+    /// Body bytes of the unacknowledged messages.
     pub unacked_bytes: u64,
-    /// Messages on their way to consumers that do not acknowledge: neither ready nor unacked.
+    /// Messages assigned to no-ack consumers and not yet sent. Neither ready nor unacknowledged.
     pub in_flight: u64,
-    /// Dead letters that their targets do not have yet: neither ready nor unacked.
+    /// Parked dead letters that their targets have not confirmed. Neither ready nor unacknowledged.
     pub dead: u64,
-    /// Bytes of their bodies.
+    /// Body bytes of the parked dead letters.
     pub dead_bytes: u64,
-    /// Messages that came back and wait for their next try: neither ready nor unacked.
+    /// Messages that wait for a retry or for their delay to end. Neither ready nor unacknowledged.
     pub delayed: u64,
-    /// Bytes of their bodies.
+    /// Body bytes of the delayed messages.
     pub delayed_bytes: u64,
     /// Consumers, waiting ones included.
     pub consumers: u32,
 }
 
-/// Where what a queue holds is: ready or not, in memory or safe from a restart; and how often it went to and fro.
+/// A queue's memory and disk usage, in messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueResidence {
     /// Messages in memory.
     pub resident: u64,
-    /// Bytes of their bodies.
+    /// Body bytes of the messages in memory.
     pub resident_bytes: u64,
-    /// Ready ones among them.
+    /// Ready messages in memory.
     pub ready_resident: u64,
     /// Messages published as persistent.
     pub persistent: u64,
-    /// Bytes of their bodies.
+    /// Body bytes of the persistent messages.
     pub persistent_bytes: u64,
-    /// The time that the publisher gave the first message, in seconds; `None` if it gave none or that message is not
-    /// in memory.
+    /// The `timestamp` property of the first ready message, in seconds. `None` if it has none or is
+    /// not in memory.
     pub head_timestamp: Option<u64>,
-    /// Segments, if it is a stream.
+    /// The number of segments, if the queue is a stream.
     pub segments: u64,
-    /// How often messages were read from the disk since the queue is on this node.
+    /// Chunks read from disk since the queue was opened on this node.
     pub disk_reads: u64,
-    /// How often messages were written to the disk.
+    /// Batches with persistent messages written to disk.
     pub disk_writes: u64,
 }
 
-/// What happened in a queue since it was made. Never goes down.
+/// A queue's cumulative counters, which never decrease.
 ///
-/// `published` is what the queue accepted. What left it again is `finished` (acknowledged, or
-/// delivered without need of it) or [`Discarded`]; these follow from the ops alone. The others are this node's own.
+/// `published` counts accepted messages. Each leaves the queue as `finished` (acknowledged, or
+/// delivered without an ack) or as [`Discarded`]. These counters follow from the ops alone; the
+/// others are local to this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueStats {
     /// Messages accepted.
     pub published: u64,
-    /// Messages that consumers are done with.
+    /// Messages acknowledged, or delivered without the need for an ack.
     pub finished: u64,
     /// Messages delivered to consumers that acknowledge.
     pub delivered: u64,
-    /// Messages delivered to consumers that do not.
+    /// Messages delivered to no-ack consumers.
     pub delivered_no_ack: u64,
     /// Messages fetched by `basic.get`, to be acknowledged.
     pub got: u64,
     /// Messages fetched by `basic.get` without acknowledgement.
     pub got_no_ack: u64,
-    /// `basic.get` that found nothing.
+    /// `basic.get` calls that found the queue empty.
     pub got_empty: u64,
     /// Deliveries and fetches of messages that had been delivered before.
     pub redelivered: u64,
     /// Messages acknowledged.
     pub acked: u64,
-    /// Messages given back.
+    /// Messages requeued.
     pub requeued: u64,
 }
 
-/// Messages that have left a queue in another way than by being done, or did not get in. Never goes down.
+/// Cumulative counters of messages that left a queue without an ack, or were not accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Discarded {
-    /// Messages whose time was up.
+    /// Messages whose TTL ran out.
     pub expired: u64,
-    /// Messages dropped because the queue was too long.
+    /// Messages dropped by a length limit.
     pub dropped: u64,
     /// Messages that a consumer rejected without requeue.
     pub rejected: u64,
-    /// Messages returned more often than the delivery limit allows.
+    /// Messages that exceeded the delivery limit.
     pub over_delivery_limit: u64,
-    /// Messages whose bytes did not survive.
+    /// Messages lost with an unreadable chunk.
     pub lost: u64,
     /// Messages purged.
     pub purged: u64,
-    /// Messages that waited here and were routed by their exchange when their time had come.
+    /// Delayed messages that their exchange routed when they were due.
     pub passed: u64,
-    /// Messages that a stream no longer keeps.
+    /// Messages removed by stream retention.
     pub truncated: u64,
-    /// Messages left out because the queue had seen them.
+    /// Messages dropped as duplicates.
     pub duplicates: u64,
     /// Messages refused because the queue was full.
     pub refused: u64,
 }
 
 impl QueueStats {
-    /// Messages handed out, as often as they were.
+    /// Returns the total number of deliveries and fetches, including redeliveries.
     pub(super) fn n_delivered(&self) -> u64 {
         self.delivered + self.delivered_no_ack + self.got + self.got_no_ack
     }

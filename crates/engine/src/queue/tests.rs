@@ -1,4 +1,4 @@
-//! Tests of the queue: single rules here, and any sequence of steps against a model.
+//! Queue tests: one scenario per rule, and property tests against a reference model.
 
 mod deduplication;
 mod disk;

@@ -1,18 +1,18 @@
-//! The keys that a message is routed by, wherever it goes: its own, those of its CC header, and those that were in BCC.
+//! A message's routing keys: its own, those in its CC header, and those from its BCC header.
 
 use super::Record;
 use leveret_codec::{ArrayView, Properties, ValueView};
 use smallvec::SmallVec;
 
 impl<'a> Record<'a> {
-    /// All of them, its own first.
+    /// Returns all routing keys, the message's own key first.
     #[must_use]
     pub fn routing_keys(&self) -> SmallVec<[&'a [u8]; 4]> {
         let own = std::iter::once(self.routing_key());
         own.chain(self.cc_keys()).chain(self.hidden_keys()).collect()
     }
 
-    /// Those of the CC header, while they take part in routing.
+    /// Returns the keys in the CC header, unless it is excluded from routing.
     pub(crate) fn cc_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let headers = Properties::new(self.properties()).headers().filter(|_| !self.cc_spent());
         let keys = match headers.and_then(|headers| headers.get("CC")) {

@@ -1,5 +1,7 @@
-//! Which consumer gets which message. Hot path: one consumer alone is handed whole runs of a
-//! block; several of one priority take turns, message by message.
+//! Assigns ready messages to consumers. Hot path.
+//!
+//! A sole consumer gets whole runs of a block. Several consumers of equal priority get one message
+//! each, round-robin.
 
 use super::consumers::Consumers;
 use super::failover::ConsumerWait;
@@ -11,12 +13,12 @@ use crate::queue::{DropReason, Effects, Queue, positions};
 use crate::time::Timestamp;
 use std::ops::Range;
 
-/// How many messages are looked at for expiry before a round among several consumers.
+/// The number of messages checked for expiry before each round-robin pass.
 const SCAN: u32 = 256;
 
 impl Queue {
-    /// Hands what is ready to whoever is eligible. Nothing that expired by `expired_by` is handed
-    /// out; it leaves the queue when it comes to the head.
+    /// Assigns ready messages to eligible consumers. A message that has expired by `expired_by` is
+    /// never assigned; it is discarded when it reaches the head.
     pub(in crate::queue) fn assign(&mut self, expired_by: Timestamp, fx: &mut Effects) {
         if self.ready.n == 0 || !self.replica.delivery_enabled || self.waits_for_hidden() {
             return;
@@ -45,9 +47,9 @@ impl Queue {
         }
     }
 
-    /// At most `want` messages from the head that may be handed out, within one block: the index
-    /// of their level and their positions. What has expired at the head is dropped on the way.
-    /// Nothing while the head is on its way from disk.
+    /// Returns the level index and positions of up to `want` deliverable messages at the head, all
+    /// in one block. Discards expired messages on the way. Returns `None` while the head is being
+    /// loaded from disk.
     pub(in crate::queue) fn head(
         &mut self,
         want: u32,
@@ -78,7 +80,7 @@ impl Queue {
         }
     }
 
-    /// Hands as much of a run as fits to the one consumer whose turn it is.
+    /// Assigns as much of a run as fits to the only consumer in turn.
     fn assign_run(
         &mut self,
         consumers: &mut Consumers,
@@ -104,7 +106,7 @@ impl Queue {
         self.count_assigned(amount, no_ack);
     }
 
-    /// Hands a run out, one message to each in turn, until the run ends or one is left alone.
+    /// Assigns a run round-robin, until it is used up or only one consumer remains in turn.
     fn assign_in_turn(
         &mut self,
         consumers: &mut Consumers,
@@ -136,7 +138,7 @@ impl Queue {
         self.count_assigned(without, true);
     }
 
-    /// Takes `n` messages from `first` on out of what is ready.
+    /// Removes `n` messages starting at `first` from the ready set.
     pub(super) fn leave_ready(&mut self, at: usize, first: Seq, n: u32) {
         if n > 0 {
             self.levels[at].assign(positions(SeqRange { first, n }));

@@ -1,9 +1,10 @@
-//! The consumers of a queue: who may be handed how much, and whose turn it is. Hot path.
-//! It counts what was assigned and taken; it does not know where messages are.
+//! A queue's consumers: their prefetch windows and round-robin order. Hot path. This module counts
+//! assigned and taken messages but never accesses them.
 //!
-//! A consumer is *in turn*, that is in its priority's ring, once it may be active and has room for a message. The one
-//! at the front has waited longest. One that is full keeps its place until its turn comes and there is a message that it
-//! cannot take; in a quorum queue it loses it at once.
+//! A consumer is *in turn*, that is, in the ring for its priority, once it may be active and has
+//! room for a message. The front of the ring has waited longest. A full consumer keeps its place
+//! until its turn comes with a message that it cannot accept; in a quorum queue it loses its place
+//! at once.
 
 use crate::ids::{ChannelKey, ConsumerId, Seq, SeqRange};
 use crate::queue::ConsumerView;
@@ -15,60 +16,60 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// How many messages may be assigned to a consumer and not yet taken. It stands for RabbitMQ's
-/// "the channel's writer is not congested": enough for a full read buffer of small messages, so
-/// that what a quick consumer is about to take does not count as ready.
+/// The maximum number of messages assigned to a consumer and not yet taken. It plays the role of
+/// RabbitMQ's check that the channel's writer is not congested. It covers a full read buffer of
+/// small messages, so that messages a fast consumer is about to take do not count as ready.
 pub const ASSIGN_WINDOW_RECORDS: u32 = 2048;
 
-/// Likewise in bytes of bodies; the last message may exceed it.
+/// The same limit in body bytes. The last assigned message may exceed it.
 pub const ASSIGN_WINDOW_BYTES: u64 = 1024 * 1024;
 
-/// From this prefetch on a consumer does not take all of it at once.
+/// The smallest prefetch that is delivered in two halves; see [`Consumer::burst`].
 const BURST_PREFETCH_MIN: u32 = 256;
 
-/// What `basic.consume` asks for.
+/// The parameters of a `basic.consume`.
 #[derive(Clone, Debug)]
 pub struct ConsumerSpec {
-    /// The consumer.
+    /// The consumer's id.
     pub id: ConsumerId,
-    /// The channel it lives on.
+    /// The consumer's channel.
     pub channel: ChannelKey,
     /// The consumer tag.
     pub tag: Arc<str>,
-    /// Whether deliveries are done without acknowledgement.
+    /// Whether messages count as acknowledged on delivery.
     pub no_ack: bool,
-    /// Whether it wants to be the only one.
+    /// Whether the consumer requests exclusive access.
     pub exclusive: bool,
-    /// How many unacknowledged messages it may have; 0 is no limit.
+    /// The maximum number of unacknowledged messages; 0 means unlimited.
     pub prefetch: u16,
-    /// `x-priority`: the highest eligible ones are served first.
+    /// `x-priority`: eligible consumers with the highest value are served first.
     pub priority: i32,
-    /// The limit it shares with the other consumers of its channel.
+    /// The prefetch limit shared with the other consumers of the channel.
     pub channel_credit: Option<Arc<ChannelCredit>>,
-    /// How it reads, if the queue is a stream.
+    /// The start offset and filter, if the queue is a stream.
     pub read: StreamRead,
-    /// The arguments, to be shown.
+    /// The consume arguments, for display.
     pub arguments: Table,
-    /// Who consumes, to be shown.
+    /// The name of the consuming user, for display.
     pub user: Arc<str>,
 }
 
-/// When the next single active consumer begins after one that leaves.
+/// When the next single active consumer takes over from one that is cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HandOver {
-    /// At once: what the one that leaves has stays with its channel.
+    /// Immediately. The cancelled consumer's unacknowledged messages stay with its channel.
     AtOnce,
-    /// When everything that it has is settled: its channel is gone and gives it back now, and the next one is to have it in
-    /// order.
+    /// Once the cancelled consumer's messages are settled. Used when its channel has closed and is
+    /// about to requeue them, so that the successor receives them in order.
     WhenSettled,
 }
 
-/// `n` messages from `first` on that a consumer has not taken yet.
+/// A run of `n` messages starting at `first` that is assigned to a consumer and not yet taken.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::queue) struct Assigned {
     pub(in crate::queue) first: Seq,
     pub(in crate::queue) n: u32,
-    /// In which turn it was assigned the first of them.
+    /// The turn in which the first message was assigned.
     pub(in crate::queue) turn: u64,
 }
 
@@ -78,21 +79,21 @@ pub(in crate::queue) struct Consumer {
     pub(in crate::queue) assigned: VecDeque<Assigned>,
     assigned_n: u32,
     assigned_bytes: u64,
-    /// Its last turn.
+    /// The number of its latest turn.
     turn: u64,
-    /// Taken and not settled.
+    /// Messages taken and not yet settled.
     unacked: u32,
-    /// Whether it is in its ring.
+    /// Whether it is in the ring for its priority.
     in_ring: bool,
-    /// Whether its connection knows that there is something to take.
+    /// Whether its connection has been notified that there are messages to take.
     awake: bool,
-    /// Cancelled; kept until what it has unacknowledged is settled, for the channel's credit.
+    /// A cancelled consumer is kept until its messages are settled, to return the channel's credit.
     cancelled: bool,
     /// Its node is unreachable, so it is not served.
     suspended: bool,
-    /// The how-manieth consumer of the queue it was.
+    /// Its rank by subscription time.
     order: u64,
-    /// How far it has read, if the queue is a stream: then nothing is ever assigned to it.
+    /// Its read position in a stream. Stream consumers are never assigned messages.
     pub(in crate::queue) reader: Reader,
 }
 
@@ -114,12 +115,12 @@ impl Consumer {
         }
     }
 
-    /// As others see it; `active` says whether it may be served.
+    /// Returns the public view. `active` is whether the consumer may receive messages.
     pub(in crate::queue) fn view(&self, active: bool) -> ConsumerView<'_> {
         ConsumerView { spec: &self.spec, active, unacked: self.unacked() }
     }
 
-    /// How many more messages it may be assigned, the channel's credit aside.
+    /// Returns how many more messages may be assigned, ignoring the channel's shared credit.
     pub(in crate::queue) fn room(&self) -> u32 {
         if self.assigned_bytes >= ASSIGN_WINDOW_BYTES {
             return 0;
@@ -132,19 +133,21 @@ impl Consumer {
         window.min(u32::from(self.spec.prefetch).saturating_sub(out))
     }
 
-    /// How many messages it takes at once, if that is limited: with a large prefetch half of it, so that broker and client
-    /// work at the same time and not in turn, one of them waiting for the deliveries, then the other for the acks.
+    /// Returns the limit on messages per `take`, if any. A large prefetch is delivered in halves so
+    /// that broker and client work concurrently, instead of waiting alternately for deliveries and
+    /// acks.
     pub(super) fn burst(&self) -> Option<u32> {
         let prefetch = u32::from(self.spec.prefetch);
         (!self.spec.no_ack && prefetch >= BURST_PREFETCH_MIN).then_some(prefetch / 2)
     }
 
-    /// How many more bytes it may be assigned; the last message may exceed it.
+    /// Returns how many more body bytes may be assigned. The last message may exceed this.
     pub(in crate::queue) fn byte_room(&self) -> u64 {
         ASSIGN_WINDOW_BYTES.saturating_sub(self.assigned_bytes)
     }
 
-    /// Asks the channel's shared credit for `n` messages.
+    /// Takes credit for up to `n` messages from the channel's shared limit, and returns the amount
+    /// granted.
     pub(in crate::queue) fn take_credit(&self, n: u32) -> u32 {
         match &self.spec.channel_credit {
             Some(credit) if !self.spec.no_ack => credit.try_take(self.spec.id, n),
@@ -152,7 +155,7 @@ impl Consumer {
         }
     }
 
-    /// Takes part in the channel's shared credit from now on.
+    /// Subjects the consumer to the channel's shared limit, unless it already is.
     pub(in crate::queue) fn share(&mut self, credit: Arc<ChannelCredit>) {
         if self.spec.channel_credit.is_none() {
             if !self.spec.no_ack {
@@ -170,7 +173,7 @@ impl Consumer {
         }
     }
 
-    /// Notes an assignment, and tells the connection if it does not know of one yet.
+    /// Records an assignment and wakes the consumer.
     pub(in crate::queue) fn assign(&mut self, first: Seq, n: u32, bytes: u64, fx: &mut Effects) {
         self.assigned_n += n;
         self.assigned_bytes += bytes;
@@ -181,7 +184,7 @@ impl Consumer {
         self.wake(fx);
     }
 
-    /// Tells its connection that there is something to take, unless it knows.
+    /// Notifies the consumer's connection that there are messages to take, unless it is awake.
     pub(in crate::queue) fn wake(&mut self, fx: &mut Effects) {
         if !self.awake {
             self.awake = true;
@@ -197,17 +200,17 @@ impl Consumer {
         self.cancelled
     }
 
-    /// Whether it has room and does not know of anything to read.
+    /// Whether this stream consumer has room and is not awake.
     pub(in crate::queue) fn is_idle_reader(&self) -> bool {
         !self.awake && !self.cancelled && self.room() > 0
     }
 
-    /// Notes that it read `n` messages of a stream.
+    /// Records that the consumer read `n` messages of a stream.
     pub(in crate::queue) fn note_read(&mut self, n: u32) {
         self.unacked += n;
     }
 
-    /// Notes that `n` of the first assigned range were taken.
+    /// Records that the first `n` messages of the first assigned range were taken.
     pub(in crate::queue) fn note_taken(&mut self, n: u32, bytes: u64) {
         self.assigned_n -= n;
         self.assigned_bytes -= bytes;
@@ -223,15 +226,15 @@ impl Consumer {
         }
     }
 
-    /// Notes that `n` taken messages were settled. A client that has one twice, since two nodes led the queue, may settle
-    /// more than it took here.
+    /// Records that `n` taken messages were settled. After a leader change a client may hold a
+    /// message twice, and so settle more than it took from this leader.
     pub(in crate::queue) fn note_settled(&mut self, n: u32) {
         let n = n.min(self.unacked);
         self.unacked -= n;
         self.give_credit_back(n);
     }
 
-    /// How many messages are on their way to it.
+    /// Returns the number of assigned messages not yet taken.
     pub(in crate::queue) fn assigned(&self) -> u32 {
         self.assigned_n
     }
@@ -240,7 +243,7 @@ impl Consumer {
         !self.assigned.is_empty()
     }
 
-    /// Takes out all that is assigned and gives its credit back.
+    /// Removes all assigned ranges and returns their credit to the channel.
     pub(in crate::queue) fn drain_assigned(&mut self) -> VecDeque<Assigned> {
         self.give_credit_back(self.assigned_n);
         self.assigned_n = 0;
@@ -248,7 +251,7 @@ impl Consumer {
         std::mem::take(&mut self.assigned)
     }
 
-    /// Messages that it has to acknowledge, taken or on their way to it.
+    /// Returns the number of messages that the consumer must acknowledge, taken or only assigned.
     pub(in crate::queue) fn unacked(&self) -> u32 {
         self.unacked + if self.spec.no_ack { 0 } else { self.assigned_n }
     }
@@ -260,7 +263,7 @@ impl From<Assigned> for SeqRange {
     }
 }
 
-/// The consumers of one priority that are eligible, longest waiting first.
+/// The consumers in turn for one priority, longest waiting first.
 #[derive(Debug)]
 struct Ring {
     priority: i32,
@@ -271,25 +274,26 @@ struct Ring {
 pub(in crate::queue) struct Consumers {
     entries: Vec<Option<Consumer>>,
     free: Vec<u32>,
-    /// Sorted by consumer.
+    /// Sorted by consumer id.
     by_id: Vec<(ConsumerId, u32)>,
     /// Sorted by channel.
     by_channel: Vec<(ChannelKey, u32)>,
     /// Highest priority first.
     rings: Vec<Ring>,
-    /// How many turns there were.
+    /// The number of turns so far.
     n_turns: u64,
     /// Whether only `active` may be eligible.
     single_active: bool,
     active: Option<u32>,
-    /// Whether they are those of a quorum queue, where `active` gives way to one of higher priority.
+    /// Whether this is a quorum queue, in which `active` yields to a consumer of higher priority.
     quorum: bool,
-    /// Whether it is about to: it is served no more, and when it has nothing left the next one is active.
+    /// Whether `active` is yielding: it gets no more messages, and the next consumer becomes active
+    /// once it has settled all of its own.
     is_yielding: bool,
     exclusive: bool,
-    /// Whether a channel had several of them.
+    /// Whether any channel ever had more than one of these consumers.
     share_channels: bool,
-    /// Consumers that are not gone.
+    /// The number of consumers that are not cancelled.
     n: u32,
     joined: u64,
 }
@@ -299,12 +303,12 @@ impl Consumers {
         Self { single_active, quorum, ..Self::default() }
     }
 
-    /// How many consumers there are, those gone not counted.
+    /// Returns the number of consumers that are not cancelled.
     pub(in crate::queue) fn len(&self) -> u32 {
         self.n
     }
 
-    /// Whether there is not even one that is gone.
+    /// Whether there are no consumers at all, not even cancelled ones.
     pub(in crate::queue) fn is_vacant(&self) -> bool {
         self.by_id.is_empty()
     }
@@ -313,12 +317,12 @@ impl Consumers {
         self.exclusive
     }
 
-    /// Whether some may be on one channel.
+    /// Whether two consumers may be on the same channel.
     pub(super) fn share_channels(&self) -> bool {
         self.share_channels
     }
 
-    /// Those on a channel, also such as are gone.
+    /// Returns the consumers on a channel, including cancelled ones.
     pub(super) fn on_channel(&self, channel: ChannelKey) -> impl Iterator<Item = &Consumer> {
         let from = self.by_channel.partition_point(|(other, _)| *other < channel);
         let on_it = self.by_channel[from..].iter().take_while(move |(other, _)| *other == channel);
@@ -341,7 +345,7 @@ impl Consumers {
         self.entries.get_mut(key as usize)?.as_mut()
     }
 
-    /// Adds a consumer; it is served as soon as it may be.
+    /// Adds a consumer, and puts it in turn if it is eligible.
     pub(in crate::queue) fn add(&mut self, spec: ConsumerSpec, reader: Reader) {
         let (id, exclusive) = (spec.id, spec.exclusive);
         let consumer = Consumer::new(spec, self.joined, reader);
@@ -383,8 +387,8 @@ impl Consumers {
         (self.entries.len() - 1) as u32
     }
 
-    /// Takes a consumer out of service and says whether it was in it. What it had assigned is the
-    /// caller's to take back.
+    /// Cancels a consumer, and returns `false` if it was cancelled already. The caller must
+    /// unassign its messages.
     pub(in crate::queue) fn leave(&mut self, key: u32, hand_over: HandOver) -> bool {
         self.remove_from_ring(key);
         self.rings.retain(|ring| !ring.turns.is_empty());
@@ -402,7 +406,7 @@ impl Consumers {
         true
     }
 
-    /// The next active consumer: the highest priority, then who came first.
+    /// Selects the next single active consumer: highest priority, then not suspended, then oldest.
     // rabbitmq: consumers/single active consumer
     fn activate_next(&mut self) {
         let candidates = self.by_id.iter().filter_map(|(_, key)| {
@@ -417,7 +421,7 @@ impl Consumers {
         }
     }
 
-    /// Stops serving a consumer, or serves it again. The caller takes back its assigned messages.
+    /// Suspends or resumes a consumer. The caller must unassign its messages.
     pub(super) fn set_suspended(&mut self, key: u32, suspended: bool) {
         let Some(consumer) = self.get_mut(key) else { return };
         (consumer.suspended, consumer.awake) = (suspended, false);
@@ -448,7 +452,7 @@ impl Consumers {
         self.add_to_ring(key);
     }
 
-    /// Forgets a consumer that is gone once nothing of it is out.
+    /// Removes a cancelled consumer once it has no outstanding messages.
     pub(in crate::queue) fn forget_if_done(&mut self, key: u32) {
         let Some(consumer) = self.get(key).filter(|consumer| consumer.cancelled) else { return };
         if consumer.unacked > 0 || consumer.has_assigned() {
@@ -465,7 +469,7 @@ impl Consumers {
         }
     }
 
-    /// Puts a consumer at the end of its ring if it became eligible.
+    /// Appends a consumer to its ring if it is eligible and not yet in it.
     pub(in crate::queue) fn add_to_ring(&mut self, key: u32) {
         if self.is_yielding {
             let active = self.active.and_then(|active| self.get(active));
@@ -489,7 +493,7 @@ impl Consumers {
         self.rings[at].turns.push_back(key);
     }
 
-    /// Takes a consumer out of its ring.
+    /// Removes a consumer from its ring.
     pub(super) fn remove_from_ring(&mut self, key: u32) {
         let Some(consumer) = self.get_mut(key).filter(|consumer| consumer.in_ring) else { return };
         consumer.in_ring = false;
@@ -497,38 +501,39 @@ impl Consumers {
         let Some(ring) = self.rings.iter_mut().find(|ring| ring.priority == priority) else {
             return;
         };
-        // A client's consumers came together and go together, the first of them first.
+        // Search from the front: a client's consumers usually leave in the order they joined.
         if let Some(at) = ring.turns.iter().position(|turn| *turn == key) {
             ring.turns.remove(at);
         }
     }
 
-    /// The consumer whose turn it is, if no other has the same right to it.
+    /// Returns the consumer in turn, if it is the only one in the highest non-empty ring.
     pub(in crate::queue) fn sole_in_turn(&mut self) -> Option<&mut Consumer> {
         let ring = self.rings.iter().find(|ring| !ring.turns.is_empty())?;
         let key = *ring.turns.front().filter(|_| ring.turns.len() == 1)?;
         self.get_mut(key)
     }
 
-    /// Whether several have the same right to the next message.
+    /// Whether the highest non-empty ring has more than one consumer.
     pub(super) fn several_in_turn(&self) -> bool {
         let ring = self.rings.iter().find(|ring| !ring.turns.is_empty());
         ring.is_some_and(|ring| ring.turns.len() > 1)
     }
 
-    /// Whether anybody is in turn.
+    /// Whether any consumer is in turn.
     pub(super) fn any_in_turn(&self) -> bool {
         self.rings.iter().any(|ring| !ring.turns.is_empty())
     }
 
-    /// Those that would take a message.
+    /// Returns the consumers that could accept a message now.
     pub(in crate::queue) fn eligible(&self) -> impl Iterator<Item = &Consumer> {
         let in_turn = self.rings.iter().flat_map(|ring| &ring.turns);
         in_turn.filter_map(|key| self.get(*key)).filter(|consumer| consumer.room() > 0)
     }
 
-    /// Gives the consumer whose turn it is to `serve`, which says whether it was refused credit.
-    /// Then it goes to the end of its ring; or out of it if it was refused, or was full before.
+    /// Calls `serve` for the next consumer in turn; `serve` returns whether the channel refused it
+    /// credit. The consumer then moves to the back of its ring, or leaves the ring if it was
+    /// refused or was already full.
     pub(in crate::queue) fn serve_next(&mut self, serve: impl FnOnce(&mut Consumer) -> bool) {
         let Some(ring) = self.rings.iter_mut().find(|ring| !ring.turns.is_empty()) else { return };
         let Some(key) = ring.turns.pop_front() else { return };
@@ -545,7 +550,7 @@ impl Consumers {
         }
     }
 
-    /// Whether somebody was assigned one of these messages and has not taken it.
+    /// Whether any of these messages is assigned and not yet taken.
     pub(super) fn is_assigned_any(&self, range: SeqRange) -> bool {
         let overlaps = |assigned: &Assigned| {
             let assigned = SeqRange::from(*assigned);
@@ -554,7 +559,8 @@ impl Consumers {
         self.entries.iter().flatten().any(|consumer| consumer.assigned.iter().any(overlaps))
     }
 
-    /// All consumers that are not gone, with whether each may be served, in the order they came.
+    /// Returns the consumers that are not cancelled, oldest first, each with whether it may be
+    /// served.
     pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = (&Consumer, bool)> {
         let mut all: Vec<_> = self
             .by_id
@@ -570,14 +576,15 @@ impl Consumers {
         !self.single_active || self.active == Some(key)
     }
 
-    /// Gives back what all consumers have of their channels' credit, those gone included.
+    /// Returns the shared credit held by all consumers, including cancelled ones, to their
+    /// channels.
     pub(in crate::queue) fn give_all_credit_back(&self) {
         for consumer in self.entries.iter().flatten() {
             consumer.give_credit_back(consumer.unacked());
         }
     }
 
-    /// Notes that `n` messages that a consumer took were settled.
+    /// Records that `n` messages taken by a consumer were settled.
     pub(in crate::queue) fn note_settled(&mut self, key: u32, n: u32) {
         let Some(consumer) = self.get_mut(key) else { return };
         consumer.note_settled(n);
@@ -592,7 +599,8 @@ impl Consumers {
         }
     }
 
-    /// Nobody has anything any more, those gone included: it is ready again.
+    /// Resets the unacknowledged count of every consumer, including cancelled ones, because their
+    /// messages are ready again.
     pub(in crate::queue) fn clear_unacked(&mut self) {
         for key in 0..self.entries.len() as u32 {
             let has = self.get(key).map_or(0, |consumer| consumer.unacked);
@@ -608,12 +616,12 @@ impl Consumers {
         }
     }
 
-    /// All consumers, those gone included, in no order.
+    /// Returns all consumers, including cancelled ones, in no particular order.
     pub(in crate::queue) fn all(&self) -> impl Iterator<Item = &Consumer> {
         self.entries.iter().flatten()
     }
 
-    /// The same, to be changed.
+    /// Like [`Self::all`], but mutable.
     pub(in crate::queue) fn all_mut(&mut self) -> impl Iterator<Item = &mut Consumer> {
         self.entries.iter_mut().flatten()
     }

@@ -1,80 +1,84 @@
-//! The limit of unacknowledged messages that the consumers of one channel share
-//! (`basic.qos` with `global`). Shared by the channel and every queue it consumes from.
+//! The prefetch limit that the consumers of one channel share (`basic.qos` with `global`). The
+//! channel and every queue it consumes from hold the same [`ChannelCredit`].
 
 use crate::ids::ConsumerId;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-/// How many more messages the consumers of a channel may be handed together.
+/// The shared limit on unacknowledged messages for all consumers of a channel.
 ///
 /// # Contract
 ///
-/// Queues take before they assign and give back when a message is settled or its assignment is
-/// undone. A queue that is refused leaves its consumer out until
-/// [`credit_changed`](crate::queue::Queue::credit_changed) is called for it; so whoever changes
-/// the limit, or settles messages of the channel, asks [`Self::take_refused`] afterwards and if
-/// it says yes calls `credit_changed` for every consumer of the channel. Without that call a
-/// consumer of another queue would wait forever.
+/// A queue takes credit before it assigns a message, and gives it back when the message is settled
+/// or unassigned. A queue that is refused credit skips the consumer until
+/// [`credit_changed`](crate::queue::Queue::credit_changed) is called for it.
+///
+/// After changing the limit or settling messages of the channel, the caller must therefore call
+/// [`Self::take_refused`] and, if it returns `true`, call `credit_changed` for every consumer of
+/// the channel. Otherwise a consumer of another queue would wait forever.
 #[derive(Debug, Default)]
 pub struct ChannelCredit {
-    /// 0 is no limit.
+    /// 0 means unlimited.
     limit: AtomicU32,
     used: AtomicU32,
     refused: AtomicBool,
-    /// The one consumer that may take, plus 1; 0 while all may.
+    /// The id plus 1 of the only consumer that may take credit; 0 if all may.
     kept_for: AtomicU64,
 }
 
 impl ChannelCredit {
-    /// A limit of `limit` messages; 0 is no limit.
+    /// Creates a limit of `limit` messages; 0 means unlimited.
     #[must_use]
     pub fn new(limit: u32) -> Self {
         Self { limit: AtomicU32::new(limit), ..Self::default() }
     }
 
-    /// Sets the limit; 0 removes it. It holds at once, also for what is out already.
+    /// Sets the limit; 0 removes it. Messages already outstanding count against the new limit.
     pub fn set_limit(&self, limit: u32) {
         self.limit.store(limit, Ordering::SeqCst);
     }
 
-    /// The limit; 0 is none.
+    /// Returns the limit; 0 means unlimited.
     #[must_use]
     pub fn limit(&self) -> u32 {
         self.limit.load(Ordering::SeqCst)
     }
 
-    /// How many messages are out.
+    /// Returns the number of outstanding messages.
     #[must_use]
     pub fn used(&self) -> u32 {
         self.used.load(Ordering::SeqCst)
     }
 
-    /// Refuses all consumers but one, or none any more. Without that a long queue would take back
-    /// at once what each of its messages gives, and the channel's other queues would wait until it is empty.
+    /// Reserves the credit for one consumer, or lifts the reservation. Without it a long queue
+    /// would immediately reuse the credit freed by each ack, and starve the channel's other queues
+    /// until it is empty.
     pub fn reserve_for(&self, consumer: Option<ConsumerId>) {
         self.kept_for.store(consumer.map_or(0, |id| id.0 + 1), Ordering::SeqCst);
     }
 
-    /// The consumer for which it is kept.
+    /// Returns the consumer for which the credit is reserved.
     #[must_use]
     pub fn reserved_for(&self) -> Option<ConsumerId> {
         self.kept_for.load(Ordering::SeqCst).checked_sub(1).map(ConsumerId)
     }
 
-    /// Takes up to `n` for a consumer and says how many were granted. Less than asked is remembered as a refusal.
+    /// Takes credit for up to `n` messages and returns the amount granted. A partial grant is
+    /// recorded as a refusal.
     pub fn try_take(&self, consumer: ConsumerId, n: u32) -> u32 {
         let mut granted = self.grant(consumer, n);
         if granted < n {
-            // Between a failed attempt and the mark somebody may give back and not see the mark.
+            // Retry after setting the flag: another thread may have given credit back after the
+            // failed attempt without seeing the flag.
             self.refused.store(true, Ordering::SeqCst);
             granted += self.grant(consumer, n - granted);
         }
         granted
     }
 
-    /// Takes `n` that are out already, whether there is room for them or not.
+    /// Takes credit for `n` messages that are already outstanding, even beyond the limit.
     pub fn force_take(&self, n: u32) {
         let more = |used: u32| Some(used.saturating_add(n));
-        // The closure always answers, so this cannot fail.
+        // The closure always returns `Some`, so this cannot fail.
         let _ = self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, more);
     }
 
@@ -92,7 +96,7 @@ impl ChannelCredit {
         taken.map_or(0, |_| granted)
     }
 
-    /// Gives back `n`.
+    /// Gives back credit for `n` messages.
     pub fn give_back(&self, n: u32) {
         let given = self
             .used

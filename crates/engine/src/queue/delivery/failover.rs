@@ -47,7 +47,7 @@ impl Queue {
         }
     }
 
-    /// Records that a consumer was cancelled on a node that could not tell the leader.
+    /// Records that a consumer was cancelled on a node that could not notify the leader.
     pub fn note_consumer_left(&mut self, fx: &mut Effects) {
         self.consumer_left = true;
         self.delete_if_abandoned(fx);
@@ -75,8 +75,9 @@ impl Queue {
         self.assign(now, fx);
     }
 
-    /// Adds a consumer that existed before, or serves a suspended one again. Returns the part of
-    /// `held` that was ready and now belongs to the consumer, so that it is not delivered twice.
+    /// Adds a consumer that existed before, or resumes a suspended one. Returns the part of
+    /// [`Resumed::held`] that was ready and now belongs to the consumer, so that it is not
+    /// delivered twice.
     ///
     /// # Errors
     ///
@@ -111,7 +112,7 @@ impl Queue {
                     self.unassign(&mut consumers, &[key]);
                     consumers.set_suspended(key, false);
                 }
-                // Cancelled here, but its node missed the answer: it is added again.
+                // Cancelled here, but its node missed the response: it is added again.
                 (None, Some(key)) => consumers.note_settled(key, u32::MAX),
                 (None, None) => {}
             }

@@ -1,5 +1,5 @@
-//! Several consumers on one channel: it gets the messages of the queue in the order in which they were handed out,
-//! whoever they are for.
+//! Delivery order for several consumers on one channel: the channel receives the queue's messages
+//! in assignment order, whichever consumer they are for.
 // spec: 4.7 content ordering
 
 use super::consumers::Consumer;
@@ -10,7 +10,8 @@ use crate::time::Timestamp;
 use smallvec::SmallVec;
 
 impl Queue {
-    /// Takes like [`Self::take`], and in between what is assigned to other consumers on the same channel.
+    /// Like [`Self::take`], but interleaves the messages assigned to other consumers on the same
+    /// channel.
     pub fn take_in_order(
         &mut self,
         consumer: ConsumerId,
@@ -34,9 +35,10 @@ impl Queue {
         self.take(consumer, left, now, out, fx)
     }
 
-    /// Takes all that is assigned to a consumer by now, which is about to be cancelled. Others on its channel get what is
-    /// before it.
-    // rabbitmq: seen with 4.3: what was published before basic.cancel goes to the consumer, before cancel-ok
+    /// Takes everything currently assigned to a consumer that is about to be cancelled. Earlier
+    /// messages for other consumers on its channel are taken too.
+    // rabbitmq: seen with 4.3: messages published before basic.cancel are delivered before
+    // cancel-ok
     pub fn take_remaining(
         &mut self,
         consumer: ConsumerId,
@@ -57,7 +59,7 @@ impl Queue {
         }
     }
 
-    /// How many messages are assigned to the consumers that share the channel of this one.
+    /// Returns the number of messages assigned to all consumers on this consumer's channel.
     fn assigned_on_channel(&self, consumer: ConsumerId) -> u32 {
         let Some(consumers) = self.consumers.as_deref() else { return 0 };
         let known = consumers.key(consumer).and_then(|key| consumers.get(key));
@@ -65,8 +67,8 @@ impl Queue {
         consumers.on_channel(channel).map(Consumer::assigned).sum()
     }
 
-    /// Who on the channel of a consumer was assigned something first, and how many messages. Nobody if there are not two
-    /// who have something to take.
+    /// Returns the consumer on this consumer's channel with the earliest assignment, and the length
+    /// of that assignment. Returns `None` unless at least two consumers have assigned messages.
     fn next_on_channel(&self, consumer: ConsumerId) -> Option<(ConsumerId, u32)> {
         let consumers = self.consumers.as_deref().filter(|all| all.share_channels())?;
         let channel = consumers.get(consumers.key(consumer)?)?.spec.channel;

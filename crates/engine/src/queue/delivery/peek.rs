@@ -1,5 +1,5 @@
-//! Looking at messages without taking them: nothing is assigned, marked or counted, and for the queue's expiry it is no
-//! use.
+//! Reads messages without consuming them. Nothing is assigned, marked or counted, and a peek does
+//! not count as use for `x-expires`.
 
 use super::take::{clip_piece, delivery};
 use crate::ids::{ConsumerId, Seq};
@@ -8,9 +8,9 @@ use crate::queue::{Effects, Queue};
 use std::ops::Range;
 
 impl Queue {
-    /// Adds ready messages to `out`, one by one and in the order of their delivery, from position `from` on or from the
-    /// first. Says where to look on, if there may be more: beyond the budget, or at a message that is on disk and was
-    /// asked for.
+    /// Appends ready messages to `out`, one per entry and in delivery order, starting at `from` or
+    /// at the head. Returns the position to continue from if the budget ran out or a message must
+    /// be loaded from disk first.
     pub fn peek(
         &mut self,
         from: Option<Seq>,
@@ -28,7 +28,7 @@ impl Queue {
                 self.load_from(at, position, fx);
                 return Some(Seq::new(priority, position));
             };
-            // A hole in a stream is no message.
+            // Skip holes, which occur in streams.
             if !piece.block.is_hole(piece.first) {
                 let (piece, before) =
                     clip_piece(level, piece, &Budget { records: 1, bytes: u32::MAX });
@@ -43,7 +43,7 @@ impl Queue {
         Some(Seq::new(self.levels[next.0].priority, next.1))
     }
 
-    /// The first ready message at a position or behind it: the index of its level, and its position there.
+    /// Returns the level index and position of the first ready message at or after `from`.
     fn ready_from(&self, from: Option<Seq>) -> Option<(usize, u64)> {
         let levels = self.levels.iter().enumerate();
         let behind = levels.filter(|(_, level)| from.is_none_or(|at| level.priority <= at.level()));

@@ -1,6 +1,8 @@
-//! The limit of a channel that is on another node. The queue cannot ask the channel for each message, so it keeps a limit
-//! of the same size for those of the channel's consumers that are its own. If other queues have used the real one up, what
-//! was sent waits on that node, and comes back when somebody else would take it.
+//! The shared prefetch limit of a channel on another node.
+//!
+//! The queue leader cannot ask the remote channel for credit per message, so it keeps a local limit
+//! of the same size for that channel's consumers. If other queues have used up the real limit,
+//! deliveries wait on the origin node, and are returned here when another consumer could take them.
 
 use super::credit::ChannelCredit;
 use crate::ids::{ChannelKey, ConsumerId, SeqRange};
@@ -9,7 +11,8 @@ use crate::time::Timestamp;
 use std::sync::Arc;
 
 impl Queue {
-    /// The credit that this queue keeps for a channel of another node, set to `limit` messages; 0 is no limit.
+    /// Returns this queue's credit for a remote channel, with its limit set to `limit`; 0 means
+    /// unlimited.
     #[must_use]
     pub fn remote_credit(&self, channel: ChannelKey, limit: u32) -> Arc<ChannelCredit> {
         let mut on_it = self.consumers.iter().flat_map(|consumers| consumers.on_channel(channel));
@@ -19,7 +22,7 @@ impl Queue {
         credit
     }
 
-    /// The channel of a consumer of another node has this limit, and may have room.
+    /// Updates the limit of a remote consumer's channel, and serves the consumer if there is room.
     pub fn remote_credit_changed(
         &mut self,
         consumer: ConsumerId,
@@ -32,17 +35,18 @@ impl Queue {
         self.credit_changed(consumer, now, fx);
     }
 
-    /// Whether a consumer on another channel than this one's waits for messages.
+    /// Whether a consumer on a different channel from `consumer` is waiting for messages.
     #[must_use]
     pub fn is_wanted_by_other_channel(&self, consumer: ConsumerId) -> bool {
         let Some(view) = self.consumer(consumer) else { return false };
         let mut waiting = self.consumers.iter().flat_map(|consumers| consumers.eligible());
-        // Who reads a stream takes nothing away from others.
+        // Stream consumers do not compete for messages.
         !self.is_stream() && waiting.any(|other| other.spec.channel != view.spec.channel)
     }
 
-    /// Messages that a consumer took never reached its client: they are ready again, as what was assigned and not taken. It is
-    /// left out until [`Self::remote_credit_changed`]. Parts of the ranges that are not out are ignored.
+    /// Makes messages ready again that a consumer took but its client never received, as if they
+    /// had only been assigned. The consumer is skipped until [`Self::remote_credit_changed`].
+    /// Positions that are not outstanding are ignored.
     pub fn return_undelivered(
         &mut self,
         consumer: ConsumerId,
@@ -54,7 +58,7 @@ impl Queue {
         let Some(mut consumers) = self.consumers.take_if(|_| may) else { return };
         if let Some(key) = consumers.key(consumer) {
             self.unassign(&mut consumers, &[key]);
-            // The last one first: none of them is in the way of those before.
+            // Go from last to first, so that no range counts as overtaken by a later one.
             for range in ranges.iter().rev() {
                 self.return_undelivered_range(*range);
                 consumers.note_settled(key, range.n);

@@ -1,6 +1,8 @@
-//! What came back to a quorum queue goes out before everything else, whatever its priority, in the order in which it
-//! came back. Positions say where messages belong, not when they came back, so that is remembered here; a copy of the
-//! queue that begins to lead does not know it and hands out by position.
+//! Redelivery order in quorum queues: requeued messages go first, in the order of their requeueing
+//! and regardless of priority.
+//!
+//! Positions do not record that order, so the leader tracks it here. It is not replicated: a new
+//! leader delivers by position.
 // rabbitmq: seen with 4.3
 
 use crate::ids::{Seq, SeqRange};
@@ -9,7 +11,7 @@ use crate::queue::{Queue, positions};
 use std::ops::Range;
 
 impl Queue {
-    /// Notes that messages came back and are ready.
+    /// Records that these messages were requeued and are ready.
     pub(in crate::queue) fn note_requeued(&mut self, range: SeqRange) {
         if !self.settings.quorum_consumers {
             return;
@@ -21,7 +23,8 @@ impl Queue {
         }
     }
 
-    /// What goes out before all else: the index of its level and its positions. `head` is what is first in a level.
+    /// Returns the level index and positions of the messages to deliver next. `head` selects the
+    /// first range of a level.
     pub(in crate::queue) fn next_to_deliver(
         &mut self,
         head: fn(&Level) -> Option<Range<u64>>,
@@ -32,7 +35,8 @@ impl Queue {
         })
     }
 
-    /// The index of their level and the positions of those that came back first and are still ready.
+    /// Returns the level index and positions of the earliest requeued messages that are still
+    /// ready.
     fn first_requeued(&mut self) -> Option<(usize, Range<u64>)> {
         while let Some(first) = self.requeue_order.as_ref()?.front().copied() {
             let at = self.level_index(first.first.level());
@@ -45,7 +49,8 @@ impl Queue {
         None
     }
 
-    /// Notes that `n` messages from `first` on are no longer ready: they may come back once more, behind the others.
+    /// Records that `n` messages starting at `first` are no longer ready. If they are requeued
+    /// again, they go behind the other requeued messages.
     pub(super) fn note_reassigned(&mut self, first: Seq, n: u32) {
         let Some(requeue_order) = &mut self.requeue_order else { return };
         let Some(front) = requeue_order.front_mut() else { return };

@@ -1,4 +1,4 @@
-//! What consumers say about messages they took: done, again, or not at all. Hot path for acks.
+//! Settles delivered messages: ack, requeue or reject. Hot path for acks.
 
 use super::consumers::Consumers;
 use crate::dead_letter::{DeadLetter, DeathCount};
@@ -9,34 +9,35 @@ use crate::settings::{DeadLetterStrategy, DelayedRetry, RetryKind};
 use crate::time::Timestamp;
 use std::ops::Range;
 
-/// What a consumer says about a message.
+/// How a client settles a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settlement {
-    /// `basic.ack`: it is done.
+    /// `basic.ack`: the message is done.
     Ack,
-    /// `basic.nack` or `basic.recover` with requeue: back in its place.
+    /// `basic.nack` or `basic.recover` with requeue: the message returns to its position.
     Requeue,
-    /// `basic.reject` with requeue, or its channel or connection went: back in its place, and it
-    /// counts as a failed delivery.
+    /// `basic.reject` with requeue, or a closed channel or connection: the message returns to its
+    /// position and the delivery counts as failed.
     RequeueFailed,
-    /// `basic.nack` without requeue: dead-lettered or dropped.
+    /// `basic.nack` without requeue: the message is dead-lettered or dropped.
     Reject,
-    /// `basic.reject` without requeue: likewise, and the dead letter is marked as redelivered.
+    /// `basic.reject` without requeue: as `Reject`, and the dead letter is marked as redelivered.
     RejectFailed,
 }
 
-/// What became of messages that were taken.
+/// A request to settle a range of delivered messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Settle {
-    /// Who took them; `None` is `basic.get`.
+    /// The consumer that took them; `None` for `basic.get`.
     pub consumer: Option<ConsumerId>,
-    /// Which.
+    /// The messages.
     pub range: SeqRange,
-    /// What became of them.
+    /// How they are settled.
     pub how: Settlement,
 }
 
-/// The first of some settlements, together with those behind it that continue it; and the rest.
+/// Merges the first settlement with those that directly continue it. Returns the merged run and the
+/// remainder.
 fn next_run(settles: &[Settle]) -> Option<(Settle, &[Settle])> {
     let (first, mut rest) = settles.split_first()?;
     let mut run = *first;
@@ -51,7 +52,7 @@ fn next_run(settles: &[Settle]) -> Option<(Settle, &[Settle])> {
 }
 
 impl Queue {
-    /// Settles messages that were taken. Parts of a range that are not out are ignored.
+    /// Settles delivered messages. Positions that are not outstanding are ignored.
     pub fn settle(&mut self, settles: &[Settle], now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader {
             return;
@@ -60,11 +61,11 @@ impl Queue {
             return self.settle_read(settles, fx);
         }
         if self.replica.was_interrupted && self.are_assigned(settles) {
-            // Somebody had them before, and they are about to go to somebody else.
+            // The client received them before an interruption, and they are assigned again.
             self.settle_assigned(settles, fx);
         }
         if self.consumers.as_ref().is_some_and(|consumers| consumers.share_channels()) {
-            // What a channel settles at once counts consumer by consumer, unless it closes.
+            // A channel's settlements take effect consumer by consumer, unless it is closing.
             // rabbitmq: seen with 4.3 and 3.10
             let together = |one: &Settle, next: &Settle| {
                 one.consumer == next.consumer || next.how == Settlement::RequeueFailed
@@ -78,8 +79,8 @@ impl Queue {
         }
     }
 
-    /// All of these count before the next message is handed out, so what is given back together comes again
-    /// in its order.
+    /// Applies all settlements before the next assignment, so that messages requeued together are
+    /// redelivered in order.
     fn settle_together(&mut self, settles: &[Settle], now: Timestamp, fx: &mut Effects) {
         let mut consumers = self.consumers.take();
         let given_back = self.settle_all(settles, consumers.as_deref_mut(), now, fx);
@@ -87,7 +88,8 @@ impl Queue {
             self.restore_consumers(consumers);
         }
         if given_back {
-            // rabbitmq: a classic queue meets its limit before what came back is handed out again, a quorum queue after.
+            // rabbitmq: a classic queue enforces its limit before redelivering, a quorum queue
+            // after.
             if !self.settings.quorum_consumers {
                 self.drop_excess(fx);
             }
@@ -101,8 +103,8 @@ impl Queue {
         consumers.is_some_and(|all| settles.iter().any(|settle| all.is_assigned_any(settle.range)))
     }
 
-    /// Settles messages that were taken before this queue was here to be led: those that are ready are
-    /// done or rejected, as was said; what is to come again is ready already.
+    /// Settles messages that an earlier leader delivered. Those that are ready here are
+    /// acknowledged or rejected as requested; a requeue needs no action.
     pub fn settle_from_earlier_leader(&mut self, settle: &Settle, fx: &mut Effects) {
         let Some(at) = self.level_index(settle.range.first.level()) else { return };
         let range = positions(settle.range);
@@ -126,14 +128,15 @@ impl Queue {
         self.emit_acks(&mut acked, fx);
     }
 
-    /// Settles a message of which nobody knows whether it was taken before this queue was here to be led or since: what is out
-    /// is settled as by whoever has it, so that nothing stays out for ever.
+    /// Settles messages that either this leader or an earlier one may have delivered. Outstanding
+    /// messages are settled whichever consumer holds them, so that none stays outstanding forever.
     pub fn settle_from_any_leader(&mut self, settle: &Settle, now: Timestamp, fx: &mut Effects) {
         self.settle_assigned(&[*settle], fx);
         self.settle(&[*settle], now, fx);
     }
 
-    /// A consumer was handed `n` messages that it has already. They count once, as it settles them once.
+    /// Frees the prefetch used by `n` deliveries of messages that the consumer already held,
+    /// because it will settle them only once.
     pub fn discount_duplicates(
         &mut self,
         consumer: ConsumerId,
@@ -149,14 +152,14 @@ impl Queue {
         self.assign(now, fx);
     }
 
-    /// Settles what is about to be taken as what was taken before this queue was here to be led.
+    /// Settles assigned but untaken messages as deliveries of an earlier leader.
     fn settle_assigned(&mut self, settles: &[Settle], fx: &mut Effects) {
-        // What is assigned and was not taken is ready.
+        // Unassigning makes them ready.
         self.unassign_all();
         settles.iter().for_each(|settle| self.settle_from_earlier_leader(settle, fx));
     }
 
-    /// Says whether anything was given back.
+    /// Applies the settlements, and returns whether any was a requeue.
     fn settle_all(
         &mut self,
         settles: &[Settle],
@@ -208,7 +211,8 @@ impl Queue {
         if self.levels[at].is_contiguous_unacked(&range) {
             return self.settle_part(at, range, settle.how, acked, now, fx);
         }
-        // Not what is held: somebody who had it as well, of an earlier leader, may have rejected it.
+        // Skip parked messages: a client that received them from an earlier leader may have
+        // rejected them.
         for part in self.levels[at].unacked_parts(range) {
             self.settle_part(at, part, settle.how, acked, now, fx);
         }
@@ -234,7 +238,7 @@ impl Queue {
             Settlement::RejectFailed => {
                 self.mark_failed(at, part.clone());
                 if self.settings.counts_deliveries && self.settings.dead_letter.is_some() {
-                    // The dead letter tells of this one too.
+                    // The dead letter's failure count includes this delivery.
                     let range = seq_range(self.levels[at].priority, &part);
                     self.emit(Op::Return { range, from: ReturnCause::Failure }, fx);
                 }
@@ -243,7 +247,7 @@ impl Queue {
         }
     }
 
-    /// Puts messages back in their place, marked as delivered before.
+    /// Returns messages to their positions and marks them as redelivered.
     pub(super) fn requeue(&mut self, at: usize, range: Range<u64>) {
         let level = &mut self.levels[at];
         let amount = level.amount(range.clone());
@@ -256,8 +260,8 @@ impl Queue {
         self.stats.requeued += amount.n;
     }
 
-    /// Counts that messages came back, if the queue does so, and puts them back, or lets them wait for
-    /// their next try, unless their deliveries have failed too often.
+    /// Handles a requeue request. Counts the return if the queue counts deliveries, then requeues
+    /// each message, parks it for a delayed retry, or discards it if it exceeds the delivery limit.
     fn return_messages(
         &mut self,
         at: usize,
@@ -312,14 +316,15 @@ impl Queue {
         self.emit(Op::Delay { range, until: now.plus(delay) }, fx);
     }
 
-    /// Remembers failed deliveries where somebody may be told: in a dead letter.
+    /// Records failed deliveries if the queue has a dead-letter exchange, since only dead letters
+    /// report them.
     fn mark_failed(&mut self, at: usize, range: Range<u64>) {
         if self.settings.dead_letter.is_some() {
             self.levels[at].marks.get_or_insert_default().failed.insert(range);
         }
     }
 
-    /// Has it counted that messages died.
+    /// Reports dead messages for the metrics.
     pub(in crate::queue) fn count_deaths(&self, n: u64, reason: DropReason, fx: &mut Effects) {
         let Some(reason) = reason.death() else { return };
         let strategy =
@@ -332,7 +337,7 @@ impl Queue {
         });
     }
 
-    /// Has it counted that every target has a dead letter, if that was asked for.
+    /// Reports, for the metrics, an at-least-once dead letter that all targets have confirmed.
     pub(in crate::queue) fn count_confirmed_dead_letter(
         &self,
         reason: DropReason,
@@ -345,7 +350,8 @@ impl Queue {
         }
     }
 
-    /// Emits dead letters for messages that are about to leave, if they have somewhere to go.
+    /// Emits dead letters for messages that are about to leave, if the queue has a dead-letter
+    /// exchange.
     pub(in crate::queue) fn dead_letter(
         &self,
         at: usize,
@@ -379,7 +385,7 @@ impl Queue {
     }
 }
 
-/// A number that looks like a random one and is the same on every node.
+/// Returns a pseudo-random number that is the same on every node.
 fn jitter_source(queue: u64, position: u64, n: u32) -> u64 {
     let seed = queue ^ position.rotate_left(24) ^ u64::from(n).rotate_left(56);
     // The finaliser of splitmix64.

@@ -1,5 +1,5 @@
-//! Messages go out: a consumer's connection takes what was assigned, `basic.get` takes one.
-//! Hot path: constant work per block for a consumer alone.
+//! Delivers messages: a connection takes its consumer's assigned messages, and `basic.get` takes
+//! one. Hot path: a sole consumer costs constant work per block.
 
 use super::consumers::{Consumer, Consumers};
 use crate::ids::{ConsumerId, Seq, SeqRange};
@@ -11,8 +11,8 @@ use crate::time::Timestamp;
 use std::ops::Range;
 
 impl Queue {
-    /// Takes what is assigned to a consumer, as far as the budget goes, and whatever is assigned
-    /// to it in the meantime. Says whether there is more: then the caller has to come again.
+    /// Takes a consumer's assigned messages within the budget, including those assigned during the
+    /// call. Returns `true` if more remain, in which case the caller must call again.
     pub fn take(
         &mut self,
         consumer: ConsumerId,
@@ -34,7 +34,7 @@ impl Queue {
             let Some(mut consumers) = self.consumers.take() else { return false };
             self.take_assigned(&mut consumers, key, &mut left, now, out, fx);
             consumers.set_awake(key, true);
-            // What was taken made room in its window.
+            // Taking messages has freed room in the consumer's window.
             consumers.add_to_ring(key);
             self.consumers = Some(consumers);
             self.assign(now, fx);
@@ -78,7 +78,7 @@ impl Queue {
                 done.push(range);
             }
         }
-        // Messages taken without acknowledgement are done.
+        // No-ack deliveries are done immediately.
         if !done.is_empty() {
             self.emit(Op::Ack(done), fx);
         }
@@ -93,9 +93,11 @@ impl Queue {
         }
     }
 
-    /// Takes the next message, past all consumers, to be settled later; and says how many are
-    /// ready behind it. For the queue's expiry this is a use. Nothing also means that the message
-    /// is not in memory yet, if [`Self::should_retry_get`] says so.
+    /// Fetches the next message for `basic.get`, bypassing consumers, and returns it with the
+    /// number of ready messages left. The message must be settled later. The call counts as use for
+    /// `x-expires`.
+    ///
+    /// `None` means that the queue is empty, unless [`Self::should_retry_get`] is true.
     // rabbitmq: basic.get
     pub fn get(&mut self, now: Timestamp, fx: &mut Effects) -> Option<(Delivery, u64)> {
         let delivery = self.fetch(now, fx)?;
@@ -105,7 +107,7 @@ impl Queue {
         Some((delivery, self.ready.n))
     }
 
-    /// Like [`Self::get`], and the message is done.
+    /// Like [`Self::get`], but acknowledges the message at once.
     pub fn get_no_ack(&mut self, now: Timestamp, fx: &mut Effects) -> Option<(Delivery, u64)> {
         let delivery = self.fetch(now, fx)?;
         self.stats.got_no_ack += 1;
@@ -120,8 +122,8 @@ impl Queue {
         self.latency.on_taken(range, self.stats.n_delivered(), now, fx);
     }
 
-    /// Whether a `basic.get` that has found nothing is to be tried again: the next message is on its way from disk, or nothing
-    /// may be handed out yet.
+    /// Whether a `basic.get` that found nothing should be retried, because the next message is
+    /// being loaded or delivery is disabled.
     #[must_use]
     pub fn should_retry_get(&self) -> bool {
         self.is_loading() || !self.replica.delivery_enabled
@@ -131,7 +133,7 @@ impl Queue {
         self.last_used = now;
         let head = if self.replica.delivery_enabled { self.head(1, now, fx) } else { None };
         let delivery = head.and_then(|(at, range)| self.fetch_at(at, range));
-        // What comes up behind it may have expired already and is not to be counted as left.
+        // The new head may have expired, and must not count among the remaining messages.
         self.expire(now, fx);
         match &delivery {
             Some(delivery) => self.stats.redelivered += u64::from(delivery.redelivered),
@@ -152,14 +154,14 @@ impl Queue {
     }
 }
 
-/// What happened before to all messages of a piece.
+/// The delivery history shared by all messages of a piece.
 #[derive(Clone, Copy, Default)]
 pub(in crate::queue) struct DeliveryHistory {
     redelivered: bool,
     returns: ReturnCounts,
 }
 
-/// As much of a piece as the budget allows and as the same happened to before.
+/// Shortens a piece to fit the budget and to have a uniform delivery history.
 pub(in crate::queue) fn clip_piece<'a>(
     level: &Level,
     mut piece: Piece<'a>,

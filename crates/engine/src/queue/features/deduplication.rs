@@ -1,5 +1,8 @@
-//! Deduplication: a message whose deduplication header a queue has seen is not taken a second time. A header is
-//! remembered while its message is in the queue, or, with a window, for a time or a number of others after it came.
+//! Queue-level deduplication: drops a message whose `x-deduplication-header` the queue has already
+//! seen.
+//!
+//! By default a key is remembered while its message is in the queue. With a window it is remembered
+//! for a fixed time, or for a fixed number of later keys.
 // rabbitmq: x-message-deduplication (community plugin)
 
 use crate::block::Block;
@@ -20,33 +23,34 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
-/// Headers in one op that repeats the window: about 200 KiB, which fits one replication message.
+/// Keys per op when the window is repeated: about 200 KiB, which fits one replication message.
 const REPEATED_KEYS_MAX: usize = if cfg!(test) { 2 } else { 8192 };
 
-/// A header that is remembered.
+/// A remembered deduplication key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeenKey {
-    /// The position of the message that had it.
+    /// The position of the message that carried it.
     pub at: Seq,
-    /// A digest of its value.
+    /// A digest of the header's value.
     pub key: [u8; 16],
-    /// Until when it is remembered; at the end of time while nothing else ends it.
+    /// When the key expires; the maximum timestamp if the window has no TTL.
     pub until: Timestamp,
 }
 
-/// The headers that a queue remembers.
+/// The deduplication keys that a queue remembers.
 #[derive(Debug)]
 pub(in crate::queue) struct DeduplicationWindow {
     window: Deduplication,
     keys: HashMap<Key, (Seq, Timestamp)>,
-    /// In the order they came, but for priorities.
+    /// The keys by position, which is arrival order within each priority.
     order: BTreeMap<Seq, Key>,
-    /// The op that remembered last.
+    /// The last op that added keys.
     last: OpIndex,
     /// The ops from this one on contain the whole window; 0 if only all ops do.
     complete_from: OpIndex,
     repeating: Option<Repeating>,
-    /// A follower's last applied op, if it is a publish: its position, time and block. The op with its headers comes next.
+    /// A follower's last applied op, if it is a publish: its position, time and block. The op with
+    /// its keys comes next.
     unremembered: Option<(Seq, Timestamp, Arc<Block>)>,
 }
 
@@ -55,7 +59,7 @@ pub(in crate::queue) struct DeduplicationWindow {
 struct Repeating {
     first_op: OpIndex,
     last_op: OpIndex,
-    /// The positions whose headers are still to be written.
+    /// The positions whose keys are still to be written.
     left: Range<Seq>,
 }
 
@@ -65,7 +69,7 @@ impl DeduplicationWindow {
         Self { window, keys, order, last, complete_from, repeating, unremembered }
     }
 
-    /// Applies op `index`, which remembers these headers.
+    /// Applies op `index`, which adds these keys.
     pub(in crate::queue) fn remember_all(&mut self, index: OpIndex, keys: &[SeenKey]) {
         keys.iter().for_each(|key| self.remember(key));
         self.last = index;
@@ -79,13 +83,13 @@ impl DeduplicationWindow {
         };
     }
 
-    /// Whether a follower needs more than the queue's messages to have the same headers.
+    /// Whether a follower needs more than the queue's messages to have the same keys.
     fn has_window(&self) -> bool {
         self.outlives_messages() && !self.order.is_empty()
     }
 
-    /// The headers for op `next` in repeating the window after op `after`. Empty when that is done, and while the previous
-    /// step is not `durable`.
+    /// Returns the keys for op `next` while the window is repeated after op `after`. Empty once
+    /// that is complete, and while the previous step is not `durable`.
     fn next_repeated(&mut self, after: OpIndex, next: OpIndex, durable: OpIndex) -> Vec<SeenKey> {
         let Some((end, _)) = self.order.last_key_value().filter(|_| self.complete_from <= after)
         else {
@@ -106,7 +110,7 @@ impl DeduplicationWindow {
         keys
     }
 
-    /// Whether headers are remembered longer than their messages are there.
+    /// Whether keys are remembered after their messages are done.
     fn outlives_messages(&self) -> bool {
         self.window.ttl.is_some() || self.window.size.is_some()
     }
@@ -129,7 +133,7 @@ impl DeduplicationWindow {
         }
     }
 
-    /// Messages are done.
+    /// Forgets the keys of finished messages, unless keys outlive their messages.
     pub(in crate::queue) fn finished(&mut self, range: SeqRange) {
         if self.outlives_messages() {
             return;
@@ -141,7 +145,7 @@ impl DeduplicationWindow {
         }
     }
 
-    /// Forgets from the oldest on what is remembered no longer.
+    /// Forgets expired keys, oldest first, up to the first unexpired one.
     fn forget_expired(&mut self, now: Timestamp) {
         while let Some(first) = self.order.first_entry()
             && self.keys.get(first.get()).is_none_or(|(_, until)| *until <= now)
@@ -150,7 +154,7 @@ impl DeduplicationWindow {
         }
     }
 
-    /// All that is remembered.
+    /// Returns all remembered keys.
     pub(in crate::queue) fn all(&self) -> impl Iterator<Item = SeenKey> + '_ {
         self.within(..)
     }
@@ -162,19 +166,20 @@ impl DeduplicationWindow {
         })
     }
 
-    /// How much memory that takes, about.
+    /// Returns the approximate memory use in bytes.
     pub(in crate::queue) fn memory(&self) -> usize {
         self.order.len() * 2 * size_of::<SeenKey>()
     }
 }
 
-/// What a record is told apart by, if it has a deduplication header.
+/// Returns a record's deduplication key, if it has the header.
 fn key_at(block: &Block, at: u32) -> Option<Key> {
     key_of(Properties::new(block.record(at).properties()).headers()?)
 }
 
 impl Queue {
-    /// Takes the messages of a batch that were not seen before; the others are confirmed as if they were taken.
+    /// Publishes the messages of a batch that are not duplicates. Duplicates are dropped but still
+    /// confirmed.
     pub(in crate::queue) fn publish_deduplicated(
         &mut self,
         block: &Block,
@@ -200,7 +205,7 @@ impl Queue {
         }
     }
 
-    /// Tells the publisher of a duplicate that the queue has the message, once it surely has.
+    /// Confirms a duplicate once the original message is durable.
     fn confirm_duplicate(&mut self, confirms: &[ConfirmRun], at: u32, fx: &mut Effects) {
         let answers = confirms_for(confirms, at..at + 1, ConfirmOutcome::Accepted);
         let last = self.dedup.as_ref().map(|seen| seen.last).unwrap_or_default();
@@ -210,7 +215,8 @@ impl Queue {
         }
     }
 
-    /// How many records from `from` on are no duplicates, neither of what was seen nor of each other.
+    /// Counts the leading records from `from` that duplicate neither a remembered key nor each
+    /// other.
     fn unseen(&mut self, block: &Block, from: u32, now: Timestamp) -> u32 {
         let Some(seen) = &mut self.dedup else { return block.len() - from };
         seen.forget_expired(now);
@@ -221,7 +227,7 @@ impl Queue {
         (from..block.len()).take_while(is_fresh).count() as u32
     }
 
-    /// Remembers the headers of a block that was appended.
+    /// Remembers the keys of an appended block.
     pub(in crate::queue) fn remember(
         &mut self,
         first: Seq,
@@ -238,7 +244,7 @@ impl Queue {
         }
     }
 
-    /// Remembers the headers of a publish with which the previous leader's log ends.
+    /// Remembers the keys of a publish with which the previous leader's log ends.
     pub(in crate::queue) fn remember_last_replicated(&mut self, fx: &mut Effects) {
         if let Some((first, at, block)) =
             self.dedup.as_mut().and_then(|seen| seen.unremembered.take())
@@ -247,14 +253,16 @@ impl Queue {
         }
     }
 
-    /// The ops from this one on contain the whole deduplication window. `None` if no header outlives its message.
+    /// Returns the op from which the log contains the whole deduplication window, or `None` if no
+    /// key outlives its message.
     #[must_use]
     pub fn window_complete_from(&self) -> Option<OpIndex> {
         self.dedup.as_ref().filter(|seen| seen.has_window()).map(|seen| seen.complete_from)
     }
 
-    /// Writes the deduplication window to the log again, for a follower that has only the ops after `after`. Each call emits
-    /// at most one op, and none until the previous one is durable. It is done when [`Self::window_complete_from`] exceeds `after`.
+    /// Writes the deduplication window to the log again, for a follower that has only the ops after
+    /// `after`. Each call emits at most one op, and none until the previous one is durable. The
+    /// window is complete when [`Self::window_complete_from`] exceeds `after`.
     pub fn repeat_window(&mut self, after: OpIndex, fx: &mut Effects) {
         let (Some(seen), Some(log), true) = (&mut self.dedup, &self.log, self.replica.is_leader)
         else {
@@ -269,7 +277,7 @@ impl Queue {
         }
     }
 
-    /// The headers of a block, if the queue looks at them.
+    /// Returns the keys of a block by record index. Empty unless the queue deduplicates.
     pub(in crate::queue) fn keys_in(&self, block: &Block) -> Vec<(u32, Key)> {
         if self.dedup.is_none() {
             return Vec::new();
@@ -277,7 +285,7 @@ impl Queue {
         (0..block.len()).filter_map(|at| Some((at, key_at(block, at)?))).collect()
     }
 
-    /// Takes over what a restart brought back of what was seen.
+    /// Restores the recovered keys that still apply.
     pub(in crate::queue) fn recover_seen(&mut self, all: &[SeenKey]) {
         let Some(mut seen) = self.dedup.take() else { return };
         for one in all {
@@ -291,7 +299,7 @@ impl Queue {
     }
 }
 
-/// The confirms of some records, told as those of a block of their own.
+/// Returns the confirm runs for `records`, renumbered for a block that holds only those records.
 fn part_of(confirms: &[ConfirmRun], records: Range<u32>) -> SmallVec<[ConfirmRun; 2]> {
     let part = |run: &ConfirmRun| {
         let start = run.first_record.max(records.start);

@@ -1,5 +1,4 @@
-//! Time in a queue: messages that expire at the head of their priority, and a queue that expires
-//! because nobody uses it.
+//! Message TTL and queue TTL (`x-expires`). Messages expire only at the head of their priority.
 
 use crate::block::Block;
 use crate::queue::delivery::failover::ConsumerWait;
@@ -8,8 +7,8 @@ use crate::queue::{DeleteCause, DropReason, Effects, Queue};
 use crate::time::Timestamp;
 use std::ops::Range;
 
-/// How many records from the start of a piece, at most `n`, fulfil a condition on their expiry.
-/// One without expiry is taken to expire at the end of time.
+/// Counts the leading records of a piece, up to `n`, whose expiry satisfies `condition`. A record
+/// without expiry is treated as expiring at the maximum timestamp.
 pub(in crate::queue) fn count_leading(
     piece: &Piece<'_>,
     n: u32,
@@ -21,36 +20,37 @@ pub(in crate::queue) fn count_leading(
     records.take_while(met).count() as u32
 }
 
-/// How long messages may be on their way to other nodes and still count as new.
+/// How long a message may spend in transit between nodes and still count as newly arrived.
 const REPLICATION_GRACE_MS: u64 = 1000;
 
-/// When the first message of a block expires.
+/// Returns the earliest expiry in a block.
 pub(in crate::queue) fn first_expiry(block: &Block) -> Option<Timestamp> {
     let records = 0..if block.any_expires() { block.len() } else { 0 };
     records.filter_map(|record| block.expires_at(record)).min()
 }
 
-/// By when a message must have expired not to be handed out any more, given when the first of those expires that have just come: with
-/// a TTL of 0 this is the only time that a message may be.
+/// Returns the expiry cutoff for the first delivery attempt of new messages, given their earliest
+/// expiry. The cutoff lies just before that expiry, so that a message with a TTL of 0 gets its one
+/// chance of delivery.
 pub(in crate::queue) fn expired_by(first_expiry: Option<Timestamp>, now: Timestamp) -> Timestamp {
     let earliest = now.0.saturating_sub(REPLICATION_GRACE_MS);
     first_expiry.map_or(now, |first| Timestamp(first.0.saturating_sub(1).max(earliest)).min(now))
 }
 
-/// When the head of a level expires.
+/// Returns the expiry of the head of a level.
 fn level_expiry(level: &Level) -> Option<Timestamp> {
     let head = level.visible_head()?;
     match level.piece(head.clone()) {
         Some(piece) => piece.block.expires_at(piece.first),
-        // While it is on its way there is nothing to do but to wait for it.
+        // The head is paged out. While its chunk is loading there is no deadline.
         None => level.slot(head.start)?.paged_out_expiry(),
     }
 }
 
 impl Queue {
-    /// Drops what has expired at the head, which is that of the highest priority that has anything
-    /// ready and visible. A message behind one that lives longer stays, whatever its priority. In a quorum queue
-    /// every priority has a head.
+    /// Discards expired messages at the head, that is, at the front of the highest priority with
+    /// ready and visible messages. An expired message behind an unexpired one stays, whatever its
+    /// priority. In a quorum queue every priority has its own head.
     // rabbitmq: ttl, per-message
     pub(in crate::queue) fn expire(&mut self, now: Timestamp, fx: &mut Effects) {
         if !self.replica.delivery_enabled || self.is_stream() {
@@ -65,7 +65,7 @@ impl Queue {
         {}
     }
 
-    /// Drops what has expired at the head of a level, and says whether anything has.
+    /// Discards expired messages at the head of a level, and returns whether there were any.
     fn expire_level(&mut self, at: usize, now: Timestamp, fx: &mut Effects) -> bool {
         let mut any = false;
         while let Some(range) = self.expired_head(at, now, fx) {
@@ -75,7 +75,7 @@ impl Queue {
         any
     }
 
-    /// What has expired at the head of a level, as far as it lies in one block.
+    /// Returns the expired range at the head of a level, limited to one block.
     fn expired_head(&mut self, at: usize, now: Timestamp, fx: &mut Effects) -> Option<Range<u64>> {
         let level = self.levels.get(at).filter(|level| level.any_expires())?;
         let head = level.visible_head()?;
@@ -92,7 +92,8 @@ impl Queue {
         (n > 0).then_some(piece.start..piece.start + u64::from(n))
     }
 
-    /// Does what is due: expired messages leave, an unused queue asks to be deleted.
+    /// Runs the timers that are due: stream retention, parked messages, message TTL and
+    /// `x-expires`.
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         if !self.replica.is_leader {
             return;
@@ -105,7 +106,7 @@ impl Queue {
         }
     }
 
-    /// When [`Self::tick`] has something to do next, as far as is known now.
+    /// Returns the next time at which [`Self::tick`] has work, given the current state.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
         if !self.replica.is_leader {
@@ -118,7 +119,7 @@ impl Queue {
         head.into_iter().chain(self.unused_until()).chain(self.next_parked_deadline()).min()
     }
 
-    /// The level of the message that is next.
+    /// Returns the index of the level that holds the next message.
     fn head_level(&self) -> Option<usize> {
         self.levels.iter().position(|level| level.visible_head().is_some())
     }
@@ -133,7 +134,7 @@ impl Queue {
         level_expiry(self.levels.get(self.head_level()?)?)
     }
 
-    /// When the queue goes if nobody uses it until then.
+    /// Returns the time at which the queue expires if it stays unused.
     // rabbitmq: ttl, queue ttl
     fn unused_until(&self) -> Option<Timestamp> {
         let expires = self.settings.expires?;

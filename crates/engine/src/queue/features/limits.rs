@@ -1,4 +1,7 @@
-//! How long a queue may get. Only what is ready counts, and not what consumers would have but for the mirrors.
+//! Queue length limits and overflow behaviour.
+//!
+//! Only ready messages count, less those that consumers would already have but for pending
+//! replication.
 
 use crate::block::Block;
 use crate::queue::delivery::consumers::Consumer;
@@ -8,8 +11,9 @@ use crate::queue::{DropReason, Effects, Queue};
 use crate::settings::Overflow;
 
 impl Queue {
-    /// Drops from the head what is too much: the oldest message of the highest priority first. A quorum queue that is to
-    /// refuse notes that it is too long, whatever is taken before the next publish.
+    /// Enforces the length limits. With `drop-head`, drops the oldest messages of the highest
+    /// priority first. A rejecting quorum queue instead records that it is over the limit, which
+    /// holds even if messages are consumed before the next publish.
     // rabbitmq: maxlength, drop-head
     pub(in crate::queue) fn drop_excess(&mut self, fx: &mut Effects) {
         self.enforce_limits(self.settings.overflow, fx);
@@ -48,16 +52,16 @@ impl Queue {
         }
     }
 
-    /// Meets limits that have changed, in the way of `before`: a classic queue that dropped and is to refuse from now on
-    /// drops what is too much already.
+    /// Enforces limits after a settings change; `before` is the previous overflow mode. A classic
+    /// queue that switches from `drop-head` to rejecting still drops its existing excess.
     // rabbitmq: seen with 4.3 and 3.10
     pub(in crate::queue) fn enforce_changed_limits(&mut self, before: Overflow, fx: &mut Effects) {
         let drops = before == Overflow::DropHead && !self.settings.quorum_consumers;
         self.enforce_limits(if drops { before } else { self.settings.overflow }, fx);
     }
 
-    /// How many records of a block, from `first` on, the queue takes as things stand; `None` if
-    /// it takes all of them.
+    /// Returns how many records of a block, starting at `first`, fit within the limits, or `None`
+    /// if all of them do.
     pub(in crate::queue) fn n_accepted(&mut self, block: &Block, first: u32) -> Option<u32> {
         if self.settings.overflow == Overflow::DropHead {
             return None;
@@ -81,8 +85,9 @@ impl Queue {
         (n < n_offered).then_some(n)
     }
 
-    /// What consumers have room for and are handed as soon as the other copies have it; the bytes by their average. Room under
-    /// the limit of a whole channel does not count: another queue may take it.
+    /// Returns the hidden messages that consumers have room for and will receive as soon as they
+    /// are replicated. Bytes are estimated from the average size. Room under a channel's shared
+    /// limit does not count, because another queue may use it.
     fn claimed_hidden(&self) -> Amount {
         let waits = self.replica.delivery_enabled && self.has_ready_consumer();
         let hidden = if waits { self.n_hidden().min(self.ready.n) } else { 0 };
@@ -104,8 +109,9 @@ impl Queue {
         Amount { n, bytes: self.ready.bytes.min(n * each) }
     }
 
-    /// Whether a quorum queue refuses what comes: from when it is longer than its limit until it is down to four fifths of
-    /// it. What comes together was sent before its publisher could know, and is taken or refused together.
+    /// Whether a quorum queue rejects publishes: from when it exceeds its limit until it has shrunk
+    /// to 80% of it. A batch is accepted or rejected as a whole, because its publisher sent it
+    /// before it could see a nack.
     // rabbitmq: seen with 4.3 and 3.10
     fn should_reject(&self) -> bool {
         let parked = self

@@ -1,9 +1,11 @@
-//! Messages that are in the queue and are nobody's: neither ready nor unacknowledged. A dead letter waits until its
-//! targets have it (dead-letter strategy at-least-once), a message that came back waits for its next try, one of a
-//! delayed message exchange for its time.
+//! Parked messages: stored in the queue, but neither ready nor unacknowledged.
 //!
-//! *Invariant:* which messages are held, and why, is lasting and stands in the marks of their level. What is here
-//! follows from that: what is due when, and which dead letters are on their way.
+//! - A dead letter is parked until its targets confirm it.
+//! - A returned message is parked until its delayed retry.
+//! - A message of a delayed message exchange is parked until it is due.
+//!
+//! *Invariant:* which messages are parked, and why, is durable state in the marks of their level.
+//! This module holds only derived state: the timers, and the dead letters in flight.
 
 use crate::block::Block;
 use crate::dead_letter::DeadLetter;
@@ -24,36 +26,36 @@ use leveret_codec::Properties;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-/// What a queue knows of the messages that it holds.
+/// The derived state of a queue's parked messages.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Parked {
-    /// Dead letters that no target has confirmed.
+    /// Dead letters that their targets have not confirmed.
     pub(in crate::queue) dead: Amount,
-    /// Messages that wait for their next try.
+    /// Messages that wait for a retry or for their delay to end.
     pub(in crate::queue) delayed: Amount,
-    /// When which of them is due.
+    /// The delayed messages, ordered by due time.
     due: BTreeSet<(Timestamp, Seq)>,
-    /// The dead letters by priority.
+    /// The dead letters of each priority.
     dead_letters: Vec<DeadLetterState>,
-    /// Messages of a delayed message exchange whose time has come, in that order.
+    /// Due messages of a delayed message exchange that are not yet sent, in due order.
     due_now: VecDeque<Seq>,
-    /// How many dead letters, or messages whose time has come, are on their way.
+    /// The number of dead letters or due messages in flight.
     n_sent: u64,
-    /// The bytes of their bodies.
+    /// The body bytes of the messages in flight.
     bytes_sent: u64,
-    /// When dead letters are sent again; nothing is sent before.
+    /// The time of the next attempt after a refusal. Nothing is sent before it.
     retry_at: Option<Timestamp>,
 }
 
-/// The dead letters of a priority.
+/// The send state of the dead letters of one priority.
 #[derive(Debug)]
 struct DeadLetterState {
     priority: u8,
-    /// Those to be sent.
+    /// Positions still to send.
     waiting: RangeSet,
-    /// Those on their way.
+    /// Positions in flight.
     sent: RangeSet,
-    /// Where sending goes on, so that what nobody takes does not keep the rest back.
+    /// The position at which sending resumes, so that refused dead letters do not block later ones.
     next: u64,
 }
 
@@ -65,7 +67,7 @@ impl Parked {
             && self.bytes_sent < DEAD_LETTERS_SENT_BYTES_MAX
     }
 
-    /// Takes `n` messages off those on their way.
+    /// Removes `n` messages from the in-flight totals.
     fn note_answered(&mut self, n: u64, bytes: u64) {
         self.n_sent -= n;
         self.bytes_sent = if self.n_sent == 0 { 0 } else { self.bytes_sent.saturating_sub(bytes) };
@@ -84,7 +86,7 @@ impl Parked {
 }
 
 impl DeadLetterState {
-    /// The next ones to be sent, at most `n`.
+    /// Returns the next range to send, of at most `n` positions.
     fn next(&self, n: u64) -> Option<Range<u64>> {
         let from = self.waiting.iter().find(|range| range.end > self.next);
         let first = from.or_else(|| self.waiting.first())?;
@@ -94,7 +96,7 @@ impl DeadLetterState {
 }
 
 impl Queue {
-    /// Keeps messages that are dead until their targets have them.
+    /// Parks dead letters until their targets confirm them.
     pub(in crate::queue) fn park_dead(
         &mut self,
         at: usize,
@@ -108,7 +110,7 @@ impl Queue {
         self.send_dead_letters(fx);
     }
 
-    /// Carries out that messages are dead and held.
+    /// Executes [`Op::Die`].
     pub(in crate::queue) fn execute_die(&mut self, range: SeqRange, reason: DropReason) {
         let Some(at) = self.level_index(range.first.level()) else { return };
         for (part, amount) in self.remove_for_parking(at, positions(range)) {
@@ -120,7 +122,7 @@ impl Queue {
         }
     }
 
-    /// Carries out that messages wait for their next try.
+    /// Executes [`Op::Delay`].
     pub(in crate::queue) fn execute_delay(&mut self, range: SeqRange, until: Timestamp) {
         let Some(at) = self.level_index(range.first.level()) else { return };
         for (part, amount) in self.remove_for_parking(at, positions(range)) {
@@ -132,8 +134,8 @@ impl Queue {
         }
     }
 
-    /// Takes what is here of some messages out of what is ready or unacknowledged. On a mirror they may still wait for a try:
-    /// no op says that its time has come.
+    /// Removes the live messages of a range from the ready, unacknowledged and delayed totals. On a
+    /// follower they may still be marked as delayed, because no op records the end of a delay.
     fn remove_for_parking(&mut self, at: usize, range: Range<u64>) -> Vec<(Range<u64>, Amount)> {
         self.forget_due(at, &range);
         let (level, mut parts) = (&mut self.levels[at], Vec::new());
@@ -149,7 +151,7 @@ impl Queue {
         parts.into_iter().map(take).collect()
     }
 
-    /// Forgets when those of some messages are due that wait.
+    /// Cancels the timers of the delayed messages in a range.
     #[inline]
     pub(in crate::queue) fn forget_due(&mut self, at: usize, range: &Range<u64>) {
         let level = &self.levels[at];
@@ -159,7 +161,7 @@ impl Queue {
         }
     }
 
-    /// Forgets what was held of messages that are done.
+    /// Updates the parked state for messages that are done.
     pub(in crate::queue) fn note_parked_finished(
         &mut self,
         range: SeqRange,
@@ -175,7 +177,7 @@ impl Queue {
         parked.note_answered(gone, 0);
     }
 
-    /// Hands dead letters out to be published, as many as may be on their way.
+    /// Hands out parked dead letters for publishing, up to the in-flight limits.
     pub(in crate::queue) fn send_dead_letters(&mut self, fx: &mut Effects) {
         if !self.replica.delivery_enabled {
             return;
@@ -220,14 +222,15 @@ impl Queue {
     }
 
     /// Whether dead letters wait only for their targets to have room or to be reachable.
-    /// At-least-once dead letters also wait for a route, and go with their queue as in RabbitMQ.
+    /// At-least-once dead letters do not count: they also wait for a route, and are deleted with
+    /// their queue as in RabbitMQ.
     pub(super) fn has_pending_dead_letters(&self) -> bool {
         self.settings.dead_letter_strategy == DeadLetterStrategy::AtMostOnce
             && self.parked.as_ref().is_some_and(|parked| parked.dead.n > 0)
     }
 
-    /// Hands out all waiting dead letters that are in memory, since the queue is being deleted.
-    /// Returns how many dead letters are on their way now; the others are lost with the queue.
+    /// Hands out all unsent dead letters that are in memory, because the queue is being deleted.
+    /// Returns how many dead letters are now in flight; the others are lost with the queue.
     pub fn flush_dead_letters(&self, fx: &mut Effects) -> u64 {
         let owes = self.replica.is_leader && self.has_pending_dead_letters();
         let Some(target) = self.settings.dead_letter.clone().filter(|_| owes) else { return 0 };
@@ -254,8 +257,9 @@ impl Queue {
         self.counts().dead - n_lost
     }
 
-    /// What became of a dead letter that was handed out with its position: every target has it, or
-    /// one does not take it or there was none. Then it is sent again later.
+    /// Reports the outcome of a parked dead letter or due message that was handed out. If `taken`,
+    /// every target has accepted it and it leaves the queue. Otherwise a target refused it or it
+    /// had no route, and it is sent again later.
     pub fn confirm_dead_letter(
         &mut self,
         position: Seq,
@@ -291,7 +295,7 @@ impl Queue {
         self.send_dead_letters(fx);
     }
 
-    /// What a message that is held leaves the queue for.
+    /// Returns the reason with which a parked message will leave the queue.
     fn parked_reason(&self, position: Seq) -> Option<DropReason> {
         let level = self.level_index(position.level()).and_then(|at| self.levels.get(at))?;
         let marks = level.marks.as_ref()?;
@@ -299,7 +303,8 @@ impl Queue {
         marks.death(position.index()).or_else(|| passes.then_some(DropReason::Passed))
     }
 
-    /// The delays of a block's messages, as runs of the same one; nothing unless they wait here.
+    /// Returns the delays of a block's messages as (count, milliseconds) runs. Empty unless the
+    /// queue backs a delayed message exchange.
     pub(in crate::queue) fn delays_in(&self, block: &Block) -> Vec<(u32, u64)> {
         let mut runs: Vec<(u32, u64)> = Vec::new();
         if self.settings.delays_for.is_none() {
@@ -316,7 +321,7 @@ impl Queue {
         runs
     }
 
-    /// Lets messages that were appended wait for their time.
+    /// Parks newly appended messages until they are due.
     pub(in crate::queue) fn park_published(
         &mut self,
         first: Seq,
@@ -332,13 +337,13 @@ impl Queue {
         }
     }
 
-    /// Whether `n` more messages may not wait here.
+    /// Whether `n` more delayed messages would exceed [`DELAYED_MESSAGES_MAX`].
     pub(in crate::queue) fn is_full_of_delayed(&self, n: u32) -> bool {
         let delayed = self.parked.as_ref().map_or(0, |parked| parked.delayed.n);
         self.settings.delays_for.is_some() && delayed + u64::from(n) > DELAYED_MESSAGES_MAX
     }
 
-    /// Hands messages out whose time has come, as many as may be on their way.
+    /// Hands out due messages for routing, up to the in-flight limits.
     fn send_due(&mut self, fx: &mut Effects) {
         let Some(exchange) = self.settings.delays_for.clone() else { return };
         while let Some((position, at)) = self.next_due() {
@@ -348,7 +353,7 @@ impl Queue {
             }
             let parked = self.parked.get_or_insert_default();
             parked.due_now.pop_front();
-            // It may have been cancelled.
+            // The message may have been cancelled.
             let Some(piece) = level.piece(index..index + 1).filter(|_| level.is_live(index)) else {
                 continue;
             };
@@ -367,14 +372,15 @@ impl Queue {
         }
     }
 
-    /// The next message whose time has come, and the index of its level, if it may be handed out.
+    /// Returns the next due message and its level index, if the in-flight limits allow sending it.
     fn next_due(&self) -> Option<(Seq, usize)> {
         let parked = self.parked.as_ref().filter(|parked| parked.may_send())?;
         let position = *parked.due_now.front()?;
         Some((position, self.level_index(position.level())?))
     }
 
-    /// The messages that wait for their time, soonest first: position, time, and the message if it is in memory.
+    /// Returns the delayed messages, soonest first: position, due time, and the record if it is in
+    /// memory.
     pub fn delayed(&self) -> impl Iterator<Item = (Seq, Timestamp, Option<Record<'_>>)> {
         let due = self.parked.iter().flat_map(|parked| parked.due.iter());
         due.map(|(at, position)| {
@@ -385,8 +391,8 @@ impl Queue {
         })
     }
 
-    /// Takes a message out of the queue that waits for its time. `false` if there is none at this position, if its time
-    /// has come, or if this copy does not lead.
+    /// Removes a delayed message. Returns `false` if there is none at this position, if it is
+    /// already due, or if this replica is not the leader.
     pub fn cancel_delayed(&mut self, position: Seq, fx: &mut Effects) -> bool {
         if !self.replica.is_leader {
             return false;
@@ -403,7 +409,7 @@ impl Queue {
         true
     }
 
-    /// Takes out all that waits for its time, and says how many messages that was.
+    /// Removes all delayed messages that are not yet due, and returns their number.
     pub(in crate::queue) fn cancel_all_delayed(&mut self, fx: &mut Effects) -> u64 {
         let due =
             self.parked.as_mut().map(|parked| std::mem::take(&mut parked.due)).unwrap_or_default();
@@ -416,8 +422,8 @@ impl Queue {
         n
     }
 
-    /// There is nowhere to send dead letters to any more.
-    // rabbitmq: quorum queues, a dead-letter exchange that is taken away
+    /// Drops the parked dead letters, because the queue no longer has a dead-letter exchange.
+    // rabbitmq: quorum queues, removal of the dead-letter exchange
     fn drop_parked_dead_letters(&mut self, fx: &mut Effects) {
         let mut gone = Vec::new();
         for level in &self.levels {
@@ -433,7 +439,8 @@ impl Queue {
         }
     }
 
-    /// Lets go of what is due: messages are ready again in their place, dead letters are sent again.
+    /// Handles due timers: delayed retries become ready at their original positions, due messages
+    /// are handed out, and refused dead letters are sent again.
     pub(in crate::queue) fn release_due(&mut self, now: Timestamp, fx: &mut Effects) {
         let Some(parked) = self.parked.as_mut().filter(|_| self.replica.delivery_enabled) else {
             return;
@@ -482,13 +489,13 @@ impl Queue {
         }
     }
 
-    /// When [`Self::release_due`] has something to do next.
+    /// Returns the next time at which [`Self::release_due`] has work.
     pub(super) fn next_parked_deadline(&self) -> Option<Timestamp> {
         let parked = self.parked.as_ref()?;
         parked.due.first().map(|(at, _)| *at).into_iter().chain(parked.retry_at).min()
     }
 
-    /// Finds what is held among what a restart brought back.
+    /// Rebuilds the parked state from the marks, after recovery or a step-down.
     pub(in crate::queue) fn rebuild_parked(&mut self) {
         let mut parked = Parked::default();
         for level in &self.levels {
@@ -506,8 +513,8 @@ impl Queue {
         self.parked = any.then(|| Box::new(parked));
     }
 
-    /// The dead letters at the start of a stretch that died of the same and lie in one block;
-    /// `None` if the first is gone.
+    /// Builds a [`DeadLetter`] from the leading messages of a range that share a reason, a failure
+    /// count and a block. Returns `None` if the first message is no longer there.
     fn build_dead_letter(
         &self,
         at: usize,

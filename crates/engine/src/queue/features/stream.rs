@@ -1,8 +1,10 @@
-//! What a stream has in place of a head. Its log is that of any queue; nobody takes from it. Each consumer reads it
-//! from a position of its own, an ack only makes room for more, and what goes are whole segments, oldest first. Hot path.
+//! Streams: non-destructive reads from a queue's log. Hot path.
 //!
-//! *Invariant:* a reader is shown only what survives a crash of this node: another message never takes the offset of
-//! one that somebody has seen.
+//! Each consumer reads from its own offset, and an ack only frees prefetch. Retention removes whole
+//! segments, oldest first.
+//!
+//! *Invariant:* a reader sees only messages that survive a crash of this node, so an offset that a
+//! client has seen is never reused for another message.
 // rabbitmq: streams
 
 mod retention;
@@ -22,37 +24,38 @@ use std::sync::Arc;
 
 pub(in crate::queue) use retention::Segments;
 
-/// The header in which a publisher says by what a message may be filtered.
+/// The header that holds a message's filter value.
 const FILTER_VALUE: &str = "x-stream-filter-value";
 
-/// The priority of everything in a stream.
+/// The priority level of all messages in a stream.
 const LEVEL: u8 = 0;
 
-/// Where a consumer of a stream begins: `x-stream-offset`.
+/// Where a stream consumer starts: `x-stream-offset`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StreamOffset {
-    /// The oldest message there is.
+    /// At the oldest retained message.
     First,
-    /// The batch that came last.
+    /// At the most recently published batch.
     Last,
-    /// What comes from now on.
+    /// At the next message to be published.
     #[default]
     Next,
-    /// This position, or the oldest message if that is behind it. One that does not exist yet is
-    /// waited for.
+    /// At this offset, or at the oldest retained message if that is later. The consumer waits for
+    /// an offset that does not exist yet.
     At(u64),
-    /// What came at this time or later; what comes from now on if there is none.
+    /// At the first message that arrived at or after this time, or else at the next one.
     Since(Timestamp),
-    /// The same for so many milliseconds ago.
+    /// As `Since`, for this many milliseconds before now.
     Ago(u64),
 }
 
-/// Which messages of a stream a consumer wants: `x-stream-filter`.
+/// A stream consumer's filter: `x-stream-filter`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamFilter {
-    /// Those with one of these values.
+    /// The filter values to match.
     pub values: Vec<Vec<u8>>,
-    /// Those without a value as well, or with an empty one, which is the same: `x-stream-match-unfiltered`.
+    /// Whether messages with a missing or empty filter value match too:
+    /// `x-stream-match-unfiltered`.
     pub unfiltered: bool,
 }
 
@@ -66,24 +69,24 @@ impl StreamFilter {
     }
 }
 
-/// How a consumer reads a stream. Queues of other types do not look at it.
+/// A consumer's stream options. Other queue types ignore them.
 #[derive(Clone, Debug, Default)]
 pub struct StreamRead {
-    /// Where it begins.
+    /// The start offset.
     pub from: StreamOffset,
-    /// What it wants; `None` is everything.
+    /// The filter; `None` matches all messages.
     pub filter: Option<Arc<StreamFilter>>,
 }
 
-/// How far a consumer has read.
+/// A stream consumer's read position.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Reader {
-    /// The next position that it looks at.
+    /// The next position to examine.
     next: u64,
-    /// What came before this time is left out, up to the position where the stream ended when the
-    /// reader came.
+    /// Messages that arrived before this time are skipped, up to this position, which was the end
+    /// of the stream when the consumer subscribed.
     since: Option<(Timestamp, u64)>,
-    /// Whether it has ever come to the end: then it follows the stream and does not replay it.
+    /// Whether the reader has ever reached the end, and so is tailing rather than replaying.
     follows: bool,
 }
 
@@ -92,8 +95,8 @@ impl Reader {
         self.next
     }
 
-    /// How many of the first `n` records of a piece are to be left out, and how many behind them
-    /// are to be delivered.
+    /// Returns how many leading records of a piece to skip, and how many after them, up to `n`, to
+    /// deliver.
     fn select(&mut self, piece: &Piece<'_>, n: u32, filter: Option<&StreamFilter>) -> (u32, u32) {
         if self.since.is_some_and(|(_, end)| piece.start >= end) {
             self.since = None;
@@ -119,24 +122,24 @@ impl Reader {
     }
 }
 
-/// What a reader finds.
+/// The state of a stream at a reader's position.
 enum ReadOutcome {
-    /// Something to read.
+    /// A message is available.
     Message,
-    /// Something that is on its way from disk.
+    /// The next message is being loaded from disk.
     Loading,
-    /// Nothing.
+    /// The reader is at the end.
     End,
 }
 
 impl Queue {
-    /// Whether consumers read it without emptying it.
+    /// Whether the queue is a stream.
     #[must_use]
     pub fn is_stream(&self) -> bool {
         self.stream.is_some()
     }
 
-    /// The offset of the oldest message, and the one that the next message gets.
+    /// Returns the offsets of the oldest message and of the next message to be published.
     #[must_use]
     pub fn offsets(&self) -> (u64, u64) {
         let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
@@ -145,7 +148,7 @@ impl Queue {
         (level.ready_head().map_or(next, |head| head.start), next)
     }
 
-    /// The offset that a consumer looks at next; `None` if this is no stream.
+    /// Returns a consumer's next offset, or `None` if it is unknown or the queue is not a stream.
     #[must_use]
     pub fn next_offset_of(&self, consumer: ConsumerId) -> Option<u64> {
         let consumers = self.consumers.as_ref().filter(|_| self.is_stream())?;
@@ -153,11 +156,11 @@ impl Queue {
         all.find(|known| known.spec.id == consumer).map(|known| known.reader.next)
     }
 
-    /// The place where a new consumer begins.
+    /// Creates the reader for a new consumer.
     pub(in crate::queue) fn reader(&self, from: StreamOffset, now: Timestamp) -> Reader {
         let (first, _) = self.offsets();
         let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
-        // What is not durable yet is still to come.
+        // Messages that are not yet durable count as future messages.
         let end = level.map_or(0, |level| level.visible());
         let next = match from {
             StreamOffset::First => first,
@@ -175,15 +178,14 @@ impl Queue {
         Reader { next, ..Reader::default() }
     }
 
-    /// Begins with the last block that may hold something of that time.
+    /// Creates a reader at the last block that began before `since`.
     fn reader_since(&self, since: Timestamp, end: u64) -> Reader {
         let level = self.level_index(LEVEL).and_then(|at| self.levels.get(at));
         let next = level.map_or(end, |level| level.position_before(since));
         Reader { next, since: Some((since, end)), ..Reader::default() }
     }
 
-    /// Wakes every reader that has something to read and room for it, and asks for what is not in
-    /// memory.
+    /// Wakes every reader that has room and a message to read, and requests paged-out blocks.
     pub(in crate::queue) fn wake_readers(&mut self, fx: &mut Effects) {
         let Some(mut consumers) = self.consumers.take() else { return };
         for consumer in consumers.all_mut() {
@@ -199,8 +201,8 @@ impl Queue {
         }
     }
 
-    /// Whether most readers that follow the stream are more than so many records or bytes of bodies behind its end. One
-    /// slow reader, or one that replays what is old, does not count for the others.
+    /// Whether most tailing readers are more than `records` messages or `bytes` body bytes behind
+    /// the end. A single slow or replaying reader must not throttle publishers for the others.
     pub(in crate::queue) fn readers_lag(&self, records: u64, bytes: u64) -> bool {
         let Some(consumers) = &self.consumers else { return false };
         let (_, end) = self.offsets();
@@ -215,7 +217,7 @@ impl Queue {
         behind * 2 > all
     }
 
-    /// Moves a reader over what is gone, and says what comes then.
+    /// Advances a reader past removed messages, and returns the state at its new position.
     fn advance_reader(&mut self, reader: &mut Reader, fx: &mut Effects) -> ReadOutcome {
         let found = self.level_index(LEVEL).and_then(|at| {
             let next = self.levels[at].live_from(reader.next)?;
@@ -236,8 +238,8 @@ impl Queue {
         ReadOutcome::Message
     }
 
-    /// Reads on for a consumer, as far as its credit and the budget go. Says whether there may be
-    /// more: then the caller has to come again.
+    /// Reads messages for a consumer, within its prefetch and the budget. Returns `true` if there
+    /// may be more, in which case the caller must call again.
     pub(in crate::queue) fn read(
         &mut self,
         consumer: ConsumerId,
@@ -263,8 +265,8 @@ impl Queue {
         more
     }
 
-    /// Reads a run of one block; says how many records were left out before it, or `None` if there
-    /// is nothing to read now or no room for it.
+    /// Reads one run from a block. Returns the number of records skipped before it, or `None` if
+    /// there is no message or no room.
     fn read_piece(
         &mut self,
         consumer: &mut Consumer,
@@ -297,7 +299,8 @@ impl Queue {
         Some(skipped)
     }
 
-    /// Takes acks, which make room for more. To give a message back does the same: it is still there.
+    /// Settles stream deliveries, which only frees prefetch. A nack or reject acts like an ack,
+    /// because the message stays in the stream.
     // rabbitmq: streams, basic.ack and basic.nack
     pub(in crate::queue) fn settle_read(&mut self, settles: &[Settle], fx: &mut Effects) {
         let Some(mut consumers) = self.consumers.take() else { return };
@@ -319,7 +322,7 @@ impl Queue {
         }
     }
 
-    /// The blocks that some reader is at or is about to come to: `n` for each.
+    /// Returns the next `n` slots of each reader.
     pub(in crate::queue) fn near_readers(&self, n: usize) -> Vec<(usize, u64)> {
         let Some(at) = self.level_index(LEVEL) else { return Vec::new() };
         let readers = self.consumers.iter().flat_map(|consumers| consumers.all());

@@ -1,23 +1,24 @@
-//! Checkpoints: what has to be on disk of a queue so that the records of its ops can go.
+//! Checkpoints: the on-disk state that lets the commit records with a queue's ops be retired.
 //!
-//! A checkpoint is written in one batch with its chunks and the removal of the chunks that it no
-//! longer knows, so the chunks in the store are always those that the newest checkpoint speaks of.
+//! One atomic batch writes a checkpoint, writes its new chunks and deletes its obsolete chunks. The
+//! store therefore always holds exactly the chunks that the newest checkpoint describes.
 //!
 //! ```text
-//! version | number of the last op | levels: priority u8, covered, next,
-//!     entries: distance from the entry before, bytes, live parts: (gap, length)
-//!     returns: distance from the position before, how often in all, how often after a failure
+//! version | index of the last op | levels: priority u8, covered, next,
+//!     entries: distance from the previous entry, bytes, live parts: (gap, length)
+//!     returns: distance from the previous position, all returns, failed deliveries
 //!     dead: first position, length, reason u8
-//!     delayed: distance from the position before, until when
-//!     gone: distance from the end of the one before, length
-//!   | deduplication headers: as in ops
+//!     delayed: distance from the previous position, due time
+//!     gone: distance from the end of the previous range, length
+//!   | deduplication keys: as in ops
 //! ```
 //!
-//! Version 1 had one count of returns, of those after a failure; versions 1 and 2 ended with them, version 3 with what is
-//! delayed.
+//! Version 1 has a single return count, that of failed deliveries. A level ends after `returns` in
+//! versions 1 and 2, and after `delayed` in version 3.
 //!
-//! A chunk without an entry is live as a whole. An entry without live parts is a chunk to remove. What is sent to another
-//! copy of the queue, whose chunks are others, has no entries, but all positions that are gone.
+//! A chunk without an entry is fully live. An entry without live parts marks a chunk for deletion.
+//! The snapshot state for another replica, whose chunk boundaries differ, has no entries and lists
+//! all finished positions under `gone` instead.
 
 pub use super::chunk::{check_chunk, cut_chunk};
 use super::level::Level;
@@ -33,114 +34,116 @@ use crate::time::Timestamp;
 use crate::wire::{Corrupt, Reader, put_varint};
 use std::ops::Range;
 
-/// The first byte of a checkpoint.
+/// The format version, stored in the first byte.
 const VERSION: u8 = 4;
-/// The oldest version that is still read.
+/// The oldest version that can be read.
 const VERSION_OLDEST: u8 = 1;
-/// The first version that tells of what is held.
+/// The first version that stores parked messages.
 const VERSION_PARKED: u8 = 3;
-/// The first version that tells of what is gone.
+/// The first version that stores finished ranges.
 const VERSION_GONE: u8 = 4;
 
-/// Whose chunks a state speaks of.
+/// The replica whose chunks an encoded state refers to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ChunkScope {
     Own,
     AnyReplica,
 }
 
-/// The key of a chunk of a queue.
+/// The key of a chunk within its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChunkId {
-    /// The position of its first record.
+    /// The position of the chunk's first record.
     pub first: Seq,
-    /// The number of the group commit that wrote it.
+    /// The number of the group commit that wrote the chunk.
     pub gcn: u64,
 }
 
-/// What is known of a chunk without reading it.
+/// A chunk's descriptor, available without reading the chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChunkMeta {
-    /// How many messages were in it when it was written.
+    /// The number of messages when the chunk was written.
     pub n: u32,
-    /// The index within its priority of the position after its last one.
+    /// The position after the last record, as an index within the priority.
     pub end: u64,
-    /// Bytes of their bodies.
+    /// The total size of the bodies, in bytes.
     pub bytes: u64,
-    /// The earliest expiry among them, in milliseconds since the epoch; 0 is never.
+    /// The earliest expiry, in milliseconds since the Unix epoch; 0 means never.
     pub min_expiry: u64,
-    /// When the first of them arrived, in milliseconds since the epoch.
+    /// The arrival time of the first message, in milliseconds since the Unix epoch.
     pub first_at: u64,
     /// [`Self::TRANSIENT`] or 0.
     pub flags: u8,
 }
 
 impl ChunkMeta {
-    /// No restart brings back anything of it, unless its queue has got mirrors since.
+    /// The chunk holds only transient messages. Recovery discards it, unless the queue has become
+    /// replicated since it was written.
     pub const TRANSIENT: u8 = 1;
 }
 
-/// A chunk to be written. The group commit that does so completes its key.
+/// A chunk to write. The number of the group commit that writes it completes its key.
 #[derive(Clone, Debug)]
 pub struct StoredChunk {
-    /// The position of its first record.
+    /// The position of the chunk's first record.
     pub first: Seq,
-    /// What is kept beside it.
+    /// The descriptor stored with the chunk.
     pub meta: ChunkMeta,
-    /// Its bytes.
+    /// The chunk's content.
     pub data: ChunkBytes,
 }
 
-/// The bytes of a chunk that is to be written.
+/// The content of a chunk to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChunkBytes {
-    /// These.
+    /// Newly encoded bytes.
     New(Vec<u8>),
-    /// Those that a record has already.
+    /// Bytes that a commit record already holds.
     InRecord(ChunkLocation),
 }
 
-/// Where a record has the bytes of a chunk.
+/// The location of a chunk's bytes within a commit record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkLocation {
-    /// The group commit whose record it is.
+    /// The number of the group commit that wrote the commit record.
     pub gcn: u64,
-    /// Where in the record they begin.
+    /// The offset within the commit record.
     pub at: u32,
-    /// How many they are.
+    /// The length in bytes.
     pub len: u32,
-    /// Where the others begin that come after them, and how many those are, if the record has them in another place.
+    /// The offset and length of the shared bodies that complete the chunk, if the commit record
+    /// stores them separately.
     pub bodies: Option<(u32, u32)>,
 }
 
-/// What has to be written, in one batch, to checkpoint a queue.
+/// The writes and deletions that checkpoint a queue. They must form one atomic batch.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoint {
-    /// Which checkpoint of the queue it is, for [`Queue::checkpoint_stored`].
+    /// The checkpoint's sequence number, for [`Queue::checkpoint_stored`].
     pub number: u64,
-    /// The bytes that replace those of the checkpoint before.
+    /// The encoded state, which replaces that of the previous checkpoint.
     pub state: Vec<u8>,
     /// Chunks to write.
     pub chunks: Vec<StoredChunk>,
-    /// Chunks to remove.
+    /// Chunks to delete.
     pub dropped: Vec<ChunkId>,
-    /// The ops up to this one are no longer needed once the batch is written; those after it are.
+    /// The last op that is obsolete once the batch is written. Later ops are still needed.
     pub retires: OpIndex,
 }
 
 impl Queue {
-    /// What has to be written so that the queue's ops up to `upto` are no longer needed. Messages
-    /// that they published and that are still there go into chunks, younger ones do not.
+    /// Builds a checkpoint that makes the ops up to `upto` obsolete. Live messages published by
+    /// those ops are flushed to chunks; newer messages are not.
     ///
-    /// The batches of a queue's checkpoints are written in the order of the calls, none left out,
-    /// and [`Self::checkpoint_stored`] is called for each. Ops that the queue emitted before the call
-    /// are written in the same batch at the latest.
+    /// The caller must write every checkpoint, in the order of the calls, and call
+    /// [`Self::checkpoint_stored`] for each. Ops emitted before this call must be written in the
+    /// same batch or an earlier one.
     #[must_use]
     pub fn checkpoint(&mut self, upto: OpIndex) -> Checkpoint {
         self.checkpoint_of(|_, slot| slot.kind != Durability::Transient && slot.first_op <= upto.0)
     }
 
-    /// A checkpoint that files the slots of a level's priority that are wanted.
+    /// Builds a checkpoint that flushes the slots selected by `wanted(priority, slot)`.
     pub(super) fn checkpoint_of(&mut self, wanted: impl Fn(u8, &Slot) -> bool) -> Checkpoint {
         let disk = self.disk.get_or_insert_default();
         disk.checkpoints += 1;
@@ -165,14 +168,15 @@ impl Queue {
         checkpoint
     }
 
-    /// Tells the queue that group commit `gcn` has written a block whole: a checkpoint need not write it again.
+    /// Records that group commit `gcn` wrote a block in chunk format, so that a checkpoint can
+    /// refer to it instead of writing it again.
     pub fn note_logged_chunk(&mut self, block: &LoggedChunk, gcn: u64) {
         let LoggedChunk { first, n, bytes, bodies } = block;
         let location = |bytes: &Range<usize>| {
             Some((u32::try_from(bytes.start).ok()?, u32::try_from(bytes.len()).ok()?))
         };
         let Some((at, len)) = location(bytes) else { return };
-        // The record has them before the others, so they are not out of reach either.
+        // The bodies precede the chunk in the commit record, so their offset fits a `u32` too.
         let bodies = bodies.as_ref().and_then(location);
         if let Some(level) = self.level_index(first.level()) {
             self.levels[level].note_logged_chunk(
@@ -183,7 +187,8 @@ impl Queue {
         }
     }
 
-    /// Forgets which commit log records hold whole blocks, because those records are about to be retired.
+    /// Forgets which commit records hold blocks in chunk format, because those commit records are
+    /// about to be retired.
     pub fn forget_commit_records(&mut self) {
         self.levels.iter_mut().for_each(Level::forget_commit_records);
     }
@@ -194,8 +199,9 @@ impl Queue {
         self.level_index(id.first.level()).is_some_and(|at| self.levels[at].waits_for(id).is_some())
     }
 
-    /// The state of a checkpoint that was just made and has everything, for another copy of this queue: whatever its chunks
-    /// are, together they have all that is left.
+    /// Returns the state to send to another replica in a snapshot. Call it right after a checkpoint
+    /// that flushed everything. The state is valid for any set of chunks that together hold all
+    /// live messages.
     #[must_use]
     pub fn snapshot_state(&self) -> Vec<u8> {
         let mut state = Vec::new();
@@ -203,27 +209,27 @@ impl Queue {
         state
     }
 
-    /// The position that the next message of each priority gets.
+    /// Returns the position of the next message for each priority.
     #[must_use]
     pub fn next_positions(&self) -> Vec<(u8, u64)> {
         self.levels.iter().map(|level| (level.priority, level.next())).collect()
     }
 
-    /// Whether a checkpoint that has the ops up to `upto` needs no chunk: nothing that they put here is left. Quick and
-    /// not always sure: `false` may also mean that it takes a longer look.
+    /// Whether a checkpoint up to op `upto` would write no chunk, because all messages of those ops
+    /// are done. This is a quick check that may return a false negative.
     #[must_use]
     pub fn needs_no_chunks(&self, upto: OpIndex) -> bool {
         self.levels.iter().all(|level| level.needs_ops_from() > upto.0)
     }
 
-    /// How many chunks on disk nothing needs any more; the next checkpoint removes them.
+    /// Returns the number of obsolete chunks on disk. The next checkpoint deletes them.
     #[must_use]
     pub fn n_obsolete_chunks(&self) -> usize {
         self.levels.iter().map(Level::n_dropped).sum()
     }
 
-    /// Tells the queue that the batch with a checkpoint was written, though perhaps not synced yet:
-    /// its chunks can be read. What was to leave memory does so now.
+    /// Records that a checkpoint's batch was written, though perhaps not yet fsynced, so that its
+    /// chunks are readable. Evicts the blocks that were waiting for this.
     pub fn checkpoint_stored(&mut self, number: u64, gcn: u64) {
         let Some(disk) = &mut self.disk else { return };
         let at = disk.writing.iter().position(|(writing, _)| *writing == number);
@@ -294,7 +300,7 @@ fn write_gone(level: &Level, out: &mut Vec<u8>) {
     let mut gone = RangeSet::new();
     gone.insert(0..level.next());
     for slot in level.slots().filter(|slot| slot.is_live() && slot.kind != Durability::Transient) {
-        // A list for each: what is in it is added up every time.
+        // Use a fresh list per slot, because `durable_parts` sums the whole list on every call.
         let mut parts = Vec::new();
         slot.durable_parts(&mut parts);
         parts.into_iter().for_each(|part| _ = gone.remove(part));
@@ -335,7 +341,7 @@ fn write_entries(level: &Level, out: &mut Vec<u8>) {
     }
 }
 
-/// What a checkpoint says of a chunk that is not live as a whole, or was written as transient.
+/// The checkpoint entry for a chunk that is only partly live, or was written as transient.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Entry {
     pub(in crate::queue) first: u64,
@@ -343,28 +349,28 @@ pub(in crate::queue) struct Entry {
     pub(in crate::queue) live: Vec<Range<u64>>,
 }
 
-/// What a checkpoint says of a priority.
+/// The checkpoint state of one priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct LevelState {
     pub(in crate::queue) priority: u8,
-    /// What was published below it is in chunks or done.
+    /// Every message below this position is in a chunk or done.
     pub(in crate::queue) covered: u64,
     pub(in crate::queue) next: u64,
-    /// By their first position.
+    /// Sorted by first position.
     pub(in crate::queue) entries: Vec<Entry>,
-    /// By position.
+    /// Sorted by position.
     pub(in crate::queue) counts: Vec<(u64, ReturnCounts)>,
     pub(in crate::queue) dead: Vec<(DropReason, Range<u64>)>,
-    /// By position.
+    /// Sorted by position.
     pub(in crate::queue) delayed: Vec<(u64, Timestamp)>,
-    /// Positions of which nothing is left, whatever chunk they are in.
+    /// Positions that are done, whichever chunk holds them.
     pub(in crate::queue) gone: Vec<Range<u64>>,
 }
 
-/// What a checkpoint says.
+/// A decoded checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct State {
-    /// The number of the last op that it includes.
+    /// The last op that the checkpoint includes.
     pub(in crate::queue) last: OpIndex,
     pub(in crate::queue) levels: Vec<LevelState>,
     pub(in crate::queue) seen: Vec<SeenKey>,
@@ -379,7 +385,7 @@ pub fn check_state(state: &[u8]) -> Result<(), Corrupt> {
     read_state(state).map(drop)
 }
 
-/// Reads a checkpoint.
+/// Decodes the state of a checkpoint.
 pub(in crate::queue) fn read_state(bytes: &[u8]) -> Result<State, Corrupt> {
     let mut reader = Reader::new(bytes);
     let version = reader.version_of(VERSION_OLDEST..=VERSION)?;
@@ -389,13 +395,13 @@ pub(in crate::queue) fn read_state(bytes: &[u8]) -> Result<State, Corrupt> {
     for _ in 0..n {
         let level = read_level(version, &mut reader)?;
         if levels.iter().any(|other| other.priority == level.priority) {
-            return Err(reader.corrupt("a priority occurs twice"));
+            return Err(reader.corrupt("duplicate priority"));
         }
         levels.push(level);
     }
     let seen = if version >= VERSION_PARKED { read_seen(&mut reader)? } else { Vec::new() };
     let state = State { last, levels, seen };
-    if reader.is_at_end() { Ok(state) } else { Err(reader.corrupt("too many bytes")) }
+    if reader.is_at_end() { Ok(state) } else { Err(reader.corrupt("trailing bytes")) }
 }
 
 fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Corrupt> {
@@ -403,7 +409,7 @@ fn read_level(version: u8, reader: &mut Reader<'_>) -> Result<LevelState, Corrup
     level.covered = reader.varint()?;
     level.next = reader.varint()?;
     if level.covered > level.next || level.next >> Seq::INDEX_BITS != 0 {
-        return Err(reader.corrupt("a position is too large"));
+        return Err(reader.corrupt("position out of range"));
     }
     let mut before = None;
     for _ in 0..reader.count(3)? {
@@ -433,7 +439,7 @@ fn read_gone(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Corr
         let start = before.checked_add(gap);
         let end = start.and_then(|start| start.checked_add(len)).filter(|end| *end <= level.next);
         let (Some(start), Some(end), true) = (start, end, len > 0) else {
-            return Err(reader.corrupt("what is gone is out of place"));
+            return Err(reader.corrupt("finished range out of bounds"));
         };
         level.gone.push(start..end);
         before = end;
@@ -445,7 +451,7 @@ fn read_parked(level: &mut LevelState, reader: &mut Reader<'_>) -> Result<(), Co
     for _ in 0..reader.count(3)? {
         let (start, len) = (reader.varint()?, reader.varint()?);
         let end = start.checked_add(len).filter(|end| *end <= level.next && len > 0);
-        let end = end.ok_or_else(|| reader.corrupt("a dead letter is out of place"))?;
+        let end = end.ok_or_else(|| reader.corrupt("dead-letter range out of bounds"))?;
         level.dead.push((read_death(reader)?, start..end));
     }
     let mut before = None;
@@ -463,12 +469,14 @@ fn read_returns(version: u8, reader: &mut Reader<'_>) -> Result<ReturnCounts, Co
     Ok(ReturnCounts { all, failed })
 }
 
-/// The position after `before`, told as its distance from that, and below `next`.
+/// Reads a position stored as its distance from `before`. It must be below `next`.
 fn next_position(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result<u64, Corrupt> {
     let distance = reader.varint()?;
     let position = before.unwrap_or(0).checked_add(distance).filter(|at| *at < next);
     let rises = before.is_none() || distance > 0;
-    position.filter(|_| rises).ok_or_else(|| reader.corrupt("a position is out of place"))
+    position
+        .filter(|_| rises)
+        .ok_or_else(|| reader.corrupt("position out of order or out of bounds"))
 }
 
 fn read_entry(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result<Entry, Corrupt> {
@@ -480,10 +488,10 @@ fn read_entry(before: Option<u64>, next: u64, reader: &mut Reader<'_>) -> Result
         let start = at.checked_add(gap);
         let end = start.and_then(|start| start.checked_add(len)).filter(|end| *end <= next);
         let (Some(start), Some(end)) = (start, end) else {
-            return Err(reader.corrupt("a part is out of place"));
+            return Err(reader.corrupt("live range out of bounds"));
         };
         if len == 0 || (gap == 0 && part > 0) {
-            return Err(reader.corrupt("a part is empty"));
+            return Err(reader.corrupt("empty or adjacent live range"));
         }
         entry.live.push(start..end);
         at = end;

@@ -1,8 +1,8 @@
-//! A block that is in a chunk on disk: the bytes of the chunk, what is known of it while the block
-//! is away, and how small blocks become one before they are filed.
+//! Chunks, the on-disk form of blocks: their encoding, the summary that stays in memory while a
+//! block is paged out, and the merging of small blocks before a flush.
 //!
-//! A chunk holds all records of a block that were live when it was filed, transient ones too;
-//! which of them a restart brings back stands in the queue's checkpoint.
+//! A chunk holds every record of its block that was live at the flush, including transient ones.
+//! The queue's checkpoint lists which of them survive a restart.
 
 use super::checkpoint::{ChunkBytes, ChunkMeta, StoredChunk};
 use super::ops::encode::checked_range;
@@ -16,51 +16,52 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The first byte of a chunk.
+/// The format version, stored in the first byte.
 const VERSION: u8 = 1;
 
-/// A slot is filed alone if its block has this many bytes; smaller neighbours become one block.
+/// A block of at least this many bytes is flushed on its own. Smaller neighbours are merged.
 pub(super) const CHUNK_BYTES_MIN: usize = 64 * 1024;
 
-/// Neighbours do not become one block of more bytes than this.
+/// The maximum size of a merged block, in bytes.
 const CHUNK_BYTES_MAX: usize = 256 * 1024;
 
-/// Neighbours with more positions than this between them do not become one block.
+/// The largest gap, in positions, across which neighbouring blocks are merged.
 const HOLES_BETWEEN_MAX: u64 = 64;
 
-/// Which batch writes a chunk, or wrote it.
+/// The write state of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::queue) enum ChunkState {
-    /// The one with this checkpoint.
+    /// Being written with the checkpoint of this number.
     Writing(u64),
-    /// The group commit of this number.
+    /// Written by the group commit of this number.
     Stored(u64),
 }
 
-/// What is known of a block that is in a chunk.
+/// The in-memory summary of a block that was flushed to a chunk.
 #[derive(Debug)]
 pub(in crate::queue) struct ChunkRef {
     pub(in crate::queue) state: ChunkState,
-    /// Bytes of bodies that all its records would have together, done ones included; only
-    /// while the block is away.
+    /// The estimated body bytes of all records, including finished ones. Valid only while the block
+    /// is paged out.
     pub(super) nominal_bytes: u64,
-    /// The earliest expiry among the records that were filed; 0 is never.
+    /// The earliest expiry among the flushed records; 0 means never.
     pub(super) min_expiry: u64,
-    /// One bit for each transient record, if there are others.
+    /// One bit per record, set if it is transient. Empty unless the block also has persistent
+    /// records.
     pub(in crate::queue) transient: Box<[u64]>,
-    /// The chunk has [`ChunkMeta::TRANSIENT`].
+    /// Whether the chunk has the flag [`ChunkMeta::TRANSIENT`].
     pub(super) as_transient: bool,
-    /// Its loading was asked for.
+    /// Whether a load has been requested.
     pub(in crate::queue) loading: bool,
-    /// It is to leave memory once it is stored.
+    /// Whether to evict the block once the chunk is stored.
     pub(super) leaving: bool,
 }
 
 impl ChunkRef {
-    /// Bytes of the bodies of some records of a block of `n` that is away.
+    /// Estimates the body bytes of `records` in a paged-out block of `n` records.
     pub(in crate::queue) fn estimate_bytes(&self, n: u32, records: Range<u32>) -> u64 {
         let before = |end: u32| {
-            // n is not 0, and the result is at most `nominal_bytes`.
+            // The divisor is not 0, and the result is at most `nominal_bytes`.
             (u128::from(self.nominal_bytes) * u128::from(end) / u128::from(n.max(1))) as u64
         };
         before(records.end) - before(records.start)
@@ -77,7 +78,7 @@ impl ChunkRef {
 }
 
 impl Slot {
-    /// Whether its block may go into a chunk: it is here, and in none yet.
+    /// Whether the block is in memory and not yet in a chunk.
     pub(super) fn can_flush(&self) -> bool {
         self.chunk_ref.is_none() && self.block.is_some()
     }
@@ -86,12 +87,12 @@ impl Slot {
         self.block.as_ref().map_or(0, |block| block.total_bytes())
     }
 
-    /// Whether it is worth being joined with what comes next.
+    /// Whether the block is small enough to be merged with the next one.
     pub(super) fn is_small(&self) -> bool {
         self.logged_at.is_none() && self.total_bytes() < CHUNK_BYTES_MIN
     }
 
-    /// Whether both can become one block.
+    /// Whether this slot and the next can be merged into one block.
     pub(super) fn can_merge_with(&self, next: &Self) -> bool {
         next.logged_at.is_none()
             && (self.kind == Durability::Transient) == (next.kind == Durability::Transient)
@@ -99,7 +100,7 @@ impl Slot {
             && self.total_bytes() + next.total_bytes() <= CHUNK_BYTES_MAX
     }
 
-    /// One slot in place of two neighbours whose blocks are here.
+    /// Merges two neighbouring slots whose blocks are in memory.
     pub(in crate::queue) fn join(self, next: &Self) -> Self {
         let gap = (next.first - self.end()) as u32;
         let n = self.n + gap + next.n;
@@ -111,7 +112,7 @@ impl Slot {
         Self::new(self.first, Arc::new(block), self.at, self.first_op)
     }
 
-    /// Appends its live records, and holes in place of the others.
+    /// Appends the live records to `target`, with holes in place of finished ones.
     fn copy_live(&self, target: &mut Block) {
         let Some(block) = &self.block else { return };
         let mut parts = Vec::new();
@@ -126,7 +127,7 @@ impl Slot {
         (at..self.n).for_each(|_| target.push_hole());
     }
 
-    /// The chunk of its block, which from now on is taken to be in it.
+    /// Builds the chunk for the block and marks the slot as flushed.
     pub(in crate::queue) fn flush(&mut self, priority: u8, checkpoint: u64) -> Option<StoredChunk> {
         let block = self.block.clone()?;
         let mut parts = Vec::new();
@@ -164,7 +165,8 @@ impl Slot {
         Some(StoredChunk { first, meta, data })
     }
 
-    /// The stretches of live records that survive a restart, and the bytes of their bodies.
+    /// Appends the live ranges that survive a restart to `parts`, and returns the body bytes of all
+    /// of `parts`.
     pub(in crate::queue) fn durable_parts(&self, parts: &mut Vec<Range<u64>>) -> u64 {
         let mut live = Vec::new();
         self.live_parts(&self.positions(), &mut live);
@@ -184,12 +186,12 @@ impl Slot {
         parts.iter().map(|part| self.amount(part).bytes).sum()
     }
 
-    /// Whether every position of it survives a restart.
+    /// Whether every position of the slot survives a restart.
     pub(super) fn is_fully_durable(&self) -> bool {
         self.live == self.n && self.kind == Durability::Persistent
     }
 
-    /// Lets the block leave memory; says how many bytes that freed. It must be stored.
+    /// Evicts the block and returns the bytes freed. The chunk must already be stored.
     pub(in crate::queue) fn evict(&mut self) -> usize {
         let before = self.memory();
         let bytes: u64 = {
@@ -204,19 +206,19 @@ impl Slot {
         before.saturating_sub(self.memory())
     }
 
-    /// Takes the block back from the bytes of its chunk.
+    /// Restores the block from the bytes of its chunk.
     pub(in crate::queue) fn load(&mut self, priority: u8, data: &Bytes) -> Result<(), Corrupt> {
         let mut reader = Reader::sharing(data);
         let (first, block) = read_chunk(&mut reader, None)?;
         if first != Seq::new(priority, self.first) {
-            return Err(reader.corrupt("it is another chunk"));
+            return Err(reader.corrupt("chunk starts at the wrong position"));
         }
         if !reader.is_at_end() || block.len() != self.n {
-            return Err(reader.corrupt("the chunk has another length"));
+            return Err(reader.corrupt("chunk has the wrong length"));
         }
         let missing = |record: &u32| block.is_hole(*record) && !self.is_done(*record);
         if block.holes() > 0 && (self.done_below..self.n).any(|record| missing(&record)) {
-            return Err(reader.corrupt("a message is missing"));
+            return Err(reader.corrupt("chunk lacks a live message"));
         }
         if let Some(chunk_ref) = &mut self.chunk_ref {
             chunk_ref.loading = false;
@@ -233,27 +235,28 @@ fn chunk_bytes(first: Seq, block: &Block, kept: &[Range<u32>]) -> Vec<u8> {
     data
 }
 
-/// Writes the bytes of a chunk: the `kept` records of a block, whose first one is at `first`.
+/// Encodes a chunk with the `kept` records of a block that starts at position `first`.
 pub(super) fn write_chunk(first: Seq, block: &Block, kept: &[Range<u32>], out: &mut Vec<u8>) {
     write_chunk_head(first, out);
     block.write_run(0..block.len(), kept, out);
 }
 
-/// Writes what comes before the run of records in a chunk.
+/// Encodes the chunk header, which precedes the run of records.
 pub(super) fn write_chunk_head(first: Seq, out: &mut Vec<u8>) {
     out.push(VERSION);
     out.push(first.level());
     put_varint(out, first.index());
 }
 
-/// Reads the position of the first record of a chunk, and how many it has.
+/// Reads a chunk's first position and record count.
 pub(super) fn read_chunk_head(reader: &mut Reader<'_>) -> Result<(Seq, u32), Corrupt> {
     let (level, first) = read_chunk_start(reader)?;
     let n = reader.varint_u32()?;
     Ok((checked_range(reader, level, first, n)?.first, n))
 }
 
-/// Reads what [`write_chunk`] wrote; with `bodies` the shared ones are there instead of at the end.
+/// Decodes the output of [`write_chunk`]. If `bodies` is given, shared bodies are read from it
+/// instead of from the end of the chunk.
 pub(in crate::queue) fn read_chunk(
     reader: &mut Reader<'_>,
     bodies: Option<&mut Reader<'_>>,
@@ -263,7 +266,7 @@ pub(in crate::queue) fn read_chunk(
     Ok((checked_range(reader, level, first, block.len())?.first, block))
 }
 
-/// Reads what [`write_chunk_head`] wrote.
+/// Decodes the output of [`write_chunk_head`].
 fn read_chunk_start(reader: &mut Reader<'_>) -> Result<(u8, u64), Corrupt> {
     reader.version(VERSION)?;
     Ok((reader.byte()?, reader.varint()?))
@@ -277,15 +280,15 @@ fn read_chunk_start(reader: &mut Reader<'_>) -> Result<(u8, u64), Corrupt> {
 pub fn check_chunk(data: &[u8]) -> Result<(), Corrupt> {
     let mut reader = Reader::new(data);
     read_chunk(&mut reader, None)?;
-    if reader.is_at_end() { Ok(()) } else { Err(reader.corrupt("too many bytes")) }
+    if reader.is_at_end() { Ok(()) } else { Err(reader.corrupt("trailing bytes")) }
 }
 
-/// What a chunk has from a position on, as a chunk of its own: what is known of it, and its bytes. `None` if nothing of that is
-/// left.
+/// Returns the descriptor and bytes of a new chunk with the records of `data` from position `from`
+/// on, or `None` if there are none.
 ///
 /// # Errors
 ///
-/// If the chunk is damaged, or does not have the position.
+/// If the chunk is corrupt or does not contain the position.
 pub fn cut_chunk(
     data: &Bytes,
     meta: &ChunkMeta,
@@ -295,7 +298,7 @@ pub fn cut_chunk(
     let (first, block) = read_chunk(&mut reader, None)?;
     let skipped = from.checked_sub(first.index()).and_then(|n| u32::try_from(n).ok());
     let Some(skipped) = skipped.filter(|n| *n < block.len()) else {
-        return Err(reader.corrupt("it does not go as far"));
+        return Err(reader.corrupt("position is outside the chunk"));
     };
     let mut rest = Block::new();
     rest.append_from(&block, skipped..block.len());
@@ -306,7 +309,7 @@ pub fn cut_chunk(
     }))
 }
 
-/// What all of `n` records would have if each had as much as the live ones have on average.
+/// Extrapolates the `bytes` of `live` records to all `n` records.
 pub(super) fn nominal_bytes(bytes: u64, n: u32, live: u32) -> u64 {
     let all = u128::from(bytes) * u128::from(n) / u128::from(live.max(1));
     u64::try_from(all).unwrap_or(u64::MAX)

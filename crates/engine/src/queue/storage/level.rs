@@ -1,11 +1,13 @@
-//! One priority's log: its blocks, how far it was read, what came back, what is done. Hot path.
-//! It knows positions and bytes; it does not know consumers, settings or time.
+//! A level: the log of one priority. Hot path. It tracks positions and bytes, and knows nothing of
+//! consumers, settings or the clock.
 //!
 //! Every position below `next` is in exactly one state:
 //!
-//! - *ready*: in `returned`, or in `read..next`,
-//! - *done*: marked in its slot, or its slot is gone,
-//! - *out*: neither, that is assigned to or taken by somebody.
+//! - *ready*: in `returned`, or in `read..next`;
+//! - *done*: marked as done in its slot, or its slot is gone;
+//! - *outstanding*: neither of these, that is, assigned, taken or parked.
+//!
+//! A position that is not done is *live*.
 
 mod chunks;
 mod residence;
@@ -22,51 +24,51 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A batch of fewer bytes is copied into the tail block; a larger one becomes a block of the queue
-/// as it is. At this size a copy costs about as much as the bookkeeping of one more block.
+/// A batch below this many bytes is copied into the tail block; a larger one is appended as its own
+/// block. At this size a copy costs about as much as the bookkeeping for one more block.
 const COPY_BELOW: usize = 4096;
 
-/// How many dead slots between live ones are tolerated before they are swept out, so that one
-/// message that is never acknowledged does not make the list grow forever.
+/// The number of dead slots tolerated between live ones before they are swept, so that one message
+/// that is never acknowledged does not make the list grow forever.
 const DEAD_SLOTS_TOLERATED: usize = 32;
 
-/// How many slots an empty list may keep room for.
+/// The capacity that an empty slot list may retain.
 const IDLE_SLOTS: usize = 4;
 
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Level {
     pub(in crate::queue) priority: u8,
     slots: VecDeque<Slot>,
-    /// How many slots have no live record.
+    /// The number of slots without a live record.
     dead: usize,
-    /// The lowest position that was never assigned, or was given back since.
+    /// The start of the ready tail: every position from here on is ready.
     read: u64,
-    /// The position of the next record to come.
+    /// The position of the next record.
     next: u64,
-    /// Positions below it may be assigned.
+    /// Positions below this one may be assigned.
     visible: u64,
     /// Ready positions below `read`.
     returned: RangeSet,
-    /// What is remembered of messages that came back. Rare.
+    /// Redelivery and parking state. Usually absent.
     pub(in crate::queue) marks: Option<Box<Marks>>,
     /// Whether any record may have an expiry.
     any_expires: bool,
-    /// `None` until a slot was in a chunk.
+    /// `None` until the level has had a chunk.
     disk: Option<Box<chunks::LevelDisk>>,
 }
 
-/// What became done by a call of [`Level::finish`].
+/// Message totals by state, such as those that [`Level::finish`] marked as done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::queue) struct Finished {
-    /// Was ready.
+    /// Ready messages.
     pub(in crate::queue) ready: Amount,
-    /// Was out.
+    /// Assigned or taken messages.
     pub(in crate::queue) outstanding: Amount,
-    /// Was dead and held.
+    /// Parked dead letters.
     pub(in crate::queue) dead: Amount,
-    /// Waited for its next try.
+    /// Delayed messages.
     pub(in crate::queue) delayed: Amount,
-    /// What the disk holds of it.
+    /// The on-disk footprint of the messages.
     pub(in crate::queue) footprint: DiskFootprint,
 }
 
@@ -76,7 +78,7 @@ pub(in crate::queue) struct Piece<'a> {
     pub(in crate::queue) block: &'a Arc<Block>,
     /// The position of the first record.
     pub(in crate::queue) start: u64,
-    /// The first record in the block.
+    /// The index of the first record in the block.
     pub(in crate::queue) first: u32,
     pub(in crate::queue) n: u32,
 }
@@ -104,13 +106,13 @@ impl Level {
         self.next
     }
 
-    /// Positions below it may be handed out.
+    /// Returns the position below which messages may be delivered.
     pub(in crate::queue) fn visible(&self) -> u64 {
         self.visible
     }
 
-    /// The first position from `position` on whose record is not done, or may not be: where its
-    /// block is here, holes in it are to be left out.
+    /// Returns the first position at or after `position` that may be live. The caller must still
+    /// skip holes in the block.
     pub(in crate::queue) fn live_from(&self, position: u64) -> Option<u64> {
         let from = self.slot_index(position).unwrap_or(0);
         let mut slots = self.slots.range(from.min(self.slots.len())..);
@@ -118,7 +120,7 @@ impl Level {
         Some(position.max(slot.first_live()))
     }
 
-    /// Whether the record at `position` is there and not done.
+    /// Whether the record at `position` exists and is not done.
     pub(in crate::queue) fn is_live(&self, position: u64) -> bool {
         let slot = self.slot_index(position).and_then(|at| self.slots.get(at));
         slot.is_some_and(|slot| {
@@ -128,8 +130,8 @@ impl Level {
         })
     }
 
-    /// The start of the last block whose first record came before `at`; the first block if there
-    /// is none.
+    /// Returns the first live position of the last block that began before `at`, or of the first
+    /// block if there is none.
     pub(in crate::queue) fn position_before(&self, at: Timestamp) -> u64 {
         let after = self.slots.partition_point(|slot| slot.arrived_at() < at);
         let slot = self.slots.get(after.saturating_sub(1));
@@ -140,13 +142,13 @@ impl Level {
         self.any_expires
     }
 
-    /// Lets positions below `upto` be assigned.
+    /// Allows positions below `upto` to be assigned.
     pub(super) fn make_visible(&mut self, upto: u64) {
         self.visible = self.visible.max(upto);
     }
 
-    /// Appends all records of a block, which op `op` published. A small one is copied, if nobody
-    /// else holds the tail, and comes back to be used again.
+    /// Appends a block published by op `op`. A small block is copied, into the tail block if that
+    /// is not shared, and is then returned for reuse.
     pub(in crate::queue) fn append(
         &mut self,
         block: Arc<Block>,
@@ -171,7 +173,7 @@ impl Level {
         self.trim_tail();
         if block.byte_len() < COPY_BELOW && !self.slots.is_empty() && Arc::strong_count(&block) > 1
         {
-            // A block of the level's own, so that what follows can be copied into it.
+            // Start an unshared block, so that later batches can be copied into it.
             let mut own = Block::new();
             own.append_from(&block, 0..n);
             self.slots.push_back(Slot::new(first, Arc::new(own), at, op));
@@ -181,8 +183,8 @@ impl Level {
         None
     }
 
-    /// Gives unused memory of the last block back before another follows, if it is going to stay a
-    /// while: if there is something in it that nobody was assigned.
+    /// Releases the spare capacity of the tail block before another block follows. Only a block
+    /// with unassigned messages is likely to stay long enough for this to pay.
     fn trim_tail(&mut self) {
         if let Some(tail) = self.slots.back_mut()
             && self.read < tail.end()
@@ -192,7 +194,7 @@ impl Level {
         }
     }
 
-    /// Lets the next record have a later position: those in between were done long ago.
+    /// Advances the position of the next record to `next`. The skipped positions are done.
     pub(in crate::queue) fn skip_to(&mut self, next: u64) {
         if next <= self.next {
             return;
@@ -201,25 +203,26 @@ impl Level {
         (self.read, self.next, self.visible) = (next, next, next);
     }
 
-    /// The stretches that were delivered before.
+    /// Returns the ranges that were delivered before.
     pub(in crate::queue) fn redelivered(&self) -> impl Iterator<Item = Range<u64>> + '_ {
         let first = self.slots.front().map_or(self.next, Slot::first);
         self.marks.iter().flat_map(move |marks| marks.all_redelivered(first))
     }
 
-    /// Takes a stretch for delivered before.
+    /// Marks a range as delivered before.
     pub(in crate::queue) fn mark_redelivered(&mut self, range: Range<u64>) {
         self.marks.get_or_insert_default().redeliver(range);
     }
 
-    /// Takes everything that is here for delivered before.
+    /// Marks all current messages as delivered before.
     pub(in crate::queue) fn mark_all_redelivered(&mut self) {
         if self.slots.iter().any(Slot::is_live) {
             self.marks.get_or_insert_default().redeliver_below(self.next);
         }
     }
 
-    /// The slot that holds `position`; it may be dead.
+    /// Returns the index of the slot that holds `position`, or that precedes it. The slot may be
+    /// dead.
     fn slot_index(&self, position: u64) -> Option<usize> {
         let front = self.slots.front()?;
         if position < front.end() {
@@ -232,13 +235,14 @@ impl Level {
         Some(after - 1)
     }
 
-    /// The start of `range` as far as it lies in one slot; `None` if its start is done or unknown.
+    /// Returns the leading part of `range` that lies in one slot, or `None` if that slot is gone or
+    /// its block is not in memory.
     pub(in crate::queue) fn piece(&self, range: Range<u64>) -> Option<Piece<'_>> {
         let slot = self.slots.get(self.slot_index(range.start)?)?;
         slot.piece(range)
     }
 
-    /// The pieces of `range`, leaving out slots that are gone.
+    /// Returns the pieces of `range` that are in memory.
     pub(in crate::queue) fn pieces(&self, range: Range<u64>) -> impl Iterator<Item = Piece<'_>> {
         let from = self.slot_index(range.start).unwrap_or(0);
         let overlapping = self.slots.range(from.min(self.slots.len())..);
@@ -250,18 +254,18 @@ impl Level {
             .filter_map(move |slot| slot.piece(range.start.max(slot.first())..range.end))
     }
 
-    /// The lowest ready stretch, whether visible or not.
+    /// Returns the lowest ready range, whether visible or not.
     pub(in crate::queue) fn ready_head(&self) -> Option<Range<u64>> {
         self.returned.first().or_else(|| (self.read < self.next).then_some(self.read..self.next))
     }
 
-    /// The lowest ready stretch that may be assigned.
+    /// Returns the lowest ready range that may be assigned.
     pub(in crate::queue) fn visible_head(&self) -> Option<Range<u64>> {
         let ahead = || (self.read < self.visible).then_some(self.read..self.visible);
         self.returned.first().or_else(ahead)
     }
 
-    /// The first part of a stretch that is ready.
+    /// Returns the first ready part of `range`.
     pub(in crate::queue) fn first_ready(&self, range: Range<u64>) -> Option<Range<u64>> {
         let (mut at, behind) = (range.start, range.end.min(self.read));
         while at < behind {
@@ -275,13 +279,13 @@ impl Level {
         (!ahead.is_empty()).then_some(ahead)
     }
 
-    /// All ready stretches, lowest first.
+    /// Returns all ready ranges, lowest first.
     pub(in crate::queue) fn ready_ranges(&self) -> impl Iterator<Item = Range<u64>> + '_ {
         let ahead = (self.read < self.next).then_some(self.read..self.next);
         self.returned.iter().chain(ahead)
     }
 
-    /// All stretches that are not done, lowest first.
+    /// Returns all live positions.
     pub(in crate::queue) fn live_ranges(&self) -> RangeSet {
         let mut live = RangeSet::new();
         for slot in &self.slots {
@@ -290,19 +294,21 @@ impl Level {
         live
     }
 
-    /// Takes a stretch out of what is ready.
+    /// Marks a ready range as outstanding.
     pub(in crate::queue) fn assign(&mut self, range: Range<u64>) {
         if range.start >= self.read {
             self.returned.insert(self.read..range.start);
             self.read = range.end;
         } else {
             let removed = self.returned.remove(range.clone());
-            debug_assert_eq!(removed, range.end - range.start, "assigned what was not ready");
+            debug_assert_eq!(removed, range.end - range.start, "assigned range was not ready");
         }
     }
 
-    /// Makes a stretch ready again that was assigned and never delivered. Where somebody has a later message, or had, it is
-    /// said to come again, as in RabbitMQ, which has sent it by then: what comes for the first time comes in order.
+    /// Makes a range ready again that was assigned but never delivered.
+    ///
+    /// If a later message was already handed out, the range is marked as redelivered. RabbitMQ
+    /// would have sent it by then, and first deliveries must stay in order.
     pub(in crate::queue) fn unassign(&mut self, range: Range<u64>) {
         let had = self.marks.as_ref().map_or(0, |marks| marks.redelivered_upto());
         let overtaken_upto = if range.end < self.read { range.end } else { had.min(range.end) };
@@ -312,9 +318,9 @@ impl Level {
         self.give_back(range);
     }
 
-    /// Makes a stretch that is out ready again, in its place.
+    /// Makes an outstanding range ready again at its original position.
     pub(in crate::queue) fn give_back(&mut self, range: Range<u64>) {
-        debug_assert!(range.end <= self.read, "gave back what was not out");
+        debug_assert!(range.end <= self.read, "returned range was not outstanding");
         if range.end < self.read {
             return self.returned.insert(range);
         }
@@ -327,7 +333,7 @@ impl Level {
         }
     }
 
-    /// The parts of `range` that are out, lowest first.
+    /// Appends the outstanding parts of `range` to `parts`, lowest first.
     pub(super) fn outstanding_parts(&self, range: Range<u64>, parts: &mut Vec<Range<u64>>) {
         let end = range.end.min(self.read);
         let mut at = range.start;
@@ -340,12 +346,12 @@ impl Level {
         }
     }
 
-    /// What is out and not held.
+    /// Returns the ranges that are outstanding and not parked.
     pub(in crate::queue) fn unacked_ranges(&self) -> Vec<Range<u64>> {
         self.unacked_parts(0..self.next)
     }
 
-    /// What of a stretch is out and not held.
+    /// Returns the parts of `all` that are outstanding and not parked.
     pub(in crate::queue) fn unacked_parts(&self, all: Range<u64>) -> Vec<Range<u64>> {
         let (mut parts, mut taken) = (Vec::new(), RangeSet::new());
         self.outstanding_parts(all.clone(), &mut parts);
@@ -372,8 +378,8 @@ impl Level {
         }
     }
 
-    /// Whether all of `range` is out and not held, seen at a glance; `false` may also mean that it takes
-    /// [`Self::unacked_parts`] to know.
+    /// Whether all of `range` is outstanding and not parked. This is a quick check; after `false`,
+    /// use [`Self::unacked_parts`] for the exact answer.
     pub(in crate::queue) fn is_contiguous_unacked(&self, range: &Range<u64>) -> bool {
         range.end <= self.read
             && self.returned.is_empty()
@@ -383,7 +389,7 @@ impl Level {
             })
     }
 
-    /// Marks a stretch as done, whatever it was; what is done already stays so and is not counted.
+    /// Marks a range as done, whatever its state. Positions that were already done are not counted.
     pub(in crate::queue) fn finish(&mut self, range: Range<u64>) -> Finished {
         let range = range.start..range.end.min(self.next);
         if range.is_empty() {
@@ -401,7 +407,7 @@ impl Level {
         Finished { ready, outstanding: all - ready - dead - delayed, dead, delayed, footprint }
     }
 
-    /// How much of a stretch is dead and held, and how much waits for its next try.
+    /// Returns the amounts of dead letters and of delayed messages parked in a range.
     pub(in crate::queue) fn parked_amounts(&self, range: &Range<u64>) -> (Amount, Amount) {
         let Some(marks) = &self.marks else { return Default::default() };
         let sum = |parts: Vec<Range<u64>>| {
@@ -412,7 +418,7 @@ impl Level {
         (sum(dead), sum(delayed))
     }
 
-    /// Takes whatever of `range` is ready out of what is ready.
+    /// Marks the ready part of `range` as outstanding, and returns its amount.
     pub(in crate::queue) fn remove_ready(&mut self, range: &Range<u64>) -> Amount {
         let mut amount = Amount::default();
         if !self.returned.is_empty() {
@@ -435,7 +441,7 @@ impl Level {
         amount
     }
 
-    /// How much a stretch of live records is.
+    /// Returns the message count and body bytes of a live range.
     pub(in crate::queue) fn amount(&self, range: Range<u64>) -> Amount {
         let from = self.slot_index(range.start).unwrap_or(0);
         let overlapping = self.slots.range(from.min(self.slots.len())..);
@@ -470,7 +476,7 @@ impl Level {
         (amount, footprint)
     }
 
-    /// Lets go of slots without a live record.
+    /// Removes slots without a live record.
     fn sweep(&mut self) {
         if self.dead == 0 {
             return;
@@ -489,18 +495,18 @@ impl Level {
         }
     }
 
-    /// What the disk holds of a stretch.
+    /// Returns the on-disk footprint of a range.
     pub(in crate::queue) fn footprint(&self, range: Range<u64>) -> DiskFootprint {
         let slots = self.slots_from(range.start).take_while(|slot| slot.first() < range.end);
         slots.map(Slot::footprint).max().unwrap_or_default()
     }
 
-    /// When the record at `position` arrived, or a little earlier.
+    /// Returns the arrival time of the record at `position`, or a slightly earlier time.
     pub(in crate::queue) fn arrived_at(&self, position: u64) -> Option<Timestamp> {
         Some(self.slots.get(self.slot_index(position)?)?.arrived_at())
     }
 
-    /// Bytes of memory that the blocks and the lists of this level hold.
+    /// Returns the bytes of memory used by the level's blocks and slots.
     pub(in crate::queue) fn memory(&self) -> usize {
         let slots: usize = self.slots.iter().map(Slot::memory).sum();
         slots + self.slots.capacity() * size_of::<Slot>()

@@ -1,4 +1,9 @@
-//! How a queue emits and applies ops, and what waits until its ops are visible or durable.
+//! Emits and applies ops, and defers deliveries and publisher confirms until their ops are visible
+//! or durable.
+//!
+//! An op is *visible* once it is replicated far enough for its messages to be delivered, and
+//! *durable* once it survives a crash. The node decides both and reports them through
+//! [`Queue::mark_visible`] and [`Queue::mark_durable`].
 
 use super::level::Level;
 use super::ops::{
@@ -14,36 +19,36 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What a queue remembers while somebody keeps its ops.
+/// The state of a queue whose ops are stored or replicated.
 #[derive(Debug)]
 pub(in crate::queue) struct LogState {
     pub(in crate::queue) next: OpIndex,
-    /// The ops up to this one survive.
+    /// The last durable op.
     pub(in crate::queue) durable: OpIndex,
     persistence: Persistence,
     visibility: Visibility,
-    /// How many batches of messages went to the disk.
+    /// The number of batches with persistent messages.
     pub(in crate::queue) writes: u64,
-    /// What may be handed out once an op is visible.
+    /// Published batches that may not be delivered until their op is visible.
     hidden: VecDeque<HiddenBatch>,
-    /// Answers to publishers that wait for an op to be visible.
+    /// Publisher confirms that wait for an op to be visible.
     until_visible: VecDeque<(OpIndex, Confirm)>,
-    /// Answers to publishers that wait for an op to be durable.
+    /// Publisher confirms that wait for an op to be durable.
     until_durable: VecDeque<(OpIndex, Confirm)>,
 }
 
-/// Messages that are not to be seen yet.
+/// A published batch that is not yet visible.
 #[derive(Debug)]
 struct HiddenBatch {
     op: OpIndex,
-    /// Up to which position of which priority.
+    /// The batch's priority; `end` is the position after its last message.
     priority: u8,
     end: u64,
-    /// Their numbers, which go on from those of the hidden ones before them.
+    /// A running count of hidden messages, continued from the previous batch.
     numbers: Range<u64>,
-    /// When the first of them expires.
+    /// The earliest expiry in the batch.
     first_expiry: Option<Timestamp>,
-    /// Whether nothing is handed out before they may be.
+    /// Whether all delivery waits until this batch is visible.
     blocks_delivery: bool,
 }
 
@@ -61,7 +66,7 @@ impl LogState {
         }
     }
 
-    /// Keeps answers until the last op is durable or visible.
+    /// Defers confirms until the last emitted op is durable, or visible if `durable` is false.
     pub(in crate::queue) fn wait(
         &mut self,
         answers: impl Iterator<Item = Confirm>,
@@ -76,7 +81,7 @@ impl LogState {
         waiting.extend(answers.map(|answer| (last, answer)));
     }
 
-    /// Keeps answers until an op is durable that was emitted before.
+    /// Defers confirms until an earlier op is durable.
     pub(in crate::queue) fn wait_for(
         &mut self,
         op: OpIndex,
@@ -89,12 +94,12 @@ impl LogState {
         self.until_durable.extend(answers.map(|answer| (op, answer)));
     }
 
-    /// When messages may be delivered from now on.
+    /// Sets when later messages become deliverable.
     pub(in crate::queue) fn set_visibility(&mut self, visibility: Visibility) {
         self.visibility = visibility;
     }
 
-    /// Tells whoever still waits no.
+    /// Nacks all pending publishes.
     pub(in crate::queue) fn refuse_all(&mut self, fx: &mut Effects) {
         let waiting = self.until_visible.drain(..).chain(self.until_durable.drain(..));
         let refused =
@@ -102,7 +107,7 @@ impl LogState {
         fx.settled.extend(refused);
     }
 
-    /// Notes what an op publishes that is not to be seen yet.
+    /// Hides the messages of a publish op, if they must wait to be visible.
     fn hide(&mut self, index: OpIndex, op: &Op) {
         if let Op::Publish { first, block, .. } = op
             && self.visibility == Visibility::WhenVisible
@@ -121,7 +126,7 @@ impl LogState {
         }
     }
 
-    /// Gives every answer that waits.
+    /// Releases all pending confirms.
     pub(in crate::queue) fn settle_all(mut self, fx: &mut Effects) {
         let all = OpIndex(u64::MAX);
         release(&mut self.until_visible, all, fx);
@@ -136,7 +141,8 @@ fn release(waiting: &mut VecDeque<(OpIndex, Confirm)>, upto: OpIndex, fx: &mut E
 }
 
 impl Queue {
-    /// Says whether somebody keeps the ops from now on. Whatever waited for the log is released.
+    /// Sets the log mode. Releases all confirms and messages that were waiting for the previous
+    /// log.
     pub fn set_log(&mut self, log: LogMode, now: Timestamp, fx: &mut Effects) {
         let before = match log {
             LogMode::Memory => self.log.take(),
@@ -155,44 +161,47 @@ impl Queue {
         self.assign(now, fx);
     }
 
-    /// The number of the last op that was emitted; `None` without a log.
+    /// Returns the index of the last emitted op, or `None` without a log.
     #[must_use]
     pub fn last_op(&self) -> Option<OpIndex> {
         self.log.as_ref().map(|log| OpIndex(log.next.0 - 1))
     }
 
-    /// Whether messages that come may not be handed out before [`Self::mark_visible`] says so.
+    /// Whether new messages stay hidden until [`Self::mark_visible`].
     pub(in crate::queue) fn hides_new(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.visibility == Visibility::WhenVisible)
     }
 
-    /// How many messages have come that may not be handed out yet.
+    /// Returns the number of hidden messages.
     pub(in crate::queue) fn n_hidden(&self) -> u64 {
         let ends = self.log.as_ref().and_then(|log| log.hidden.front().zip(log.hidden.back()));
         ends.map_or(0, |(first, last)| last.numbers.end - first.numbers.start)
     }
 
-    /// Whether there are messages of ops up to `upto` that may not be handed out yet, because other copies might not have them.
+    /// Whether messages of ops up to `upto` are still hidden because other replicas may lack them.
     #[must_use]
     pub fn has_hidden_messages(&self, upto: OpIndex) -> bool {
         let first = self.log.as_ref().and_then(|log| log.hidden.front());
         first.is_some_and(|hidden| hidden.op <= upto)
     }
 
-    /// Whether some of those may be more urgent than what can be handed out.
+    /// Whether hidden messages of ops up to `upto` may have a higher priority than the deliverable
+    /// ones.
     #[must_use]
     pub fn may_hide_higher_priority(&self, upto: OpIndex) -> bool {
         self.levels.len() > 1 && self.has_hidden_messages(upto)
     }
 
-    /// The first consumer has come. It is to have all that was published before it by priority, so it waits until all is visible.
+    /// Holds delivery until all currently hidden messages are visible. Called for the first
+    /// consumer of a priority queue, which must receive everything published before it in priority
+    /// order.
     pub(in crate::queue) fn wait_for_hidden(&mut self) {
         if let (Some(log), Some(_)) = (&mut self.log, self.settings.max_priority) {
             log.hidden.iter_mut().for_each(|hidden| hidden.blocks_delivery = true);
         }
     }
 
-    /// Whether it still does.
+    /// Whether delivery is still held by [`Self::wait_for_hidden`].
     pub(in crate::queue) fn waits_for_hidden(&self) -> bool {
         self.log
             .as_ref()
@@ -200,8 +209,8 @@ impl Queue {
             .is_some_and(|hidden| hidden.blocks_delivery)
     }
 
-    /// The ops up to `upto` may be acted upon: their messages may be delivered, and publishers of
-    /// transient messages are answered.
+    /// Marks the ops up to `upto` as visible: their messages may be delivered, and transient
+    /// messages are confirmed.
     pub fn mark_visible(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
         let Some(log) = &mut self.log else { return };
         release(&mut log.until_visible, upto, fx);
@@ -214,12 +223,12 @@ impl Queue {
             first_expiry = first_expiry.into_iter().chain(batch.first_expiry).min();
         }
         self.assign(expired_by(first_expiry, now), fx);
-        // What was awaited, and was not taken after all.
+        // Messages that were expected to go to a consumer but did not now count against the limits.
         self.drop_excess(fx);
     }
 
-    /// The ops up to `upto` survive: publishers of persistent messages are answered, and readers of
-    /// a stream are shown what they published.
+    /// Marks the ops up to `upto` as durable: persistent messages are confirmed, and in a stream
+    /// the messages become visible to readers.
     pub fn mark_durable(&mut self, upto: OpIndex, now: Timestamp, fx: &mut Effects) {
         if let Some(log) = &mut self.log {
             log.durable = log.durable.max(upto);
@@ -230,7 +239,7 @@ impl Queue {
         }
     }
 
-    /// The one door through which what the queue holds changes.
+    /// Executes an op and logs it. Every change to the leader's stored messages goes through here.
     pub(in crate::queue) fn emit(&mut self, op: Op, fx: &mut Effects) {
         let Some(log) = &mut self.log else {
             if let Some(block) = self.execute(OpIndex::default(), op).0
@@ -248,16 +257,17 @@ impl Queue {
         fx.ops.push(LoggedOp { index, op, trace: footprint });
     }
 
-    /// Whether messages are kept whatever their `delivery_mode`. With other copies they are, or one that has started again
-    /// would be in sync without them.
+    /// Whether all messages are persisted regardless of `delivery_mode`. A replicated queue
+    /// persists all, because a restarted replica would otherwise count as in sync without its
+    /// transient messages.
     pub(in crate::queue) fn persists_all(&self) -> bool {
         self.log
             .as_ref()
             .is_some_and(|log| self.replica.is_replicated || log.persistence == Persistence::All)
     }
 
-    /// Applies an op that another copy of this queue emitted: for mirrors. Changes what the queue
-    /// holds and its counters, and nothing else. What it publishes is hidden until it is visible.
+    /// Applies an op from the leader on a follower. Changes only the stored messages and their
+    /// counters. Published messages are hidden until the op is visible.
     pub fn apply(&mut self, index: OpIndex, op: Op) {
         if let Some(log) = &mut self.log {
             log.next = log.next.max(OpIndex(index.0 + 1));
@@ -269,26 +279,28 @@ impl Queue {
         self.execute(index, op);
     }
 
-    /// The ops up to this number are taken: by what stands in the log of a replicated queue and is none of its own.
+    /// Advances the op counter past `index`, for an entry of the replication log that is not a
+    /// queue op.
     pub fn skip_op(&mut self, index: OpIndex) {
         if let Some(log) = &mut self.log {
             log.next = log.next.max(OpIndex(index.0 + 1));
         }
     }
 
-    /// Lets the next message of a priority have this position: for a queue that is made again from
-    /// what was stored of it. Positions that no op fills are those of messages long done.
+    /// Sets the position of the next message of a priority, when a queue is rebuilt from storage.
+    /// Positions that no op fills belong to messages that are done.
     pub fn skip_to(&mut self, next: Seq) {
         self.level_for(next.level()).skip_to(next.index());
     }
 
-    /// Takes all that the queue holds for delivered before: after a restart or when another node
-    /// begins to lead it, nobody knows what was.
+    /// Marks all stored messages as delivered before. After a restart or failover it is unknown
+    /// which of them were.
     pub fn mark_all_redelivered(&mut self) {
         self.levels.iter_mut().for_each(Level::mark_all_redelivered);
     }
 
-    /// Carries an op out; gives a block back that was copied, and says what the disk is to know.
+    /// Executes an op. Returns the published block if it was copied and can be reused, and the op's
+    /// disk footprint.
     fn execute(&mut self, index: OpIndex, op: Op) -> (Option<Arc<Block>>, DiskFootprint) {
         let mut footprint = DiskFootprint::None;
         match op {
@@ -377,7 +389,7 @@ impl Queue {
         }
     }
 
-    /// Marks messages as done, wherever they were, and says how many were not done before.
+    /// Marks messages as done, whatever their state, and returns how many were live.
     fn finish(&mut self, range: SeqRange, footprint: &mut DiskFootprint) -> u64 {
         let Some(at) = self.level_index(range.first.level()) else { return 0 };
         self.forget_due(at, &positions(range));
@@ -393,7 +405,7 @@ impl Queue {
         done.ready.n + done.outstanding.n + done.dead.n + done.delayed.n
     }
 
-    /// What the disk holds of some messages.
+    /// Returns the on-disk footprint of a range.
     fn footprint(&self, range: SeqRange) -> DiskFootprint {
         let at = self.level_index(range.first.level());
         at.map(|at| self.levels[at].footprint(positions(range))).unwrap_or_default()

@@ -1,5 +1,5 @@
-//! What is remembered of single messages that came back to a level: delivered before, failed
-//! before, how often. Sparse; a level in which nothing came back has none.
+//! Per-message state of a level: redelivery flags, failures, return counts and parking. It is
+//! sparse, and absent in a level where no message was returned or parked.
 
 use crate::queue::storage::ops::{DropReason, ReturnCause, ReturnCounts};
 use crate::seq::RangeSet;
@@ -11,15 +11,15 @@ use std::ops::Range;
 pub(in crate::queue) struct Marks {
     /// Live positions that were delivered before.
     redelivered: RangeSet,
-    /// All positions below it were delivered before, for all that is known.
+    /// All positions below this one are assumed to have been delivered before.
     redelivered_below: u64,
-    /// Live positions with a failed delivery: by `basic.reject`, or a channel that closed.
+    /// Live positions with a failed delivery, through `basic.reject` or a closed channel.
     pub(in crate::queue) failed: RangeSet,
-    /// How often a live position came back by a logged Return. Lasting.
+    /// The counts of logged `Return` ops for each live position. Durable.
     returns: BTreeMap<u64, ReturnCounts>,
-    /// Live positions of dead letters that their targets do not have yet. Lasting.
+    /// Live positions of dead letters that their targets have not confirmed. Durable.
     dead: Vec<(DropReason, RangeSet)>,
-    /// Live positions that wait for their next try, and until when. Lasting.
+    /// Live positions of delayed messages, with their due times. Durable.
     delayed: BTreeMap<u64, Timestamp>,
 }
 
@@ -33,9 +33,9 @@ impl Marks {
             && self.dead.iter().all(|(_, dead)| dead.is_empty())
     }
 
-    /// Holds positions that died.
+    /// Parks positions as dead letters.
     pub(in crate::queue) fn park_dead(&mut self, range: Range<u64>, reason: DropReason) {
-        // No op says that they have stopped waiting.
+        // No op records the end of a delay, so a follower may still have these marked as delayed.
         self.delayed.extract_if(range.clone(), |_, _| true).for_each(drop);
         match self.dead.iter_mut().find(|(own, _)| *own == reason) {
             Some((_, dead)) => dead.insert(range),
@@ -47,37 +47,37 @@ impl Marks {
         }
     }
 
-    /// Holds positions for their next try.
+    /// Parks positions until a due time.
     pub(in crate::queue) fn park_until(&mut self, range: Range<u64>, until: Timestamp) {
         self.delayed.extend(range.map(|at| (at, until)));
     }
 
-    /// The position at `at` does not wait any more.
+    /// Ends the delay of position `at`.
     pub(in crate::queue) fn release(&mut self, at: u64) {
         self.delayed.remove(&at);
     }
 
-    /// What the position at `at` died of, if it is held.
+    /// Returns the reason if position `at` is a parked dead letter.
     pub(in crate::queue) fn death(&self, at: u64) -> Option<DropReason> {
         self.dead.iter().find(|(_, dead)| dead.contains(at)).map(|(reason, _)| *reason)
     }
 
-    /// Until when the position at `at` waits, if it does.
+    /// Returns the due time if position `at` is delayed.
     pub(in crate::queue) fn due(&self, at: u64) -> Option<Timestamp> {
         self.delayed.get(&at).copied()
     }
 
-    /// The stretches of dead positions.
+    /// Returns the ranges of parked dead letters.
     pub(in crate::queue) fn dead(&self) -> impl Iterator<Item = (DropReason, Range<u64>)> + '_ {
         self.dead.iter().flat_map(|(reason, dead)| dead.iter().map(|range| (*reason, range)))
     }
 
-    /// The positions that wait, lowest first.
+    /// Returns the delayed positions, lowest first.
     pub(in crate::queue) fn delayed(&self) -> impl Iterator<Item = (u64, Timestamp)> + '_ {
         self.delayed.iter().map(|(at, until)| (*at, *until))
     }
 
-    /// Those of a stretch.
+    /// Returns the delayed positions within a range.
     pub(in crate::queue) fn delayed_in(
         &self,
         range: &Range<u64>,
@@ -85,13 +85,13 @@ impl Marks {
         self.delayed.range(range.clone()).map(|(at, until)| (*at, *until))
     }
 
-    /// Whether anything of a stretch is dead or waits.
+    /// Whether any position of a range is parked.
     pub(super) fn has_parked(&self, range: &Range<u64>) -> bool {
         let is_in = |dead: &RangeSet| dead.leading_run(range.clone()) != (range.end, false);
         self.delayed_in(range).next().is_some() || self.dead.iter().any(|(_, dead)| is_in(dead))
     }
 
-    /// The parts of a stretch that are dead, and those that wait.
+    /// Returns the dead-letter parts and the delayed parts of a range.
     pub(super) fn parked_parts(&self, range: &Range<u64>) -> [Vec<Range<u64>>; 2] {
         let mut dead = Vec::new();
         for (_, set) in &self.dead {
@@ -108,18 +108,18 @@ impl Marks {
         [dead, delayed]
     }
 
-    /// Notes that positions were delivered.
+    /// Marks positions as delivered before.
     pub(in crate::queue) fn redeliver(&mut self, range: Range<u64>) {
         self.redelivered.insert(range.start.max(self.redelivered_below)..range.end);
     }
 
-    /// Takes everything below `end` for delivered before.
+    /// Marks all positions below `end` as delivered before.
     pub(super) fn redeliver_below(&mut self, end: u64) {
         self.redelivered_below = self.redelivered_below.max(end);
         self.redelivered.remove(0..end);
     }
 
-    /// The longest stretch from the start of `range` that was delivered before, or was not.
+    /// Returns the end of the leading run of `range` with one redelivery flag, and that flag.
     pub(in crate::queue) fn redelivered(&self, range: Range<u64>) -> (u64, bool) {
         if range.start < self.redelivered_below {
             return (range.end.min(self.redelivered_below), true);
@@ -127,18 +127,18 @@ impl Marks {
         self.redelivered.leading_run(range)
     }
 
-    /// All positions from `first` on that were delivered before.
+    /// Returns the ranges from `first` on that were delivered before.
     pub(super) fn all_redelivered(&self, first: u64) -> impl Iterator<Item = Range<u64>> + '_ {
         let below = (first < self.redelivered_below).then_some(first..self.redelivered_below);
         below.into_iter().chain(self.redelivered.iter())
     }
 
-    /// Behind the last position that was delivered before.
+    /// Returns the position after the last one that was delivered before.
     pub(super) fn redelivered_upto(&self) -> u64 {
         self.redelivered.last().map_or(self.redelivered_below, |last| last.end)
     }
 
-    /// Forgets positions that are done; nothing is live below `floor`.
+    /// Removes the marks of positions that are done. No position below `floor` is live.
     pub(super) fn forget(&mut self, range: Range<u64>, floor: u64) {
         if floor >= self.redelivered_below {
             self.redelivered_below = 0;
@@ -169,12 +169,12 @@ impl Marks {
         }
     }
 
-    /// Sets how often a position came back.
+    /// Sets the return counts of a position.
     pub(super) fn set_returns(&mut self, at: u64, returns: ReturnCounts) {
         self.returns.insert(at, returns);
     }
 
-    /// Forgets what is lasting of positions that are not in `live`.
+    /// Removes the durable marks of positions outside `live`.
     pub(super) fn retain_live(&mut self, live: &RangeSet) {
         self.returns.retain(|at, _| live.contains(*at));
         self.delayed.retain(|at, _| live.contains(*at));
@@ -193,13 +193,12 @@ impl Marks {
         }
     }
 
-    /// How often the message at `at` came back.
+    /// Returns the return counts of position `at`.
     pub(in crate::queue) fn returns(&self, at: u64) -> ReturnCounts {
         self.returns.get(&at).copied().unwrap_or_default()
     }
 
-    /// The longest stretch from the start of `range` that came back equally often: its end, and
-    /// how often that is.
+    /// Returns the end of the leading run of `range` with equal return counts, and those counts.
     pub(in crate::queue) fn equal_returns(&self, range: Range<u64>) -> (u64, ReturnCounts) {
         let mut counted = self.returns.range(range.clone());
         match counted.next() {
@@ -213,15 +212,15 @@ impl Marks {
         }
     }
 
-    /// The longest stretch from the start of `range` whose deliveries failed equally often, and how often that is;
-    /// where nobody counts, once is all that is known.
+    /// Returns the end of the leading run of `range` with an equal number of failed deliveries, and
+    /// that number. In a queue that does not count deliveries it is at most 1.
     pub(in crate::queue) fn failures(&self, range: Range<u64>) -> (u64, u16) {
         let (end, returns) = self.equal_returns(range.clone());
         let (end, any) = self.failed.leading_run(range.start..end);
         (end, u16::try_from(returns.failed.max(any.into())).unwrap_or(u16::MAX))
     }
 
-    /// How often positions came back that ever did, lowest first.
+    /// Returns all recorded return counts, lowest position first.
     pub(in crate::queue) fn all_returns(&self) -> impl Iterator<Item = (u64, ReturnCounts)> + '_ {
         self.returns.iter().map(|(at, returns)| (*at, *returns))
     }

@@ -1,6 +1,8 @@
-//! The ops: the only way in which what a queue holds changes. A queue emits them, and whoever
-//! applies the same ops in the same order (recovery, a mirror) holds the same messages.
-//! Who has what unacknowledged is no lasting state and is not in them.
+//! Ops: the only way in which a queue's stored messages change.
+//!
+//! The leader emits them. Applying the same ops in the same order, on a follower or during
+//! recovery, yields the same messages. Which consumer holds an unacknowledged message is not
+//! durable state and is not in the ops.
 
 pub mod encode;
 
@@ -15,112 +17,113 @@ use std::sync::Arc;
 
 pub use crate::renamed::ops::*;
 
-/// The number of an op of a queue that keeps a log: 1, 2, 3, ...
+/// The index of an op in its queue's log, starting at 1.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct OpIndex(pub u64);
 
-/// What an ack is about: one range as a rule, and then without an allocation.
+/// The ranges of an ack. The usual single range needs no allocation.
 pub type AckRanges = SmallVec<[SeqRange; 1]>;
 
-/// A lasting change of a queue.
+/// A durable change to a queue.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// All records of a block are appended to one priority level, from `first` on.
+    /// Appends all records of a block to one priority level, starting at `first`.
     Publish {
         /// The position of the first record.
         first: Seq,
-        /// When they arrived.
+        /// The arrival time.
         at: Timestamp,
         /// The records.
         block: Arc<Block>,
     },
-    /// Consumers are done with these; one op for all that is settled together.
+    /// Removes acknowledged messages. One op covers all ranges that are settled together.
     Ack(AckRanges),
-    /// These left the queue without a consumer.
+    /// Removes messages for a reason other than an ack or a purge.
     Drop {
-        /// Which.
+        /// The messages.
         range: SeqRange,
-        /// Why.
+        /// Why they leave the queue.
         reason: DropReason,
     },
-    /// These came back; only a queue that counts deliveries says so.
+    /// Increments the return counts of messages. Emitted only by queues that count deliveries.
     Return {
-        /// Which.
+        /// The messages.
         range: SeqRange,
-        /// From where.
+        /// Why they were returned.
         from: ReturnCause,
     },
-    /// These are dead, and stay until their targets have them.
+    /// Parks messages as dead letters until their targets confirm them.
     Die {
-        /// Which.
+        /// The messages.
         range: SeqRange,
-        /// Of what; one that [has a word](DropReason::death).
+        /// Why they died. [`DropReason::death`] must be `Some` for it.
         reason: DropReason,
     },
-    /// These came back and wait for their next try.
+    /// Parks messages until a retry or a delayed publish is due.
     Delay {
-        /// Which.
+        /// The messages.
         range: SeqRange,
-        /// Until when.
+        /// The due time.
         until: Timestamp,
     },
-    /// These deduplication headers are remembered.
+    /// Adds keys to the deduplication window.
     Remember(Box<[SeenKey]>),
-    /// All that was ready.
+    /// Removes purged messages or cancelled delayed messages.
     Purge(Box<[SeqRange]>),
 }
 
-/// What a delivery that came back ended with.
+/// Why a delivery was returned to the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReturnCause {
-    /// The consumer gave it back.
+    /// The consumer requeued it without a failure.
     Consumer,
-    /// The delivery failed: it was rejected, or whoever had it went away.
+    /// The delivery failed: it was rejected, or its channel closed.
     Failure,
-    /// A failed delivery in the queue where the message died before it came here.
+    /// A delivery failed in the queue from which the message was dead-lettered.
     OtherQueue,
 }
 
-/// How often a message came back, in a queue that counts deliveries.
+/// How often a message was returned, in a queue that counts deliveries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReturnCounts {
-    /// In any way, in this queue.
+    /// All returns to this queue.
     pub all: u32,
-    /// After a failed delivery, here or where it died before; what the delivery limit is about.
+    /// Failed deliveries, here or in the queues it was dead-lettered from. The delivery limit
+    /// applies to this count.
     pub failed: u32,
 }
 
 impl ReturnCounts {
-    /// One more.
+    /// Counts one more return.
     pub(in crate::queue) fn count(&mut self, from: ReturnCause) {
         self.all = self.all.saturating_add(u32::from(from != ReturnCause::OtherQueue));
         self.failed = self.failed.saturating_add(u32::from(from != ReturnCause::Consumer));
     }
 }
 
-/// Why a message left its queue without a consumer.
+/// Why a message left its queue without an ack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// It was returned more often than the delivery limit allows.
+    /// It exceeded the delivery limit.
     DeliveryLimit,
-    /// Its time was up.
+    /// Its TTL ran out.
     Expired,
-    /// Its bytes did not survive; the log says that it was there.
+    /// Its chunk is corrupt or missing.
     Lost,
-    /// The queue was too long.
+    /// The queue exceeded a length limit.
     MaxLength,
-    /// The exchange that it waited for has routed it.
+    /// Its delay ended and the delayed message exchange routed it.
     Passed,
     /// A consumer rejected it.
     Rejected,
-    /// The stream keeps no more, or not for longer.
+    /// The stream's size or age retention removed it.
     Truncated,
 }
 
 impl DropReason {
-    /// The reason that a dead letter names; `None` for what cannot be dead-lettered.
+    /// Returns the dead-letter reason, or `None` if such a message is never dead-lettered.
     #[must_use]
     pub fn death(self) -> Option<DeathReason> {
         match self {
@@ -136,36 +139,36 @@ impl DropReason {
 /// An op that a queue emitted, to be stored and replicated.
 #[derive(Clone, Debug)]
 pub struct LoggedOp {
-    /// Its number.
+    /// The op's index in the log.
     pub index: OpIndex,
-    /// What changed.
+    /// The change.
     pub op: Op,
-    /// Whether the disk has to hear of it.
+    /// The on-disk footprint of the op's messages, which decides whether the op must be written.
     pub trace: DiskFootprint,
 }
 
-/// What the disk holds or is going to hold of the messages that an op is about.
+/// Where the messages of an op are, or will be, on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskFootprint {
-    /// Nothing: none of them survives a restart anyway.
+    /// Nowhere: they are all transient.
     #[default]
     None,
-    /// The ops that published them, unless they are left out because it is all over already.
+    /// In the commit log, unless they are published and finished within one group commit.
     Log,
-    /// A chunk, perhaps. What is done with them must be told even if their publishing is not.
+    /// Possibly in a chunk. Their removal must be written even if their publish is elided.
     Chunk,
 }
 
-/// Whether a queue's ops are kept by someone.
+/// Whether a queue emits ops for storage and replication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogMode {
-    /// Nobody: no op is emitted, what is published is deliverable and confirmed at once.
+    /// No ops are emitted. Messages are deliverable and confirmed at once.
     #[default]
     Memory,
-    /// Ops are emitted. A message that is kept is confirmed once its op is
-    /// [durable](crate::queue::Queue::mark_durable), if the queue is.
+    /// Ops are emitted. In a durable queue a persistent message is confirmed once its op is
+    /// [durable](crate::queue::Queue::mark_durable).
     Kept {
-        /// The number of the next op.
+        /// The index of the next op.
         next: OpIndex,
         /// Which messages survive a restart.
         keep: Persistence,
@@ -177,21 +180,21 @@ pub enum LogMode {
 /// Which messages of a queue survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Persistence {
-    /// Those with `delivery_mode` 2.
+    /// Messages with `delivery_mode` 2.
     // rabbitmq: classic queues
     #[default]
     Persistent,
-    /// All, whatever their `delivery_mode`.
+    /// All messages, whatever their `delivery_mode`.
     // rabbitmq: quorum queues
     All,
 }
 
-/// When the messages of a queue that keeps a log may be delivered and transient ones confirmed.
+/// When messages may be delivered, and transient ones confirmed, in a queue that emits ops.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Visibility {
-    /// At once: there is no other copy that would have to know them.
+    /// Immediately, because no other replica must have them first.
     #[default]
     AtOnce,
-    /// When the op is [visible](crate::queue::Queue::mark_visible).
+    /// Once the op is [visible](crate::queue::Queue::mark_visible).
     WhenVisible,
 }

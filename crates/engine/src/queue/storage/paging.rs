@@ -1,7 +1,7 @@
-//! Blocks leave memory and come back. What is farthest from being delivered leaves first; what is
-//! about to be delivered is asked for some chunks ahead.
+//! Pages blocks out to disk and back in. Blocks furthest from delivery are evicted first, and
+//! chunks near the head are read ahead.
 //!
-//! *Invariant:* what is assigned to a consumer and not taken yet is in memory.
+//! *Invariant:* messages that are assigned to a consumer and not yet taken are in memory.
 
 use super::checkpoint::{Checkpoint, ChunkId};
 use super::level::Finished;
@@ -14,40 +14,40 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// How many chunks behind the head are asked for before they are needed: one is being read
-/// by a consumer, the others are on their way.
+/// The number of chunks after the head that are loaded before they are needed.
 pub(in crate::queue) const READ_AHEAD: usize = 3;
 
-/// What a queue remembers once it was checkpointed or something of it waits for the disk.
+/// A queue's checkpoint and paging state.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct DiskState {
-    /// How many checkpoints there were.
+    /// The number of checkpoints so far.
     pub(in crate::queue) checkpoints: u64,
-    /// How many chunks were read back.
+    /// The number of chunks loaded so far.
     pub(in crate::queue) reads: u64,
-    /// The first positions of chunks that are being written, by checkpoint.
+    /// The first positions of the chunks being written, by checkpoint number.
     pub(super) writing: Vec<(u64, Vec<crate::ids::Seq>)>,
-    /// What is to be dead-lettered as soon as it is in memory: priority, positions, reason.
+    /// Messages to dead-letter once they are loaded: (priority, positions, reason).
     waiting: Vec<(u8, Range<u64>, DropReason)>,
 }
 
-/// What [`Queue::page_out`] did.
+/// The result of [`Queue::page_out`].
 #[derive(Debug, Default)]
 pub struct PagedOut {
-    /// Bytes of memory that are free now.
+    /// Bytes of memory freed immediately.
     pub freed: usize,
-    /// Bytes of memory that become free when chunks that are being written are stored.
+    /// Bytes of memory that will be freed once pending chunks are stored.
     pub leaving: usize,
-    /// What has to be written first.
+    /// The checkpoint that must be written before those bytes are freed.
     pub checkpoint: Option<Checkpoint>,
 }
 
-/// Positions that are assigned, by priority.
+/// Assigned positions, with their priority.
 type Assigned = Vec<(u8, Range<u64>)>;
 
 impl Queue {
-    /// Frees about `bytes` bytes of memory, or as much as can be, from the tail forwards. What is
-    /// not stored yet is written first: with the checkpoint, as [`Queue::checkpoint`] tells.
+    /// Frees about `bytes` bytes of memory, or as much as possible, starting at the tail. Unflushed
+    /// blocks are evicted after the returned checkpoint is written; the rules of
+    /// [`Queue::checkpoint`] apply to it.
     pub fn page_out(&mut self, bytes: usize) -> PagedOut {
         let mut out = PagedOut::default();
         let mut to_flush = BTreeSet::new();
@@ -92,8 +92,8 @@ impl Queue {
         checkpoint
     }
 
-    /// The slots whose blocks are here and may leave, those first that are needed last, until they
-    /// make `bytes` bytes: of a long queue most is away, and what is here is at its end.
+    /// Returns evictable in-memory slots totalling about `bytes`, those needed last first. In a
+    /// long queue most blocks are already paged out, and the resident ones are at the tail.
     fn eviction_candidates(
         &self,
         assigned: &Assigned,
@@ -104,7 +104,7 @@ impl Queue {
         let (mut all, mut found) = (Vec::new(), 0);
         let slots = self.levels.iter().enumerate().rev();
         let slots = slots.flat_map(|(at, level)| level.slots().rev().map(move |slot| (at, slot)));
-        // The readers of a stream are near its end as a rule.
+        // Stream readers are usually near the end, so a stream evicts its oldest blocks first.
         let mut slots: Box<dyn Iterator<Item = _>> = match self.levels.first() {
             Some(level) if self.is_stream() => Box::new(level.slots().map(|slot| (0, slot))),
             _ => Box::new(slots),
@@ -123,8 +123,8 @@ impl Queue {
         all
     }
 
-    /// The first `n` slots that are going to be delivered from, those of each reader of a stream, and in a quorum queue those
-    /// of each priority: messages expire there.
+    /// Returns the next `n` slots to be delivered from. A stream has `n` per reader. A quorum queue
+    /// has `n` per priority, because messages expire at the head of each.
     fn near_head(&self, n: usize) -> Vec<(usize, u64)> {
         if self.is_stream() {
             return self.near_readers(n);
@@ -139,7 +139,7 @@ impl Queue {
         slots.collect()
     }
 
-    /// What consumers have assigned and did not take yet.
+    /// Returns the ranges that are assigned and not yet taken.
     pub(in crate::queue) fn assigned(&self) -> Vec<(u8, Range<u64>)> {
         let all = self.consumers.iter().flat_map(|consumers| consumers.iter());
         let assigned = all.flat_map(|(consumer, _)| consumer.assigned.iter());
@@ -154,14 +154,14 @@ impl Queue {
         })
     }
 
-    /// Whether the slot has to stay in memory.
+    /// Whether the slot must stay in memory.
     pub(super) fn is_pinned(&self, at: usize, first: u64, assigned: &Assigned) -> bool {
         let head = usize::from(self.consumers.is_some());
         self.near_head(head).contains(&(at, first)) || self.is_assigned((at, first), assigned)
     }
 
-    /// Lets a block leave memory, now or when it is stored, and counts its bytes as they are
-    /// estimated from now on. Says how many bytes that frees and whether it has left.
+    /// Evicts a block, now or once its chunk is stored, and switches its byte counts to estimates.
+    /// Returns the bytes that this frees and whether the block is already evicted.
     pub(super) fn evict(&mut self, at: usize, first: u64) -> Option<(usize, bool)> {
         let range = self.levels[at].slot(first)?.positions();
         let before = self.levels[at].amounts_by_state(&range);
@@ -170,10 +170,12 @@ impl Queue {
         gone
     }
 
-    /// Counts the bytes of a stretch as they are told now instead of as they were `before`.
+    /// Adjusts the queue's totals after the byte counts of a range switched between exact and
+    /// estimated.
     fn recount(&mut self, at: usize, range: &Range<u64>, before: Finished) {
         let after = self.levels[at].amounts_by_state(range);
-        // What is out is unacknowledged, or is on its way to a consumer and does not change.
+        // Outstanding messages are unacknowledged, or else assigned and so in memory with an
+        // unchanged count.
         self.ready = self.ready + after.ready - before.ready;
         self.unacked = self.unacked + after.outstanding - before.outstanding;
         if let Some(parked) = &mut self.parked {
@@ -182,12 +184,12 @@ impl Queue {
         }
     }
 
-    /// Asks for the block of a position, and for some behind it.
+    /// Requests the block at `position` and the read-ahead after it.
     pub(in crate::queue) fn load_from(&mut self, at: usize, position: u64, fx: &mut Effects) {
         self.levels[at].request_chunks(position, 1 + READ_AHEAD, &mut fx.loads);
     }
 
-    /// Asks for what comes soon after the head.
+    /// Requests the paged-out blocks near the head.
     pub(in crate::queue) fn read_ahead(&mut self, fx: &mut Effects) {
         let heads = self.levels.iter().enumerate();
         let head = heads.filter_map(|(at, level)| Some((at, level.ready_head()?.start))).next();
@@ -196,7 +198,7 @@ impl Queue {
         }
     }
 
-    /// Asks for all that is ready and not in memory.
+    /// Requests all paged-out blocks from the first ready message on.
     pub fn load_ready(&mut self, fx: &mut Effects) {
         for level in &mut self.levels {
             if let Some(head) = level.ready_head() {
@@ -205,7 +207,7 @@ impl Queue {
         }
     }
 
-    /// A copy of what is ready and in memory, in order.
+    /// Returns a copy of the ready messages that are in memory, in order.
     #[must_use]
     pub fn ready_messages(&self) -> Block {
         let mut all = Block::new();
@@ -217,30 +219,32 @@ impl Queue {
         all
     }
 
-    /// Whether the next message is on its way from disk: a `basic.get` that finds nothing is to be
-    /// tried again after [`Self::chunk_loaded`].
+    /// Whether the next message is paged out. A `basic.get` that finds nothing should be retried
+    /// after [`Self::chunk_loaded`].
     #[must_use]
     pub fn is_loading(&self) -> bool {
         let head = self.levels.iter().find_map(|level| Some((level, level.visible_head()?)));
         head.is_some_and(|(level, head)| level.needs_load(head.start))
     }
 
-    /// The bodies in memory that are kept by reference: other queues may have them, too.
+    /// Returns the in-memory bodies that are held by reference. Other queues may share them.
     pub fn shared_bodies(&self) -> impl Iterator<Item = &Bytes> {
         let slots = self.levels.iter().flat_map(|level| level.slots());
         slots.filter_map(|slot| slot.block.as_deref()).flat_map(|block| block.shared_bodies())
     }
 
-    /// How many messages are on disk only, and about how many bytes their bodies have.
+    /// Returns the number of paged-out messages and their estimated body bytes.
     #[must_use]
     pub fn paged_out(&self) -> (u64, u64) {
         let paged_out = self.levels.iter().map(|level| level.paged_out_amount());
         paged_out.fold((0, 0), |(n, bytes), paged_out| (n + paged_out.n, bytes + paged_out.bytes))
     }
 
-    /// Takes in a chunk that was asked for by [`Effects::loads`]; `None` if its bytes are damaged.
-    /// Says whether its messages are here now; otherwise those that the queue still had are lost.
-    /// One that nobody waits for any more is ignored.
+    /// Accepts a chunk requested through [`Effects::loads`]; `data` is `None` if it could not be
+    /// read.
+    ///
+    /// Returns `false` if the chunk is unreadable or corrupt, in which case a leader drops its live
+    /// messages as lost. A chunk that is no longer awaited is ignored.
     pub fn chunk_loaded(
         &mut self,
         id: ChunkId,
@@ -274,7 +278,7 @@ impl Queue {
         here
     }
 
-    /// Drops what is left of a chunk that cannot be read.
+    /// Drops the live messages of an unreadable chunk.
     fn lose(&mut self, at: usize, range: Range<u64>, fx: &mut Effects) {
         let mut parts = Vec::new();
         self.levels[at].live_parts(range, &mut parts);
@@ -283,7 +287,8 @@ impl Queue {
         }
     }
 
-    /// Takes messages that are out of the queue as soon as they can be dead-lettered.
+    /// Loads outstanding messages that are paged out, and discards them once they can be
+    /// dead-lettered.
     pub(super) fn discard_later(
         &mut self,
         at: usize,
@@ -310,8 +315,8 @@ impl Queue {
         }
     }
 
-    /// Takes messages out of the queue without a consumer, and dead-letters them if that is set;
-    /// those that are away once they are here.
+    /// Removes messages without an ack, and dead-letters them if configured. Paged-out messages are
+    /// loaded first if their content is needed.
     pub(in crate::queue) fn discard(
         &mut self,
         at: usize,
@@ -346,15 +351,16 @@ impl Queue {
         self.emit(Op::Drop { range, reason }, fx);
     }
 
-    /// Whether dead letters stay until their targets have them: if that is asked for, and if there are other copies, which
-    /// may hear that a message has left before others hear that it has arrived.
+    /// Whether dead letters are parked until their targets confirm them. Besides on request, a
+    /// replicated queue always parks them, because the removal here could be replicated before the
+    /// arrival at the target.
     fn parks_dead_letters(&self) -> bool {
         self.replica.is_replicated
             || self.replica.always_parks_dead_letters
             || self.settings.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce
     }
 
-    /// Whether what leaves for this reason is published again.
+    /// Whether messages that leave for this reason are dead-lettered.
     pub(in crate::queue) fn is_dead_lettered(&self, reason: DropReason) -> bool {
         self.settings.dead_letter.is_some() && reason.death().is_some()
     }

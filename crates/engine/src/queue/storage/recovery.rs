@@ -1,5 +1,7 @@
-//! A queue that is made again from what was stored of it: "published minus finished". It does not
-//! read chunks: their descriptors say how much is in them, and the checkpoint what of it is left.
+//! Rebuilds a queue from storage as "published minus finished".
+//!
+//! Recovery does not read chunks. Their descriptors give the message counts, and the checkpoint
+//! lists which messages are still live.
 
 use super::checkpoint::{ChunkId, ChunkMeta, Entry, State, read_state};
 use super::chunk::{ChunkRef, ChunkState, nominal_bytes};
@@ -17,35 +19,35 @@ use crate::wire::Corrupt;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What is found on disk of a queue, in this order: its [checkpoint](Self::checkpoint) if there is
-/// one, each of its [chunks](Self::chunk), then each [op](Self::replay) of the remaining records, oldest first.
-/// [`Queue::recover`] makes it the queue's.
+/// Collects a queue's stored state, in this order: its [checkpoint](Self::add_checkpoint) if it has
+/// one, each of its [chunks](Self::add_chunk), then each [op](Self::replay) of the remaining commit
+/// records, oldest first. Pass the result to [`Queue::recover`].
 #[derive(Debug, Default)]
 pub struct Recovery {
     levels: Vec<RecoveredLevel>,
     /// The last op that the checkpoint includes.
     checkpoint_op: OpIndex,
-    /// The highest number of an op that was seen.
+    /// The highest op index seen.
     last: OpIndex,
     has_checkpoint: bool,
-    /// Whether chunks count that were written as transient.
+    /// Whether chunks written as transient are recovered too.
     keeps_transient: bool,
-    /// Deduplication headers that were remembered.
+    /// The recovered deduplication keys.
     seen: Vec<SeenKey>,
-    /// What was delivered before, if that is known.
+    /// The ranges that were delivered before, if known.
     delivered: Option<Vec<SeqRange>>,
 }
 
 #[derive(Debug)]
 struct RecoveredLevel {
     level: Level,
-    /// Positions that ops need not fill: they are in chunks or done.
+    /// Positions that ops need not fill, because they are in chunks or done.
     covered: RangeSet,
-    /// No message that may have been told to the disk has this position or a later one.
+    /// An exclusive upper bound for every position that may have been written to disk.
     next: u64,
-    /// By their first position, those of chunks that were not seen yet.
+    /// The checkpoint's chunk entries, sorted by first position.
     entries: Vec<Entry>,
-    /// Nothing is left of these positions, whatever chunk they are in.
+    /// Positions that are done, whichever chunk holds them.
     gone: Vec<Range<u64>>,
 }
 
@@ -57,7 +59,7 @@ impl RecoveredLevel {
 }
 
 impl Recovery {
-    /// Takes in the newest checkpoint.
+    /// Adds the newest checkpoint.
     ///
     /// # Errors
     ///
@@ -86,18 +88,20 @@ impl Recovery {
         Ok(())
     }
 
-    /// Takes in that the checkpoint is of a queue with other copies, all of whose messages last. It may be [another
-    /// copy's](Queue::snapshot_state), and then does not name the chunks that were written here as transient.
+    /// Recovers transient chunks too, because a replicated queue persists all messages. The
+    /// checkpoint may be [another replica's](Queue::snapshot_state), which has no entries for
+    /// chunks written here as transient.
     pub fn keep_transient(&mut self) {
         self.keeps_transient = true;
     }
 
-    /// Takes in what [`Queue::delivered_ranges`] said in the end, after which nothing was delivered.
+    /// Sets the result of [`Queue::delivered_ranges`] at a clean shutdown. Nothing may have been
+    /// delivered after that call.
     pub fn set_delivered(&mut self, ranges: Vec<SeqRange>) {
         self.delivered = Some(ranges);
     }
 
-    /// Takes in that there is a chunk.
+    /// Adds the descriptor of a stored chunk.
     pub fn add_chunk(&mut self, id: ChunkId, meta: &ChunkMeta) {
         let Self { has_checkpoint, keeps_transient, .. } = *self;
         let recovered = self.level(id.first.level());
@@ -118,12 +122,12 @@ impl Recovery {
         }
     }
 
-    /// Takes in that a number is taken, by an op or by something that is none.
+    /// Records that an index is in use, by an op or by another log entry.
     pub fn note_op_index(&mut self, index: OpIndex) {
         self.last = self.last.max(index);
     }
 
-    /// Takes in an op of a record.
+    /// Replays an op from a commit record.
     pub fn replay(&mut self, index: OpIndex, op: Op) {
         self.last = self.last.max(index);
         match op {
@@ -151,18 +155,18 @@ impl Recovery {
         }
     }
 
-    /// Makes all that was taken in ready: also dead letters, and what waits for its time.
+    /// Clears all marks, so that parked dead letters and delayed messages are recovered as ready.
     pub fn unpark_all(&mut self) {
         self.levels.iter_mut().for_each(|recovered| recovered.level.marks = None);
     }
 
-    /// The last op that the checkpoint includes.
+    /// Returns the last op that the checkpoint includes.
     #[must_use]
     pub fn checkpoint_op(&self) -> OpIndex {
         self.checkpoint_op
     }
 
-    /// The number that the queue's next op has to have.
+    /// Returns the index for the queue's next op.
     #[must_use]
     pub fn next_op(&self) -> OpIndex {
         OpIndex(self.last.0 + 1)
@@ -185,7 +189,8 @@ impl Recovery {
         recovered.covered.insert(all);
     }
 
-    /// What is remembered of the messages that an op is about, unless the checkpoint includes it.
+    /// Returns the marks that an op must update, or `None` if the checkpoint already includes the
+    /// op.
     fn marks_for(&mut self, index: OpIndex, range: SeqRange) -> Option<&mut Marks> {
         let counts = index > self.checkpoint_op;
         let level = self.level(range.first.level());
@@ -209,7 +214,7 @@ impl Recovery {
     }
 }
 
-/// The records of a block whose positions are `part` of `all`.
+/// Returns the records at positions `part` of a block that spans `all`.
 fn part_of(block: &Arc<Block>, all: &Range<u64>, part: Range<u64>) -> Arc<Block> {
     if part == *all {
         return block.clone();
@@ -220,7 +225,8 @@ fn part_of(block: &Arc<Block>, all: &Range<u64>, part: Range<u64>) -> Arc<Block>
     Arc::new(own)
 }
 
-/// The slot of a chunk; `None` if nothing of it is left or its descriptor makes no sense.
+/// Builds the slot for a chunk. Returns `None` if no message in it is live or its descriptor is
+/// invalid.
 fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Slot> {
     let (first, end) = (id.first.index(), meta.end);
     let n = u32::try_from(end.checked_sub(first)?).ok().filter(|n| *n > 0)?;
@@ -263,7 +269,8 @@ fn chunk_slot(id: ChunkId, meta: &ChunkMeta, entry: Option<&Entry>) -> Option<Sl
 }
 
 impl Queue {
-    /// Which messages were delivered before, or are now. `None` while there are consumers, to whom more may be at any moment.
+    /// Returns the ranges that were delivered at least once. Returns `None` while there are
+    /// consumers, because more may be delivered at any moment.
     #[must_use]
     pub fn delivered_ranges(&self) -> Option<Vec<SeqRange>> {
         if self.counts().consumers > 0 {
@@ -277,8 +284,9 @@ impl Queue {
         Some(ranges)
     }
 
-    /// Makes what was recovered this queue's, which must be new and empty. All of it is taken for
-    /// delivered before, unless that is known better. The log goes on with [`Recovery::next_op`].
+    /// Installs the recovered state in this queue, which must be new and empty. All messages are
+    /// marked as delivered before, unless [`Recovery::set_delivered`] was called. The log must
+    /// continue at [`Recovery::next_op`].
     // rabbitmq: classic queues, recovery
     pub fn recover(&mut self, recovery: Recovery, log: LogMode, now: Timestamp, fx: &mut Effects) {
         debug_assert!(self.levels.is_empty(), "recovered into a queue that was in use");

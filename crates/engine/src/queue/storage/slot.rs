@@ -1,5 +1,7 @@
-//! A block's place in a level, and which of its records are done. Hot path. The block may be away:
-//! its records are then only in a chunk on disk, and the slot knows how many they are.
+//! A slot: one block of a level, and which of its records are done. Hot path.
+//!
+//! The block may be paged out. Its records are then only in a chunk, and the slot keeps their
+//! count.
 
 use crate::block::Block;
 use crate::queue::stats::Amount;
@@ -36,25 +38,26 @@ impl Durability {
 pub(in crate::queue) struct Slot {
     /// The position of the block's first record.
     pub(in crate::queue) first: u64,
-    /// How many records the block has.
+    /// The number of records in the block.
     pub(in crate::queue) n: u32,
-    /// How many of them are not done.
+    /// The number of records that are not done.
     pub(in crate::queue) live: u32,
     /// All records below this one are done.
     pub(super) done_below: u32,
     pub(in crate::queue) kind: Durability,
-    /// One bit per record that is done, where they were finished out of order. Covers at most
-    /// the records there were when it was made; empty if there was no need yet.
+    /// One bit per record, set if it was finished out of order. Covers at most the records that
+    /// existed at allocation; empty until needed.
     pub(in crate::queue) done: Box<[u64]>,
-    /// When the first record arrived.
+    /// The arrival time of the first record.
     pub(in crate::queue) at: Timestamp,
-    /// The number of the op that published the first record; 0 if nobody keeps ops.
+    /// The index of the op that published the first record; 0 without a log.
     pub(in crate::queue) first_op: u64,
-    /// `None` while it is away, and once no record is live.
+    /// `None` while paged out, and once no record is live.
     pub(in crate::queue) block: Option<Arc<Block>>,
-    /// The chunk that it is in, if any. Nothing is appended to the block then.
+    /// The chunk that holds the block, if any. A flushed block is never appended to.
     pub(in crate::queue) chunk_ref: Option<Box<ChunkRef>>,
-    /// Where a record has the whole block, if one has. Nothing is appended then either.
+    /// The location of the block in a commit record that holds it in chunk format. Such a block is
+    /// never appended to either.
     pub(super) logged_at: Option<Box<ChunkLocation>>,
 }
 
@@ -95,7 +98,7 @@ impl Slot {
         self.first + u64::from(self.n)
     }
 
-    /// The position of the first record that may be live.
+    /// Returns the position of the first record that may be live.
     pub(in crate::queue) fn first_live(&self) -> u64 {
         self.first + u64::from(self.done_below)
     }
@@ -104,7 +107,7 @@ impl Slot {
         self.live > 0
     }
 
-    /// Whether it has live records that are not in memory.
+    /// Whether the slot has live records that are not in memory.
     pub(in crate::queue) fn is_paged_out(&self) -> bool {
         self.block.is_none() && self.live > 0
     }
@@ -118,7 +121,7 @@ impl Slot {
         self.at
     }
 
-    /// What the disk holds of its records.
+    /// Returns the on-disk footprint of the records.
     pub(in crate::queue) fn footprint(&self) -> DiskFootprint {
         match (self.kind, &self.chunk_ref) {
             (Durability::Transient, _) => DiskFootprint::None,
@@ -127,7 +130,7 @@ impl Slot {
         }
     }
 
-    /// The block, if it may be appended to and nobody else holds it.
+    /// Returns the block for appending, if it is unflushed and not shared.
     pub(super) fn own_block(&mut self) -> Option<&mut Block> {
         if self.chunk_ref.is_some() {
             return None;
@@ -135,7 +138,7 @@ impl Slot {
         Arc::get_mut(self.block.as_mut()?)
     }
 
-    /// The block was appended to.
+    /// Accounts for `n` records appended to the block.
     pub(super) fn grow(&mut self, n: u32) {
         let from = self.n;
         self.n += n;
@@ -148,8 +151,8 @@ impl Slot {
         }
     }
 
-    /// The part of `range` from its start that lies in this slot; `None` if there is none, or if
-    /// the block is not here.
+    /// Returns the part of `range` that lies in this slot, or `None` if it is empty or the block is
+    /// not in memory.
     pub(in crate::queue) fn piece(&self, range: Range<u64>) -> Option<Piece<'_>> {
         let records = self.records(&range);
         let n = records.end.checked_sub(records.start).filter(|n| *n > 0)?;
@@ -157,14 +160,14 @@ impl Slot {
         Some(Piece { block, start: self.first + u64::from(records.start), first: records.start, n })
     }
 
-    /// The records of the block whose positions are in `range`.
+    /// Returns the indices of the records whose positions are in `range`.
     pub(in crate::queue) fn records(&self, range: &Range<u64>) -> Range<u32> {
         let clip = |position: u64| position.clamp(self.first, self.end()) - self.first;
         clip(range.start) as u32..clip(range.end) as u32
     }
 
-    /// Bytes of the bodies of some live records. While they are away that is a share of what all
-    /// of them have: exact if they are alike, and in sum.
+    /// Returns the body bytes of live records. While the block is paged out this is a proportional
+    /// estimate, which is exact for equal sizes and in total.
     pub(in crate::queue) fn body_bytes(&self, records: Range<u32>) -> u64 {
         match (&self.block, &self.chunk_ref) {
             (Some(block), _) => block.body_bytes(records),
@@ -173,7 +176,7 @@ impl Slot {
         }
     }
 
-    /// How much a stretch of live records is.
+    /// Returns the message count and body bytes of a live range.
     pub(in crate::queue) fn amount(&self, range: &Range<u64>) -> Amount {
         let records = self.records(range);
         if records.is_empty() {
@@ -182,8 +185,8 @@ impl Slot {
         Amount { n: u64::from(records.end - records.start), bytes: self.body_bytes(records) }
     }
 
-    /// How many of the records of a stretch it takes until their bodies fill `room` bytes; the last
-    /// one may exceed it. Like [`Block::fill`], also where the block is away.
+    /// Like [`Block::fill`], but also works while the block is paged out: returns how many records
+    /// of `range` are needed to fill `room` body bytes. The last one may exceed it.
     pub(in crate::queue) fn fill(&self, range: &Range<u64>, room: u64) -> u32 {
         let records = self.records(range);
         if let Some(block) = &self.block {
@@ -202,7 +205,7 @@ impl Slot {
         record < self.done_below || word.is_some_and(|word| word >> (record % 64) & 1 == 1)
     }
 
-    /// Marks the records in `range` as done and says how much of it was not done before.
+    /// Marks the records in `range` as done, and returns the amount that was live.
     pub(in crate::queue) fn finish(&mut self, range: &Range<u64>) -> Amount {
         let records = self.records(range);
         let records = records.start.max(self.done_below)..records.end;
@@ -236,7 +239,7 @@ impl Slot {
         amount
     }
 
-    /// Makes room in `done` for records below `end`.
+    /// Grows `done` to cover the records below `end`.
     fn cover(&mut self, end: u32) {
         let words = (end as usize).div_ceil(64);
         if self.done.len() < words {
@@ -248,7 +251,7 @@ impl Slot {
     }
 
     fn count_done(&mut self, n: u32) {
-        debug_assert!(n <= self.live, "more records done than there were");
+        debug_assert!(n <= self.live, "finished more records than were live");
         self.live -= n;
         if self.live == 0 {
             self.block = None;
@@ -256,12 +259,12 @@ impl Slot {
             self.done_below = self.n;
         }
         if self.done_below + self.live == self.n {
-            // What was out of order has caught up.
+            // All finished records form a prefix again, so the bitmap is not needed.
             self.done = Box::default();
         }
     }
 
-    /// The stretches of `range` that are live.
+    /// Appends the live parts of `range` to `parts`.
     pub(in crate::queue) fn live_parts(&self, range: &Range<u64>, parts: &mut Vec<Range<u64>>) {
         let records = self.records(range);
         let records = records.start.max(self.done_below)..records.end;
@@ -280,19 +283,19 @@ impl Slot {
         self.first + u64::from(record)
     }
 
-    /// All positions that are not done.
+    /// Returns the range that contains all live positions.
     pub(in crate::queue) fn positions(&self) -> Range<u64> {
         self.first_live()..self.end()
     }
 
-    /// Adds all positions that are not done.
+    /// Adds all live positions to `live`.
     pub(super) fn live_positions(&self, live: &mut RangeSet) {
         let mut parts = Vec::new();
         self.live_parts(&self.positions(), &mut parts);
         parts.into_iter().for_each(|part| live.insert(part));
     }
 
-    /// The key of the chunk that holds the block, once it is known.
+    /// Returns the number of the group commit that wrote the chunk, once it is stored.
     pub(super) fn stored_gcn(&self) -> Option<u64> {
         match self.chunk_ref.as_ref()?.state {
             ChunkState::Stored(gcn) => Some(gcn),
@@ -300,7 +303,7 @@ impl Slot {
         }
     }
 
-    /// The earliest expiry of a block that is away, if it has any and is not on its way here.
+    /// Returns the earliest expiry of a paged-out block, unless it has none or is being loaded.
     pub(in crate::queue) fn paged_out_expiry(&self) -> Option<Timestamp> {
         let chunk_ref = self
             .chunk_ref
@@ -315,7 +318,7 @@ impl Slot {
     }
 }
 
-/// Adds a stretch to a list of stretches, lowest first.
+/// Appends a range to an ascending list, merging it with the last one if they touch.
 fn push_part(parts: &mut Vec<Range<u64>>, part: Range<u64>) {
     match parts.last_mut() {
         Some(last) if last.end == part.start => last.end = part.end,

@@ -1,4 +1,4 @@
-//! Deduplication in a queue: while the message is there, within a window, over a crash.
+//! Queue-level deduplication, with and without a window, and across a crash.
 
 mod replicated;
 
@@ -11,7 +11,7 @@ use crate::record::{Body, NewRecord};
 use crate::settings::{Deduplication, Overflow, QueueSettings};
 use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
 
-/// A batch of messages with these deduplication headers; all want a confirm, with tags from 1.
+/// Builds a batch with these deduplication headers. Every message wants a confirm; tags start at 1.
 fn batch(keys: &[&str]) -> PublishBatch {
     let mut incoming = PublishBatch::default();
     for (id, key) in (1_u64..).zip(keys) {
@@ -56,7 +56,7 @@ impl Deduplicating {
         Self { bench, disk: Disk::default() }
     }
 
-    /// Publishes, and says how each was answered and how many are ready.
+    /// Publishes, and returns each message's confirm and the ready count.
     fn publish(&mut self, keys: &[&str]) -> (Vec<ConfirmOutcome>, u64) {
         let (now, fx) = (self.bench.now, &mut self.bench.fx);
         self.bench.queue.publish(batch(keys), now, fx);
@@ -96,7 +96,7 @@ impl Deduplicating {
 const NO_WINDOW: Deduplication = Deduplication { ttl: None, size: None };
 
 #[test]
-fn header_counts_while_its_message_is_there() {
+fn key_is_remembered_while_its_message_is_queued() {
     let mut queue = Deduplicating::new(NO_WINDOW, |_| {});
     let all = |n| vec![ConfirmOutcome::Accepted; n];
     assert_eq!(queue.publish(&["a", "b", "a", "", "", "b"]), (all(6), 4));
@@ -109,7 +109,7 @@ fn header_counts_while_its_message_is_there() {
 }
 
 #[test]
-fn header_counts_after_a_restart() {
+fn key_survives_a_restart() {
     for checkpoint in [false, true] {
         let mut queue = Deduplicating::new(NO_WINDOW, |_| {});
         queue.publish(&["a", "b", "c"]);
@@ -137,7 +137,7 @@ fn window_outlives_the_message_and_the_process() {
 }
 
 #[test]
-fn window_has_a_size() {
+fn window_evicts_the_oldest_key_at_its_size() {
     let window = Deduplication { ttl: None, size: Some(2) };
     let mut queue = Deduplicating::new(window, |_| {});
     queue.publish(&["a", "b", "c"]);
@@ -147,7 +147,7 @@ fn window_has_a_size() {
 }
 
 #[test]
-fn what_was_refused_was_not_seen() {
+fn key_of_a_refused_message_is_not_remembered() {
     let mut queue = Deduplicating::new(NO_WINDOW, |settings| {
         settings.max_length = Some(1);
         settings.overflow = Overflow::RejectPublish;
@@ -168,7 +168,7 @@ fn duplicate_is_confirmed_when_its_message_is_durable() {
     let now = queue.bench.now;
     queue.publish(&["a"]);
     queue.bench.queue.publish(batch(&["a"]), now, &mut queue.bench.fx);
-    assert_eq!(queue.bench.confirms().len(), 1, "nothing else is going to be durable");
+    assert_eq!(queue.bench.confirms().len(), 1, "the original is already durable");
     queue.bench.queue.publish(batch(&["b"]), now, &mut queue.bench.fx);
     queue.bench.queue.publish(batch(&["b"]), now, &mut queue.bench.fx);
     assert_eq!(queue.bench.confirms(), []);

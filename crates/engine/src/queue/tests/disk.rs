@@ -1,5 +1,5 @@
-//! A disk for one queue, as the node and the store keep it: records, chunks, the newest checkpoint.
-//! What was not written is lost in a crash.
+//! A fake store for one queue: commit records, chunks and the newest checkpoint. A crash loses
+//! everything unwritten.
 
 use super::support::{number_of, queue};
 use crate::ids::Seq;
@@ -18,18 +18,18 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    /// Emitted and not written yet.
+    /// Ops that are emitted and not yet written.
     open: Vec<LoggedOp>,
     /// Checkpoints that go into the next batch.
     waiting: Vec<Checkpoint>,
     gcn: u64,
-    /// By group commit: the last op in it, and the bytes.
+    /// Commit records by group commit number: the last op, and the bytes.
     records: BTreeMap<u64, (OpIndex, Vec<u8>)>,
     pub(super) chunks: BTreeMap<ChunkId, (ChunkMeta, Bytes)>,
     state: Option<Vec<u8>>,
-    /// Whether records stay although no queue needs them, as those of a window do.
+    /// Whether obsolete commit records are retained, as in the store's commit log window.
     pub(super) keeps_records: bool,
-    /// What the last records have as chunks, and in which group commit.
+    /// The chunks in recent commit records, with their group commit numbers.
     logged_chunks: Vec<(LoggedChunk, u64)>,
 }
 
@@ -42,7 +42,7 @@ impl Disk {
         self.waiting.push(checkpoint);
     }
 
-    /// Writes everything as one batch. Says which checkpoints were in it.
+    /// Writes everything as one batch. Returns its checkpoint numbers and its group commit number.
     pub(super) fn seal(&mut self) -> (Vec<u64>, u64) {
         self.gcn += 1;
         let mut bytes = Vec::new();
@@ -77,14 +77,14 @@ impl Disk {
         (numbers, self.gcn)
     }
 
-    /// Writes everything as one batch, and tells the queue so.
+    /// Writes everything as one batch, and notifies the queue.
     pub(super) fn seal_for(&mut self, queue: &mut Queue) {
         let (numbers, gcn) = self.seal();
         numbers.into_iter().for_each(|number| queue.checkpoint_stored(number, gcn));
         self.logged_chunks.drain(..).for_each(|(block, gcn)| queue.note_logged_chunk(&block, gcn));
     }
 
-    /// Forgets what was not written.
+    /// Discards everything unwritten.
     pub(super) fn crash(&mut self) {
         self.open.clear();
         self.waiting.clear();
@@ -103,7 +103,7 @@ impl Disk {
     }
 
     pub(super) fn recovery_without_checkpoint(&self, mut recovery: Recovery) -> Recovery {
-        // As the store's keys are sorted.
+        // Use the key order of the real store.
         let mut ids: Vec<_> = self.chunks.keys().copied().collect();
         ids.sort_by_key(|id| (255 - id.first.level(), id.first.index(), id.gcn));
         for id in ids {
@@ -132,7 +132,7 @@ impl Disk {
         queue
     }
 
-    /// Answers what the queue asked for, until it asks for nothing.
+    /// Serves the queue's chunk loads until it requests no more.
     pub(super) fn answer_loads(&self, queue: &mut Queue, now: Timestamp, fx: &mut Effects) {
         while !fx.loads.is_empty() {
             for id in std::mem::take(&mut fx.loads) {
@@ -146,7 +146,7 @@ impl Disk {
     }
 }
 
-/// Brings all that is away into memory.
+/// Loads all paged-out blocks.
 pub(super) fn load_all(queue: &mut Queue, disk: &Disk, now: Timestamp, fx: &mut Effects) {
     for at in 0..queue.levels.len() {
         let firsts: Vec<_> = queue.levels[at].slots().map(|slot| slot.first()).collect();
@@ -157,7 +157,7 @@ pub(super) fn load_all(queue: &mut Queue, disk: &Disk, now: Timestamp, fx: &mut 
     disk.answer_loads(queue, now, fx);
 }
 
-/// All live messages: position, number in the body, expiry.
+/// Returns position, body number and expiry of every live message.
 pub(super) fn contents(queue: &Queue) -> Vec<(Seq, u64, Option<Timestamp>)> {
     let mut all = Vec::new();
     for level in &queue.levels {

@@ -1,5 +1,5 @@
-//! Whose turn it is: round robin, priorities, prefetch, shared credit, exclusive and single active
-//! consumers, the window, wake-ups.
+//! Consumer dispatch: round-robin, priorities, prefetch, shared credit, exclusive and single active
+//! consumers, the assignment window and wake-ups.
 
 use super::support::{ALL, Bench, Draft, spec};
 use crate::error::BrokerError;
@@ -24,7 +24,7 @@ fn consume(bench: &mut Bench, id: u64, prefetch: u16, priority: i32) {
 }
 
 #[test]
-fn consumers_take_turns_message_by_message() {
+fn consumers_are_served_round_robin() {
     let mut bench = plain();
     consume(&mut bench, 1, 0, 0);
     consume(&mut bench, 2, 0, 0);
@@ -36,7 +36,7 @@ fn consumers_take_turns_message_by_message() {
 }
 
 #[test]
-fn a_busy_consumer_is_passed_over_and_queues_up_again_behind_the_others() {
+fn full_consumer_is_skipped_and_rejoins_at_the_back() {
     let mut bench = plain();
     consume(&mut bench, 1, 1, 0);
     consume(&mut bench, 2, 2, 0);
@@ -50,7 +50,7 @@ fn a_busy_consumer_is_passed_over_and_queues_up_again_behind_the_others() {
 }
 
 #[test]
-fn a_full_consumer_keeps_its_place_until_there_is_a_message_that_it_cannot_take() {
+fn full_consumer_keeps_its_place_until_it_misses_a_turn() {
     let mut bench = plain();
     consume(&mut bench, 1, 1, 0);
     consume(&mut bench, 2, 0, 0);
@@ -62,7 +62,7 @@ fn a_full_consumer_keeps_its_place_until_there_is_a_message_that_it_cannot_take(
 }
 
 #[test]
-fn what_a_full_consumer_gives_back_comes_to_it_again_if_it_is_its_turn() {
+fn requeued_message_returns_to_the_same_consumer_if_it_is_next() {
     let mut bench = plain();
     consume(&mut bench, 1, 1, 0);
     bench.publish(1..2);
@@ -73,7 +73,7 @@ fn what_a_full_consumer_gives_back_comes_to_it_again_if_it_is_its_turn() {
 }
 
 #[test]
-fn a_few_messages_of_several_priorities_go_to_waiting_consumers_as_they_came() {
+fn small_mixed_priority_batch_reaches_waiting_consumers_in_publish_order() {
     let settings = QueueSettings { max_priority: Some(5), ..QueueSettings::default() };
     let mut bench = Bench::new(settings);
     consume(&mut bench, 1, 2, 0);
@@ -84,11 +84,11 @@ fn a_few_messages_of_several_priorities_go_to_waiting_consumers_as_they_came() {
     }));
     assert_eq!(bench.take_numbers(1), [1, 2]);
     bench.settle(1, 0, 1, Settlement::Ack);
-    assert_eq!(bench.take_numbers(1), [4], "what waits goes by priority");
+    assert_eq!(bench.take_numbers(1), [4], "the backlog is delivered by priority");
 }
 
 #[test]
-fn lower_priority_gets_only_what_the_higher_cannot_take() {
+fn low_priority_consumer_is_served_only_when_the_high_one_is_full() {
     let mut bench = plain();
     consume(&mut bench, 1, 0, 0);
     consume(&mut bench, 2, 2, 10);
@@ -112,7 +112,7 @@ fn requeued_message_goes_to_the_higher_priority_that_became_free() {
 }
 
 #[test]
-fn prefetch_counts_what_is_out_and_no_ack_consumers_ignore_it() {
+fn prefetch_limits_unacked_messages_except_for_no_ack_consumers() {
     let mut bench = plain();
     consume(&mut bench, 1, 3, 0);
     bench.publish(1..11);
@@ -144,7 +144,7 @@ fn a_large_prefetch_is_taken_in_halves() {
 }
 
 #[test]
-fn what_somebody_is_ahead_of_is_said_to_come_again_when_its_consumer_leaves() {
+fn overtaken_assignment_is_marked_redelivered_on_cancel() {
     for taken in [false, true] {
         let mut bench = plain();
         consume(&mut bench, 1, 0, 0);
@@ -158,7 +158,7 @@ fn what_somebody_is_ahead_of_is_said_to_come_again_when_its_consumer_leaves() {
 }
 
 #[test]
-fn what_somebody_was_ahead_of_is_said_to_come_again_though_he_gave_it_back() {
+fn assignment_overtaken_by_a_requeued_message_is_marked_redelivered() {
     let mut bench = plain();
     consume(&mut bench, 1, 1, 0);
     consume(&mut bench, 2, 1, 0);
@@ -172,7 +172,7 @@ fn what_somebody_was_ahead_of_is_said_to_come_again_though_he_gave_it_back() {
 }
 
 #[test]
-fn what_is_taken_back_from_all_and_nobody_had_comes_for_the_first_time() {
+fn unassigning_all_does_not_mark_messages_redelivered() {
     let mut bench = plain();
     consume(&mut bench, 1, 0, 0);
     consume(&mut bench, 2, 0, 0);
@@ -217,7 +217,7 @@ fn credit_of_a_cancelled_consumer_returns_when_its_messages_are_settled() {
     assert_eq!((credit.used(), bench.queue.counts().consumers), (1, 0));
     bench.settle(1, 0, 1, Settlement::Ack);
     assert_eq!(credit.used(), 0);
-    assert!(bench.queue.consumers.is_none(), "nothing is kept of it");
+    assert!(bench.queue.consumers.is_none(), "the cancelled consumer is removed");
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn exclusive_consumer_keeps_others_out() {
 }
 
 #[test]
-fn a_quorum_queue_gives_its_messages_to_the_highest_as_soon_as_the_active_one_has_none_left() {
+fn quorum_active_consumer_yields_to_higher_priority_once_settled() {
     let settings = QueueSettings {
         single_active_consumer: true,
         quorum_consumers: true,
@@ -279,7 +279,7 @@ fn a_quorum_queue_gives_its_messages_to_the_highest_as_soon_as_the_active_one_ha
     bench.settle(2, 2, 1, Settlement::Ack);
     bench.publish(4..5);
     assert_eq!((bench.take_numbers(3), bench.take_numbers(2)), (vec![], vec![4]));
-    // An idle one gives way at once.
+    // An idle active consumer yields at once.
     bench.settle(2, 3, 1, Settlement::Ack);
     consume(&mut bench, 4, 0, 11);
     bench.publish(5..6);
@@ -309,9 +309,9 @@ fn single_active_consumer_is_the_first_then_the_highest_then_the_oldest() {
     consume(&mut bench, 4, 0, 0);
     bench.publish(1..4);
     assert_eq!(bench.take_numbers(1), [1]);
-    assert_eq!(bench.ready(), 2, "the active one being busy does not wake the next");
+    assert_eq!(bench.ready(), 2, "a full active consumer is not replaced");
     bench.cancel(1);
-    assert_eq!(bench.take_numbers(3), [2, 3], "at once, though the first has one unacknowledged");
+    assert_eq!(bench.take_numbers(3), [2, 3], "handover does not wait for the unacked message");
     bench.settle(1, 0, 1, Settlement::Requeue);
     assert_eq!(bench.take_numbers(3), [-1]);
     bench.cancel(3);
@@ -336,14 +336,14 @@ fn auto_delete_follows_the_last_consumer() {
 }
 
 #[test]
-fn window_bounds_what_a_slow_connection_holds() {
+fn window_bounds_assignments_to_a_slow_connection() {
     let mut bench = plain();
     consume(&mut bench, 1, 0, 0);
     bench.publish(0..3000);
     let window = u64::from(ASSIGN_WINDOW_RECORDS);
     assert_eq!((bench.queue.counts().unacked, bench.ready()), (window, 3000 - window));
     consume(&mut bench, 2, 0, 0);
-    assert_eq!(bench.ready(), 0, "another one takes what the first cannot");
+    assert_eq!(bench.ready(), 0, "the second consumer gets the remainder");
 }
 
 #[test]
@@ -357,7 +357,7 @@ fn window_bounds_bytes_with_at_most_one_message_too_many() {
 }
 
 #[test]
-fn take_goes_on_as_long_as_the_budget_and_the_queue_last() {
+fn take_continues_until_budget_or_queue_is_exhausted() {
     let mut bench = plain();
     bench.publish(0..10_000);
     consume(&mut bench, 1, 0, 0);
@@ -389,14 +389,14 @@ fn consumer_is_woken_once_until_it_has_taken_all() {
     let (mut out, one) = (Vec::new(), Budget { records: 1, bytes: u32::MAX });
     assert!(bench.queue.take(ConsumerId(1), one, bench.now, &mut out, &mut bench.fx));
     bench.publish(5..6);
-    assert!(bench.woken().is_empty(), "take said that there is more");
+    assert!(bench.woken().is_empty(), "the consumer is still awake");
     assert_eq!(bench.take_numbers(1), [2, 3, 4, 5]);
     bench.publish(6..7);
     assert_eq!(bench.woken(), [1]);
 }
 
 #[test]
-fn the_next_single_active_consumer_has_what_a_closed_channel_gives_back_first() {
+fn next_active_consumer_gets_a_closed_channels_messages_first() {
     for quorum_consumers in [false, true] {
         let settings = QueueSettings {
             single_active_consumer: true,
@@ -409,14 +409,14 @@ fn the_next_single_active_consumer_has_what_a_closed_channel_gives_back_first() 
         bench.publish(1..4);
         assert_eq!(bench.take_numbers(1), [1]);
         bench.queue.cancel(ConsumerId(1), HandOver::WhenSettled, bench.now, &mut bench.fx);
-        assert!(bench.take_numbers(2).is_empty(), "not before the first is back");
+        assert!(bench.take_numbers(2).is_empty(), "handover waits for the requeue");
         bench.settle(1, 0, 1, Settlement::RequeueFailed);
         assert_eq!(bench.take_numbers(2), [-1, 2, 3]);
     }
 }
 
 #[test]
-fn whoever_has_something_of_a_quorum_queue_counts_as_a_consumer() {
+fn quorum_queue_counts_holders_of_unsettled_messages_as_consumers() {
     let settings = QueueSettings { quorum_consumers: true, ..QueueSettings::default() };
     let mut bench = Bench::new(settings);
     bench.publish(1..3);
@@ -428,13 +428,13 @@ fn whoever_has_something_of_a_quorum_queue_counts_as_a_consumer() {
     bench.publish(3..4);
     assert_eq!(bench.take_numbers(1), [3]);
     bench.cancel(1);
-    assert_eq!(bench.queue.counts().consumers, 1, "a cancelled one that has not settled");
+    assert_eq!(bench.queue.counts().consumers, 1, "a cancelled consumer with an unacked message");
     bench.settle(1, 2, 1, Settlement::Ack);
     assert_eq!(bench.queue.counts().consumers, 0);
 }
 
 #[test]
-fn whoever_waits_to_be_the_active_consumer_of_a_quorum_queue_does_not_count() {
+fn quorum_queue_does_not_count_waiting_consumers() {
     let settings = QueueSettings {
         quorum_consumers: true,
         single_active_consumer: true,
@@ -446,11 +446,11 @@ fn whoever_waits_to_be_the_active_consumer_of_a_quorum_queue_does_not_count() {
     bench.publish(1..2);
     assert_eq!(bench.take_numbers(1), [1]);
     bench.cancel(1);
-    assert_eq!(bench.queue.counts().consumers, 2, "one that has not settled, and the active one");
+    assert_eq!(bench.queue.counts().consumers, 2, "the cancelled and the active consumer");
 }
 
 #[test]
-fn what_basic_get_had_is_no_consumer_once_the_queue_was_led_elsewhere() {
+fn unsettled_get_stops_counting_as_a_consumer_after_a_leader_change() {
     let settings = QueueSettings { quorum_consumers: true, ..QueueSettings::default() };
     let mut bench = Bench::new(settings);
     bench.publish(1..2);
@@ -461,7 +461,7 @@ fn what_basic_get_had_is_no_consumer_once_the_queue_was_led_elsewhere() {
 }
 
 #[test]
-fn what_is_done_before_the_next_consumer_takes_it_does_not_come_again() {
+fn late_ack_prevents_redelivery_of_a_reassigned_message() {
     let mut bench = plain();
     bench.publish(1..4);
     consume(&mut bench, 1, 0, 0);
@@ -477,7 +477,7 @@ fn what_is_done_before_the_next_consumer_takes_it_does_not_come_again() {
 }
 
 #[test]
-fn who_consumes_again_once_the_queue_was_led_elsewhere_is_served_as_if_new() {
+fn consumer_has_its_full_prefetch_after_a_leader_change() {
     let mut bench = plain();
     bench.publish(1..4);
     consume(&mut bench, 1, 1, 0);
@@ -494,12 +494,12 @@ fn who_consumes_again_once_the_queue_was_led_elsewhere_is_served_as_if_new() {
 }
 
 #[test]
-fn what_a_consumer_is_handed_twice_counts_once() {
+fn duplicate_delivery_counts_once_against_prefetch() {
     let mut bench = plain();
     consume(&mut bench, 1, 2, 0);
     bench.publish(1..2);
     assert_eq!(bench.take_numbers(1), [1]);
-    // Another client had it of an earlier leader, and gives it back only now.
+    // Another client received the message from an earlier leader, and requeues it late.
     let (consumer, range) = (Some(ConsumerId(2)), SeqRange { first: Seq(0), n: 1 });
     let settle = Settle { consumer, range, how: Settlement::Requeue };
     bench.queue.settle_from_any_leader(&settle, bench.now, &mut bench.fx);

@@ -1,5 +1,8 @@
-//! Golden files: named byte strings that a release wrote, one `name hex` pair per line, in the crate's `fixtures` directory.
-//! A file is written once, by the code of its release, and never changes. The tests of `leveret-cluster` include this module too.
+//! Golden files: named byte strings that a release wrote, one `name hex` pair per line, in the
+//! crate's `fixtures` directory.
+//!
+//! A file is written once, by the code of its release, and never changes. The tests of
+//! `leveret-cluster` include this module too.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +13,8 @@ pub(crate) struct Golden(BTreeMap<String, Vec<u8>>);
 impl Golden {
     /// Loads `file` and asserts that it holds exactly the names and bytes of `encoded`.
     ///
-    /// With `LEVERET_WRITE_FIXTURES` set, a missing file is created from `encoded`. An existing file is never overwritten.
+    /// With `LEVERET_WRITE_FIXTURES` set, a missing file is created from `encoded`. An existing
+    /// file is never overwritten.
     pub(crate) fn check(file: &str, encoded: &[(String, Vec<u8>)]) -> Self {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(file);
         if std::env::var_os("LEVERET_WRITE_FIXTURES").is_some() && !path.exists() {
@@ -26,7 +30,7 @@ impl Golden {
         golden
     }
 
-    /// The released bytes of one sample.
+    /// Returns the released bytes of one sample.
     pub(crate) fn bytes(&self, name: &str) -> &[u8] {
         self.0.get(name).unwrap_or_else(|| panic!("the release has no sample `{name}`"))
     }

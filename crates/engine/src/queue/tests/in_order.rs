@@ -1,4 +1,4 @@
-//! Two consumers on one channel: what it gets, and what becomes of what they settle together.
+//! Delivery order and settlement for two consumers on one channel.
 
 use super::support::{ALL, Bench, channel, signed_numbers, spec};
 use crate::ids::{ConsumerId, Seq, SeqRange};
@@ -15,7 +15,7 @@ fn two_on_a_channel(prefetch: u16) -> Bench {
     bench
 }
 
-/// What the channel gets: for whom, and the number of the message.
+/// Takes the channel's deliveries as (consumer id, message number).
 fn taken(bench: &mut Bench) -> Vec<(u64, i64)> {
     let mut out = Vec::new();
     for id in 1..3 {
@@ -31,14 +31,14 @@ fn flatten(out: &[Delivery]) -> Vec<(u64, i64)> {
 }
 
 #[test]
-fn a_channel_gets_the_messages_in_their_order() {
+fn channel_receives_messages_in_queue_order() {
     let mut bench = two_on_a_channel(0);
     bench.publish(1..6);
     assert_eq!(taken(&mut bench), [(1, 1), (2, 2), (1, 3), (2, 4), (1, 5)]);
 }
 
 #[test]
-fn what_is_settled_together_makes_room_for_one_consumer_after_the_other() {
+fn batched_acks_free_prefetch_consumer_by_consumer() {
     let mut bench = two_on_a_channel(2);
     bench.publish(1..9);
     assert_eq!(taken(&mut bench), [(1, 1), (2, 2), (1, 3), (2, 4)]);
@@ -52,8 +52,8 @@ fn what_is_settled_together_makes_room_for_one_consumer_after_the_other() {
 }
 
 #[test]
-fn a_consumer_that_is_about_to_be_cancelled_gets_what_it_was_assigned_and_no_more() {
-    // One of 512 takes half of that at once.
+fn take_remaining_delivers_exactly_the_assigned_messages() {
+    // A prefetch of 512 is delivered in two halves.
     for prefetch in [3, 512] {
         let mut bench = Bench::new(QueueSettings::default());
         bench.consume(ConsumerSpec { prefetch, ..spec(1) });
@@ -68,7 +68,7 @@ fn a_consumer_that_is_about_to_be_cancelled_gets_what_it_was_assigned_and_no_mor
 }
 
 #[test]
-fn the_last_messages_of_a_consumer_come_in_order_with_those_of_others_on_its_channel() {
+fn take_remaining_keeps_the_channel_order() {
     let mut bench = two_on_a_channel(0);
     bench.publish(1..5);
     let (mut out, Bench { queue, now, fx }) = (Vec::new(), &mut bench);

@@ -1,4 +1,4 @@
-//! How long messages take, of which one at a time is followed.
+//! Latency sampling, which tracks one message at a time.
 
 use super::support::{Bench, Draft, spec};
 use crate::queue::Settlement;
@@ -12,7 +12,7 @@ impl Bench {
 }
 
 #[test]
-fn one_message_is_timed_for_all_that_are_handed_out_with_it() {
+fn sample_is_weighted_by_the_number_of_deliveries() {
     let mut bench = Bench::new(QueueSettings::default());
     bench.publish(0..3);
     bench.tick(40);
@@ -31,7 +31,7 @@ fn one_message_is_timed_for_all_that_are_handed_out_with_it() {
 }
 
 #[test]
-fn a_message_that_is_gone_or_comes_again_makes_room_for_the_next() {
+fn expired_or_requeued_sample_is_replaced() {
     let mut bench = Bench::new(QueueSettings::default());
     bench.publish_drafts(&[Draft { expires_at: Some(1010), ..Draft::default() }]);
     bench.tick(20);
@@ -47,7 +47,7 @@ fn a_message_that_is_gone_or_comes_again_makes_room_for_the_next() {
 }
 
 #[test]
-fn messages_of_a_higher_priority_are_not_timed_by_one_that_lets_them_pass() {
+fn higher_priority_message_replaces_a_waiting_sample() {
     let mut bench = Bench::new(QueueSettings { max_priority: Some(5), ..QueueSettings::default() });
     bench.publish(0..1);
     bench.tick(1000);

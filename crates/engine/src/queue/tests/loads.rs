@@ -1,5 +1,5 @@
-//! A paged queue whose chunks come back late and in any order: one consumer still gets everything
-//! once, in order, and the counts are right all the time.
+//! A paged queue whose chunks load late and in any order. The consumer must still get every message
+//! once and in order, and the counts must always be right.
 
 use super::disk::Disk;
 use super::support::{Draft, batch, queue, spec};
@@ -22,9 +22,9 @@ enum Step {
     PageOut(usize),
     Seal,
     Take(u32),
-    /// Of what is unacknowledged: from where, how many.
+    /// Settles unacknowledged messages: start index, count, settlement.
     Settle(usize, usize, Settlement),
-    /// One of the loads that were asked for.
+    /// Completes one of the requested loads.
     Load(usize),
     Purge,
 }
@@ -52,7 +52,7 @@ struct Harness {
     ready: BTreeSet<u64>,
     /// Positions that were taken.
     taken: BTreeSet<u64>,
-    /// Rejected and not gone yet.
+    /// Positions that are rejected and wait for their chunk.
     waiting: BTreeSet<u64>,
     n_dead: usize,
     n_rejected: usize,
@@ -110,7 +110,7 @@ impl Harness {
             }
             Step::Load(which) => self.load(*which),
             Step::Purge => {
-                // What is assigned to the consumer is not ready any more.
+                // A purge spares assigned messages, which are not ready.
                 let assigned = self.queue.assigned();
                 self.ready.retain(|at| assigned.iter().any(|(_, range)| range.contains(at)));
                 self.queue.purge(&mut self.fx);
@@ -119,7 +119,7 @@ impl Harness {
         self.requested.append(&mut self.fx.loads);
         self.disk.emitted(&mut self.fx.ops);
         let requested: BTreeSet<_> = self.requested.iter().collect();
-        assert_eq!(requested.len(), self.requested.len(), "asked for twice");
+        assert_eq!(requested.len(), self.requested.len(), "chunk requested twice");
         self.n_dead += self.fx.dead_letters.drain(..).map(|dead| dead.n as usize).sum::<usize>();
         self.check();
     }
@@ -132,7 +132,7 @@ impl Harness {
             for n in 0..delivery.n {
                 let at = delivery.first_seq.index() + u64::from(n);
                 let body = delivery.block.record(delivery.first + n).body().bytes();
-                assert_eq!(body[..8], (at + 1).to_le_bytes(), "another message");
+                assert_eq!(body[..8], (at + 1).to_le_bytes(), "wrong message");
                 assert!(self.ready.remove(&at), "delivered twice");
                 self.taken.insert(at);
             }
@@ -163,7 +163,7 @@ impl Harness {
             return;
         }
         let id = self.requested.remove(which % self.requested.len());
-        // A chunk of which nothing is left may have been removed meanwhile.
+        // A chunk without live messages may have been deleted in the meantime.
         let data = self.disk.chunks.get(&id).map(|(_, data)| data.clone());
         assert!(self.queue.chunk_loaded(id, data.as_ref(), NOW, &mut self.fx));
     }
@@ -203,7 +203,7 @@ impl Harness {
                 return;
             }
         }
-        panic!("something was left behind");
+        panic!("the queue did not drain");
     }
 }
 

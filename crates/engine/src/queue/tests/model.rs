@@ -1,5 +1,5 @@
-//! A queue that is too simple to be wrong: a list of all messages that ever were, looked through
-//! from the front for every step, one message at a time.
+//! The reference model of a queue: a list of all messages ever published, scanned from the front
+//! for every step and one message at a time.
 
 use crate::dead_letter::DeathReason;
 use crate::ids::ConsumerId;
@@ -12,7 +12,7 @@ use crate::settings::{Overflow, QueueSettings};
 pub(super) enum State {
     Ready,
     Assigned(u64),
-    /// By a consumer, or by `basic.get` (0).
+    /// Taken by this consumer, or by `basic.get` (0).
     Taken(u64),
     Acked,
     Expired,
@@ -45,7 +45,7 @@ pub(super) struct ModelConsumer {
     pub(super) priority: i32,
     pub(super) shares_credit: bool,
     pub(super) gone: bool,
-    /// What it was assigned, in order.
+    /// The ids of its assigned messages, in order.
     pub(super) assigned: Vec<u64>,
 }
 
@@ -60,9 +60,9 @@ pub(super) struct Model {
     pub(super) credit_limit: u32,
     pub(super) may_deliver: bool,
     pub(super) visible_op: u64,
-    /// The first consumer waits until all is visible.
+    /// Whether the first consumer is waiting for hidden messages to become visible.
     pub(super) waits: bool,
-    /// What was dead-lettered or dropped without dead-lettering, in order, with its mark.
+    /// Dead-lettered or dropped messages, in order: id, reason, and whether a delivery failed.
     pub(super) deaths: Vec<(u64, DeathReason, bool)>,
 }
 
@@ -120,7 +120,7 @@ impl Model {
         }
     }
 
-    /// The index of the head of a level.
+    /// Returns the index of the head of a level.
     fn head_of(&self, level: u8) -> Option<usize> {
         self.messages.iter().position(|m| m.level == level && m.state == State::Ready)
     }
@@ -176,7 +176,7 @@ impl Model {
         self.messages.iter().position(|m| m.state == State::Ready)
     }
 
-    /// The batch, and for each message whether it was taken.
+    /// Publishes a batch, and returns for each message whether it was accepted.
     pub(super) fn publish(&mut self, batch: Vec<Message>, now: u64) -> Vec<bool> {
         let rejecting = self.settings.overflow != Overflow::DropHead;
         let waits = |id: &u64| self.has_room(self.consumer(*id).unwrap());
@@ -219,7 +219,8 @@ impl Model {
         taken
     }
 
-    /// With a TTL of 0 and no dead-lettering what nobody takes at once is gone, whatever is before it.
+    /// With a TTL of 0 and no dead-lettering, a message is dropped unless it is delivered at once,
+    /// even if it is not at the head.
     fn drops_undelivered(&self) -> bool {
         self.settings.message_ttl == Some(0)
             && self.settings.dead_letter.is_none()
@@ -227,7 +228,8 @@ impl Model {
             && self.visible_op == u64::MAX
     }
 
-    /// How many messages and bytes consumers will be handed when they are visible.
+    /// Returns the count and bytes of hidden messages that consumers will get once they are
+    /// visible.
     fn claimed_hidden(&self) -> (u64, u64) {
         let (n, bytes) = self.sum(|state| state == State::Ready);
         let hidden = self.messages.iter().filter(|m| m.op > self.visible_op).count() as u64;
@@ -255,7 +257,7 @@ impl Model {
         (n, bytes.min(n * each))
     }
 
-    /// What counts for the limits.
+    /// Returns the count and bytes that the length limits apply to.
     fn length(&self, claimed_hidden: (u64, u64)) -> (u64, u64) {
         let (n, bytes) = self.sum(|state| state == State::Ready);
         (n.saturating_sub(claimed_hidden.0), bytes.saturating_sub(claimed_hidden.1))
@@ -345,7 +347,7 @@ impl Model {
         }
     }
 
-    /// The messages taken, with whether each is redelivered; and whether there is more.
+    /// Returns the taken messages with their redelivered flags, and whether more remain.
     pub(super) fn take(
         &mut self,
         id: u64,
@@ -393,7 +395,7 @@ impl Model {
         got.map(|at| (self.messages[at].id, self.messages[at].redelivered))
     }
 
-    /// Each of these is settled; consumers regain credit in this order.
+    /// Applies the settlements. Consumers regain credit in this order.
     pub(super) fn settle(&mut self, settles: &[(u64, Vec<u64>, Settlement)], now: u64) {
         let mut given_back = false;
         for (by, ids, how) in settles {
@@ -445,7 +447,7 @@ impl Model {
         n
     }
 
-    /// What a consumer has assigned, for comparison.
+    /// Returns the ids of a consumer's assigned messages.
     pub(super) fn assigned(&self, id: ConsumerId) -> Vec<u64> {
         self.consumer(id.0).map(|consumer| consumer.assigned.clone()).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Messages that a queue holds: dead letters until their targets have them, retries until their time.
+//! Parked messages: unconfirmed dead letters and delayed retries.
 
 use super::disk::Disk;
 use super::support::{Bench, Draft, batch, dead_letter, drafts, number_of, signed_numbers, spec};
@@ -11,7 +11,7 @@ use crate::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use crate::settings::{DeadLetterStrategy, DelayedRetry, Overflow, QueueSettings, RetryKind};
 use crate::time::Timestamp;
 
-/// A queue with a disk.
+/// A queue with a fake store.
 struct Fixture {
     bench: Bench,
     disk: Disk,
@@ -53,7 +53,7 @@ impl Fixture {
         self.seal();
     }
 
-    /// What was written comes back.
+    /// Crashes and recovers from the written state.
     fn restart(&mut self) {
         self.disk.crash();
         let settings = self.bench.queue.settings().clone();
@@ -63,7 +63,7 @@ impl Fixture {
         self.disk.answer_loads(&mut self.bench.queue, now, fx);
     }
 
-    /// The letters that were handed out: position and number.
+    /// Takes the emitted dead letters as (position, message number).
     fn dead_letters(&mut self) -> Vec<(Seq, u64)> {
         let now = self.bench.now;
         self.disk.answer_loads(&mut self.bench.queue, now, &mut self.bench.fx);
@@ -99,7 +99,7 @@ fn numbers(dead_letters: &[(Seq, u64)]) -> Vec<u64> {
 }
 
 #[test]
-fn dead_letter_stays_until_its_targets_have_it() {
+fn dead_letter_is_parked_until_confirmed() {
     let mut queue = Fixture::new(|_| {});
     queue.reject(1..4);
     let dead_letters = queue.dead_letters();
@@ -110,7 +110,7 @@ fn dead_letter_stays_until_its_targets_have_it() {
     assert_eq!(queue.dead(), 2);
     assert_eq!(queue.bench.queue.discarded().rejected, 1);
     queue.answer(dead_letters[1].0, true);
-    assert_eq!(queue.dead(), 2, "an answer counts once");
+    assert_eq!(queue.dead(), 2, "a repeated confirm is ignored");
     queue.answer(dead_letters[0].0, true);
     queue.answer(dead_letters[2].0, true);
     assert_eq!((queue.dead(), queue.bench.queue.discarded().rejected), (0, 3));
@@ -121,7 +121,7 @@ fn dead_letter_stays_until_its_targets_have_it() {
 }
 
 #[test]
-fn dead_letter_that_nobody_takes_is_sent_again_later() {
+fn refused_dead_letter_is_retried_later() {
     let mut queue = Fixture::new(|_| {});
     queue.reject(1..3);
     let dead_letters = queue.dead_letters();
@@ -139,7 +139,7 @@ fn dead_letter_that_nobody_takes_is_sent_again_later() {
 }
 
 #[test]
-fn dead_letters_survive_a_crash_as_dead() {
+fn dead_letters_stay_parked_across_a_crash() {
     let mut queue = Fixture::new(|_| {});
     queue.reject(1..5);
     queue.bench.publish(5..7);
@@ -166,7 +166,7 @@ fn dead_letters_survive_a_crash_as_dead() {
 }
 
 #[test]
-fn every_way_to_die_and_every_overflow_is_held() {
+fn dead_letters_are_parked_for_every_reason_and_overflow_mode() {
     for overflow in [Overflow::DropHead, Overflow::RejectPublish, Overflow::RejectPublishDlx] {
         let mut queue = Fixture::new(|settings| {
             settings.overflow = overflow;
@@ -186,21 +186,21 @@ fn every_way_to_die_and_every_overflow_is_held() {
         queue.bench.tick(50);
         assert_eq!(numbers(&queue.dead_letters()), [3]);
         queue.bench.publish(4..7);
-        assert_eq!(queue.bench.ready(), 3, "what is dead does not count against the limit");
+        assert_eq!(queue.bench.ready(), 3, "dead letters do not count against the limit");
         queue.bench.publish(7..8);
         let lost: Vec<_> = queue.bench.fx.dead_letters.drain(..).collect();
         let parked = lost.iter().filter(|dead| dead.held_at.is_some()).count();
         match overflow {
             Overflow::DropHead => assert_eq!((parked, queue.dead()), (1, 4)),
             Overflow::RejectPublish => assert_eq!((lost.len(), queue.dead()), (0, 3)),
-            // Its publisher was told that it is not in the queue.
+            // The refused message was nacked and never entered the queue, so it is not parked.
             Overflow::RejectPublishDlx => assert_eq!((lost.len(), parked, queue.dead()), (1, 0, 3)),
         }
     }
 }
 
 #[test]
-fn dead_letters_are_read_from_disk_and_not_all_at_once() {
+fn paged_out_dead_letters_are_sent_in_bounded_batches() {
     let mut queue = Fixture::new(|settings| settings.message_ttl = Some(10));
     let n = DEAD_LETTERS_SENT_MAX * 3;
     for part in 0..30 {
@@ -227,7 +227,7 @@ fn dead_letters_are_read_from_disk_and_not_all_at_once() {
 }
 
 #[test]
-fn what_nobody_takes_does_not_keep_the_rest_back() {
+fn refused_dead_letters_do_not_block_later_ones() {
     let mut queue = Fixture::new(|_| {});
     queue.reject(0..DEAD_LETTERS_SENT_MAX + 5);
     let dead_letters = queue.dead_letters();
@@ -240,7 +240,7 @@ fn what_nobody_takes_does_not_keep_the_rest_back() {
 }
 
 #[test]
-fn dead_letters_go_with_their_exchange() {
+fn removing_the_dead_letter_exchange_drops_parked_messages() {
     let mut queue = Fixture::new(|_| {});
     queue.reject(1..4);
     let dead_letters = queue.dead_letters();
@@ -254,7 +254,7 @@ fn dead_letters_go_with_their_exchange() {
 }
 
 #[test]
-fn mirror_of_a_queue_with_dead_letters_holds_the_same() {
+fn follower_parks_the_same_dead_letters() {
     let mut queue = Fixture::new(|_| {});
     queue.reject(1..9);
     let dead_letters = queue.dead_letters();
@@ -271,7 +271,7 @@ fn mirror_of_a_queue_with_dead_letters_holds_the_same() {
 }
 
 #[test]
-fn requeue_after_get_does_not_touch_what_is_held() {
+fn requeue_leaves_parked_messages_alone() {
     let mut queue = Fixture::new(|_| {});
     queue.reject(1..2);
     queue.bench.publish(2..4);
@@ -280,7 +280,7 @@ fn requeue_after_get_does_not_touch_what_is_held() {
     let now = queue.bench.now;
     queue.bench.queue.take(ConsumerId(2), super::support::ALL, now, &mut out, &mut queue.bench.fx);
     assert_eq!(out.iter().flat_map(signed_numbers).collect::<Vec<_>>(), [2, 3]);
-    // A range that reaches over the dead one.
+    // Requeue the two messages after the parked one.
     queue.bench.settle(2, 1, 2, Settlement::Requeue);
     let counts = queue.bench.queue.counts();
     assert_eq!((counts.ready + counts.unacked, counts.dead), (2, 1));
@@ -297,8 +297,7 @@ fn retrying(kind: RetryKind, set: impl FnOnce(&mut DelayedRetry)) -> Fixture {
 }
 
 impl Fixture {
-    /// Takes the one message, gives it back, and says how long it is away; `None` if it does not
-    /// come again.
+    /// Takes the only message, settles it, and returns its retry delay, or `None` if it dies.
     fn fail(&mut self, how: Settlement) -> Option<u64> {
         let taken = self.bench.take(1);
         let before = self.bench.now;
@@ -316,7 +315,7 @@ impl Fixture {
 }
 
 #[test]
-fn delay_grows_with_every_failure_up_to_its_bound_and_then_the_message_dies() {
+fn retry_delay_grows_to_its_maximum_until_the_delivery_limit() {
     let mut queue = retrying(RetryKind::All, |_| {});
     queue.bench.publish(1..2);
     queue.bench.consume(spec(1));
@@ -326,7 +325,7 @@ fn delay_grows_with_every_failure_up_to_its_bound_and_then_the_message_dies() {
 }
 
 #[test]
-fn delay_may_grow_by_a_factor_and_be_scattered() {
+fn retry_delay_supports_a_multiplier_and_jitter() {
     let mut queue = retrying(RetryKind::Failed, |retry| {
         (retry.min, retry.max, retry.multiplier) = (10, 500, 300);
     });
@@ -343,7 +342,7 @@ fn delay_may_grow_by_a_factor_and_be_scattered() {
 }
 
 #[test]
-fn only_what_is_meant_waits() {
+fn retry_kind_selects_which_returns_are_delayed() {
     let mut queue = retrying(RetryKind::Failed, |_| {});
     queue.bench.publish(1..2);
     queue.bench.consume(spec(1));
@@ -357,7 +356,7 @@ fn only_what_is_meant_waits() {
 }
 
 #[test]
-fn what_waits_lets_others_pass_and_survives_a_crash() {
+fn delayed_retry_blocks_nothing_and_survives_a_crash() {
     let mut queue = retrying(RetryKind::All, |_| {});
     queue.bench.publish(1..4);
     queue.bench.consume(spec(1));
@@ -386,7 +385,7 @@ fn what_waits_lets_others_pass_and_survives_a_crash() {
 }
 
 impl Fixture {
-    /// What was taken already is given back once more.
+    /// Fails the delivery that was already taken, and returns the retry delay.
     fn fail_again(&mut self) -> Option<u64> {
         self.bench.settle(1, 0, 1, Settlement::RequeueFailed);
         Some(self.bench.queue.next_deadline()?.0 - self.bench.now.0)
@@ -394,7 +393,7 @@ impl Fixture {
 }
 
 #[test]
-fn letters_that_are_to_stay_do_so_whatever_the_strategy_and_the_reason() {
+fn always_park_overrides_the_at_most_once_strategy() {
     let mut fixture = Fixture::new(|settings| {
         settings.dead_letter_strategy = DeadLetterStrategy::AtMostOnce;
         settings.max_length = Some(2);
@@ -410,7 +409,7 @@ fn letters_that_are_to_stay_do_so_whatever_the_strategy_and_the_reason() {
 }
 
 #[test]
-fn delayed_message_is_cancelled_by_the_copy_that_leads_and_no_other() {
+fn only_the_leader_cancels_a_delayed_message() {
     let settings = QueueSettings { delays_for: Some("later".into()), ..QueueSettings::default() };
     let mut bench = Bench::new(settings);
     bench.publish(1..2);
@@ -422,7 +421,7 @@ fn delayed_message_is_cancelled_by_the_copy_that_leads_and_no_other() {
 }
 
 #[test]
-fn where_messages_of_a_quorum_queue_expire_stays_in_memory() {
+fn head_of_each_quorum_priority_stays_in_memory() {
     let mut queue = Fixture::new(|settings| {
         settings.max_priority = Some(31);
         settings.quorum_consumers = true;
@@ -437,5 +436,5 @@ fn where_messages_of_a_quorum_queue_expire_stays_in_memory() {
     assert_eq!(queue.bench.take_numbers(1), [1]);
     queue.page_out_all();
     queue.bench.tick(100);
-    assert!(queue.bench.fx.loads.is_empty(), "what is behind its head cannot leave yet");
+    assert!(queue.bench.fx.loads.is_empty(), "a message behind the head cannot expire yet");
 }

@@ -1,4 +1,4 @@
-//! Whoever looks at messages sees what consumers would get, and changes nothing.
+//! A peek returns the messages that consumers would get, and changes nothing.
 
 use super::support::{Bench, Draft, signed_numbers};
 use crate::ids::Seq;
@@ -15,7 +15,7 @@ fn peek(bench: &mut Bench, from: Option<Seq>, records: u32) -> (Vec<i64>, Option
 }
 
 #[test]
-fn looking_changes_nothing() {
+fn peek_changes_nothing() {
     let mut bench = Bench::new(QueueSettings::default());
     bench.publish(1..6);
     bench.get();
@@ -31,7 +31,7 @@ fn looking_changes_nothing() {
 }
 
 #[test]
-fn the_higher_priority_is_seen_first() {
+fn peek_follows_priority_order() {
     let mut bench = Bench::new(QueueSettings { max_priority: Some(2), ..QueueSettings::default() });
     for (id, priority) in [(1, 0), (2, 2), (3, 1), (4, 2)] {
         bench.publish_drafts(&[Draft { id, priority, ..Draft::default() }]);
@@ -42,7 +42,7 @@ fn the_higher_priority_is_seen_first() {
 }
 
 #[test]
-fn what_mirrors_do_not_have_yet_is_not_seen() {
+fn peek_skips_unreplicated_messages() {
     let mut bench = Bench::new(QueueSettings { durable: true, ..QueueSettings::default() });
     let log =
         LogMode::Kept { next: OpIndex(1), keep: Persistence::All, shown: Visibility::WhenVisible };

@@ -1,4 +1,4 @@
-//! The queue against the model: any sequence of steps, everything compared after each.
+//! Runs random steps on a queue and on the reference model, and compares them after each step.
 
 mod durable;
 
@@ -53,24 +53,24 @@ enum Step {
     ShareCredit(usize),
     Visible,
     Durable,
-    /// Everything emitted is written.
+    /// Writes all emitted ops.
     Seal,
-    /// A checkpoint up to some ops ago goes into the next batch.
+    /// Adds a checkpoint to the next batch, up to this many ops before the last.
     Checkpoint(u64),
     PageOut(usize),
-    /// The node ends, with everything written or not, and begins again.
+    /// Crashes and restarts the node, with or without writing pending ops first.
     Crash {
         written: bool,
     },
 }
 
-/// Who keeps the queue's ops.
+/// How the queue's ops are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Memory,
-    /// A log that says when messages are visible.
+    /// Ops are logged, and messages are hidden until marked visible.
     Replicated,
-    /// A log, and paging and crashes.
+    /// Ops are written to a fake store, with paging and crashes.
     Durable,
 }
 
@@ -168,7 +168,7 @@ fn settings() -> impl Strategy<Value = QueueSettings> {
 
 struct Harness {
     queue: Queue,
-    /// Applies what the queue emits.
+    /// Applies the ops that `queue` emits.
     follower: Queue,
     model: Model,
     credit: Arc<ChannelCredit>,
@@ -180,22 +180,22 @@ struct Harness {
     mode: Mode,
     keep: Persistence,
     disk: Disk,
-    /// What lives and what is done as far as the disk was told.
+    /// The messages that are live or done according to the written state.
     on_disk: durable::Written,
-    /// Messages that no publish of this queue's counters brought.
+    /// Messages that came from recovery, and so are missing from the `published` counter.
     n_recovered: u64,
-    /// Consumers whose connection believes that there is something to take.
+    /// Consumers whose connection expects messages to take.
     awake: BTreeSet<u64>,
-    /// (who took it, position, number) of what is unacknowledged, in the order it was taken.
+    /// The unacknowledged messages in delivery order: (consumer, position, number).
     taken: Vec<(u64, Seq, u64)>,
-    unanswered: u64,
+    unconfirmed: u64,
     n_deaths: usize,
 }
 
 impl Harness {
     fn new(mut settings: QueueSettings, mode: Mode, keep: Persistence, credit_limit: u32) -> Self {
         if mode == Mode::Durable {
-            // While a block is away the bytes of its messages are estimated.
+            // Byte counts are only estimates while a block is paged out.
             settings.max_length_bytes = None;
         }
         let mut harness = Self {
@@ -215,7 +215,7 @@ impl Harness {
             n_recovered: 0,
             awake: BTreeSet::new(),
             taken: Vec::new(),
-            unanswered: 0,
+            unconfirmed: 0,
             n_deaths: 0,
         };
         let shown = match mode {
@@ -338,7 +338,7 @@ impl Harness {
         let expected: BTreeSet<_> = taken.iter().zip(1u64..).collect();
         let mut answered = BTreeSet::new();
         for (tag, outcome) in &outcomes {
-            assert!(answered.insert(*tag), "tag {tag} answered twice");
+            assert!(answered.insert(*tag), "tag {tag} confirmed twice");
             assert!(expected.contains(&(&(*outcome == ConfirmOutcome::Accepted), *tag)));
         }
         let accepted = taken.iter().filter(|taken| **taken).count();
@@ -356,7 +356,7 @@ impl Harness {
                 assert!(!outcomes.iter().any(early), "confirmed before it is durable");
             }
         }
-        self.unanswered += waiting as u64;
+        self.unconfirmed += waiting as u64;
         self.fx.settled.clear();
     }
 
@@ -381,7 +381,7 @@ impl Harness {
         self.model.consume(consumer, self.now);
     }
 
-    /// A consumer that has no part in the channel's credit is given one.
+    /// Subjects a consumer to the channel's shared credit.
     fn share_credit(&mut self, who: usize) {
         let there: Vec<_> = self.model.consumers.iter_mut().filter(|c| !c.gone).collect();
         let n = there.len().max(1);
@@ -432,7 +432,7 @@ impl Harness {
         let expected = self.model.get(self.now);
         let mut ready = self.model.sum(|state| state == State::Ready).0;
         if self.mode == Mode::Durable {
-            // What has expired behind it may have been away.
+            // Expired messages behind it may be paged out and still counted.
             ready = got.as_ref().map_or(0, |(_, left)| *left);
         }
         assert_eq!(
@@ -485,7 +485,7 @@ impl Harness {
         self.credit_freed();
     }
 
-    /// What the channel does after its credit may have grown.
+    /// Acts like a channel whose shared credit may have grown.
     fn credit_freed(&mut self) {
         self.note_wakes();
         if self.credit.take_refused() {
@@ -506,7 +506,7 @@ impl Harness {
             let mut expired_by = self.now;
             for message in self.model.messages.iter_mut().filter(|m| m.op == u64::MAX) {
                 message.op = last.0;
-                // What is new is handed out once, whatever its time to live, for a second.
+                // For one second, a new message gets one delivery attempt regardless of its TTL.
                 let own = message.expires.map_or(self.now, |expires| expires - 1);
                 expired_by = expired_by.min(own.max(self.now.saturating_sub(1000)));
             }
@@ -517,7 +517,7 @@ impl Harness {
 
     fn note_wakes(&mut self) {
         for (_, consumer) in self.fx.wake.drain(..) {
-            assert!(self.awake.insert(consumer.0), "woken though awake");
+            assert!(self.awake.insert(consumer.0), "woken while already awake");
         }
     }
 
@@ -579,7 +579,7 @@ impl Harness {
             assert_eq!(assigned, self.model.assigned(id), "assigned to {id:?}");
             assert!(
                 assigned.is_empty() || self.awake.contains(&consumer.id),
-                "{id:?} has something assigned and sleeps"
+                "{id:?} has assigned messages but is not awake"
             );
         }
     }
@@ -611,7 +611,7 @@ impl Harness {
             })
             .collect();
         if self.mode == Mode::Durable {
-            // What is away dies when it is back.
+            // Paged-out messages are dead-lettered after loading, so the order may differ.
             new.sort_unstable_by_key(|(id, ..)| *id);
             got.sort_unstable_by_key(|(id, ..)| *id);
         }
@@ -646,7 +646,7 @@ impl Harness {
         assert_eq!(Discarded { refused: 0, ..self.queue.discarded() }, self.follower.discarded());
     }
 
-    /// Drains the queue with a consumer that acts on nothing but wake-ups.
+    /// Drains the queue with a consumer that acts only on wake-ups.
     fn drain(&mut self) {
         self.model.settings.max_length = None;
         self.model.settings.max_length_bytes = None;
@@ -656,8 +656,8 @@ impl Harness {
             self.step(&step);
             self.check();
         }
-        self.unanswered -= self.fx.settled.iter().map(|s| u64::from(s.n)).sum::<u64>();
-        assert_eq!(self.unanswered, 0, "a publisher waits forever");
+        self.unconfirmed -= self.fx.settled.iter().map(|s| u64::from(s.n)).sum::<u64>();
+        assert_eq!(self.unconfirmed, 0, "a publish was never confirmed");
         self.consume(true, 0, 9, false);
         let mut rounds = 0;
         loop {
@@ -676,12 +676,12 @@ impl Harness {
                 break;
             }
             rounds += 1;
-            assert!(rounds < 100_000, "no end in sight");
+            assert!(rounds < 100_000, "draining does not terminate");
         }
         let counts = self.queue.counts();
         let left = (counts.ready, counts.unacked, counts.in_flight);
-        // With a single active consumer the one that was active before may have no reader left.
-        assert_eq!(left, (0, 0, 0), "something was left behind");
+        // With single active consumer, the previously active consumer may have no reader left.
+        assert_eq!(left, (0, 0, 0), "the queue did not drain");
         assert_eq!(self.credit.used(), 0);
         assert_eq!(self.queue.levels.iter().map(|level| level.live_ranges().len()).sum::<u64>(), 0);
     }
@@ -691,7 +691,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(600), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn behaves_as_the_model(
+    fn queue_matches_the_reference_model(
         settings in settings(),
         mode in prop_oneof![1 => Just(Mode::Memory), 1 => Just(Mode::Replicated), 3 => Just(Mode::Durable)],
         keep in prop_oneof![Just(Persistence::Persistent), Just(Persistence::All)],
@@ -703,7 +703,7 @@ proptest! {
         harness.disk.keeps_records = keeps_records;
         for step in &steps {
             harness.step(step);
-            harness.unanswered -= harness.fx.settled.iter().map(|s| u64::from(s.n)).sum::<u64>();
+            harness.unconfirmed -= harness.fx.settled.iter().map(|s| u64::from(s.n)).sum::<u64>();
             harness.fx.settled.clear();
             harness.check();
         }

@@ -1,5 +1,5 @@
-//! The formats of 0.1.0 for ops, blocks, chunks and checkpoint state: the released bytes decode to the expected values,
-//! and the same values still encode to the released bytes.
+//! The formats of 0.1.0 for ops, blocks, chunks and checkpoint state: the released bytes decode to
+//! the expected values, and the same values still encode to the released bytes.
 
 use super::golden::Golden;
 use super::support::{Bench, batch, dead_letter, drafts, number_of, spec};
@@ -161,8 +161,9 @@ fn group_commits_and_packed_blocks_keep_their_released_bytes() {
     assert_eq!(describe_block(&unpacked), describe_block(&small_block()));
 }
 
-/// A queue whose checkpoint uses every section. Of messages 0 to 7, 0 and 2 are acked, 3 is a pending dead letter, 4 waits
-/// for a retry and 5 was requeued. Message 8 has priority 1 and a deduplication header.
+/// Returns a queue whose checkpoint uses every section. Of messages 0 to 7, 0 and 2 are acked, 3 is
+/// a parked dead letter, 4 waits for a retry and 5 was requeued. Message 8 has priority 1 and a
+/// deduplication header.
 fn queue_with_every_state() -> Bench {
     let retry =
         DelayedRetry { kind: RetryKind::Failed, min: 100, max: 100, multiplier: 0, jitter: 0 };

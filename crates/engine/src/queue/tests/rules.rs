@@ -1,4 +1,4 @@
-//! One rule of RabbitMQ's queues each: order, requeue, TTL, limits, priorities, get, purge.
+//! One test per RabbitMQ queue rule: order, requeue, TTL, limits, priorities, get and purge.
 
 use super::support::{Bench, Draft, batch, confirmed, dead_letter, drafts, spec};
 use crate::block::{BLOCK_TARGET, Block};
@@ -40,7 +40,7 @@ fn a_message_rejected_after_the_deletion_of_its_queue_is_not_reported_again() {
 }
 
 #[test]
-fn messages_come_out_in_the_order_they_came_in() {
+fn messages_are_delivered_in_publish_order() {
     let mut bench = plain();
     for n in 0..2000 {
         bench.publish(n * 10..n * 10 + 10);
@@ -53,11 +53,11 @@ fn messages_come_out_in_the_order_they_came_in() {
     }
     assert_eq!(all, (0..20_000).collect::<Vec<_>>());
     assert_eq!(bench.queue.memory(), bench.queue.levels[0].memory());
-    assert!(bench.queue.memory() < 1024, "{} bytes stay behind", bench.queue.memory());
+    assert!(bench.queue.memory() < 1024, "{} bytes are still allocated", bench.queue.memory());
 }
 
 #[test]
-fn requeue_returns_to_its_place() {
+fn requeue_restores_the_original_position() {
     let mut bench = plain();
     bench.publish(1..5);
     assert_eq!((bench.get(), bench.get()), (Some(1), Some(2)));
@@ -69,7 +69,7 @@ fn requeue_returns_to_its_place() {
 }
 
 #[test]
-fn requeue_in_any_order_restores_the_original_one() {
+fn requeue_in_any_order_restores_publish_order() {
     for order in [[5, 4, 3, 2, 1], [3, 1, 5, 2, 4]] {
         let mut bench = plain();
         bench.publish(1..6);
@@ -96,7 +96,7 @@ fn lone_consumer_gets_its_own_requeued_message_back_at_once() {
 }
 
 #[test]
-fn what_a_cancelled_consumer_did_not_take_goes_back_as_if_never_assigned() {
+fn cancel_unassigns_untaken_messages_without_marking_them() {
     let mut bench = plain();
     bench.consume(spec(1));
     bench.publish(1..4);
@@ -157,17 +157,17 @@ fn message_that_is_never_acked_does_not_make_the_queue_grow() {
 }
 
 #[test]
-fn queue_is_pressed_only_while_consumers_are_at_work_on_a_long_backlog() {
+fn backpressure_needs_a_long_backlog_and_busy_consumers() {
     let mut bench = plain();
     bench.now = bench.now.plus(100);
     for n in 0..66 {
         bench.publish(n * 1000..n * 1000 + 1000);
     }
-    assert!(!bench.queue.needs_backpressure(bench.now), "nobody takes anything");
+    assert!(!bench.queue.needs_backpressure(bench.now), "no message is consumed");
     bench.queue.get_no_ack(bench.now, &mut bench.fx);
     assert!(bench.queue.needs_backpressure(bench.now));
     bench.tick(100);
-    assert!(!bench.queue.needs_backpressure(bench.now), "they stopped");
+    assert!(!bench.queue.needs_backpressure(bench.now), "consumption has stopped");
     bench.queue.get_no_ack(bench.now, &mut bench.fx);
     bench.queue.purge(&mut bench.fx);
     assert!(!bench.queue.needs_backpressure(bench.now), "the backlog is short");
@@ -181,7 +181,7 @@ fn small_batches_share_a_block() {
     }
     let (delivery, _) = bench.queue.get(bench.now, &mut bench.fx).unwrap();
     assert_eq!(delivery.block.len(), 500);
-    // Somebody holds the block now, so nothing is written into it any more.
+    // The delivery shares the block, so nothing more is appended to it.
     bench.publish(500..501);
     assert_eq!(delivery.block.len(), 500);
     let delivered: Vec<_> = (1..501).map(|_| bench.get().unwrap()).collect();
@@ -218,7 +218,7 @@ fn expired_message_behind_one_that_lives_longer_stays() {
 }
 
 #[test]
-fn queue_ttl_and_message_ttl_the_earlier_counts() {
+fn earlier_of_queue_ttl_and_message_ttl_applies() {
     let mut bench = with(|settings| settings.message_ttl = Some(100));
     bench.publish_drafts(&[
         with_ttl(1, 1050),
@@ -235,7 +235,7 @@ fn queue_ttl_and_message_ttl_the_earlier_counts() {
 }
 
 #[test]
-fn ttl_change_holds_for_later_messages_only() {
+fn ttl_change_applies_to_later_messages_only() {
     let mut bench = plain();
     bench.publish(1..2);
     let settings = QueueSettings { message_ttl: Some(300), ..bench.queue.settings().clone() };
@@ -261,7 +261,7 @@ fn ttl_zero_is_delivered_at_once_or_never() {
 }
 
 #[test]
-fn what_expires_on_its_way_from_another_node_is_for_whoever_waits() {
+fn message_that_expired_in_transit_reaches_a_waiting_consumer() {
     let mut bench = plain();
     bench.consume(spec(1));
     let now = bench.now.0;
@@ -284,7 +284,7 @@ fn ttl_zero_does_not_wait_for_the_head() {
 }
 
 #[test]
-fn requeued_message_keeps_its_time_and_expires_at_the_head() {
+fn requeued_message_keeps_its_expiry() {
     let mut bench = plain();
     bench.publish_drafts(&[with_ttl(1, 1100)]);
     assert_eq!(bench.get(), Some(1));
@@ -337,7 +337,7 @@ fn quorum_queue_ranks_a_message_without_a_priority_above_the_lowest() {
 }
 
 #[test]
-fn unused_queue_expires_and_publishing_is_no_use() {
+fn unused_queue_expires_despite_publishes() {
     let mut bench = with(|settings| settings.expires = Some(1500));
     for _ in 0..2 {
         bench.tick(700);
@@ -370,34 +370,31 @@ fn max_length_drops_from_the_head() {
     assert_eq!(drain(&mut bench), [3, 4, 5]);
 }
 
-/// Publishes a batch that wants confirms, and says whether all of it was taken.
+/// Publishes a batch with confirms, and returns whether all of it was accepted.
 fn is_accepted(bench: &mut Bench, ids: std::ops::Range<u64>) -> bool {
     bench.queue.publish(confirmed(&drafts(ids)), bench.now, &mut bench.fx);
     bench.confirms().iter().all(|(_, outcome)| *outcome == ConfirmOutcome::Accepted)
 }
 
 #[test]
-fn a_quorum_queue_refuses_from_beyond_its_limit_until_it_is_down_to_four_fifths() {
+fn quorum_queue_rejects_above_its_limit_until_it_shrinks_to_80_percent() {
     let mut bench = with(|settings| {
         settings.max_length = Some(5);
         settings.overflow = Overflow::RejectPublish;
         settings.quorum_consumers = true;
     });
-    assert!(
-        is_accepted(&mut bench, 1..5) && is_accepted(&mut bench, 5..8),
-        "what was sent together"
-    );
+    assert!(is_accepted(&mut bench, 1..5) && is_accepted(&mut bench, 5..8), "a batch is atomic");
     assert!(!is_accepted(&mut bench, 8..9));
     assert_eq!((bench.get(), bench.get()), (Some(1), Some(2)));
     assert!(!is_accepted(&mut bench, 8..9), "5 are left");
     assert_eq!(bench.get(), Some(3));
     assert!(is_accepted(&mut bench, 8..9) && is_accepted(&mut bench, 9..10));
     assert_eq!(bench.get(), Some(4));
-    assert!(!is_accepted(&mut bench, 10..11), "6 were there again");
+    assert!(!is_accepted(&mut bench, 10..11), "the length was 6 again");
 }
 
 #[test]
-fn a_dead_letter_goes_on_counting_its_failed_deliveries() {
+fn dead_letter_keeps_its_failure_count() {
     let mut bench = with(|settings| settings.counts_deliveries = true);
     let mut letter = batch(&drafts(1..2));
     letter.block.mark_redelivered(0, 3);
@@ -409,7 +406,7 @@ fn a_dead_letter_goes_on_counting_its_failed_deliveries() {
 }
 
 #[test]
-fn what_comes_back_to_a_quorum_queue_goes_out_first_and_in_that_order() {
+fn quorum_queue_redelivers_first_and_in_requeue_order() {
     let mut bench = with(|settings| settings.quorum_consumers = true);
     bench.publish(1..6);
     assert_eq!((bench.get(), bench.get(), bench.get()), (Some(1), Some(2), Some(3)));
@@ -422,7 +419,7 @@ fn what_comes_back_to_a_quorum_queue_goes_out_first_and_in_that_order() {
 }
 
 #[test]
-fn what_comes_back_to_a_full_quorum_queue_goes_to_its_consumer_before_anything_is_dropped() {
+fn full_quorum_queue_redelivers_before_dropping() {
     let mut bench = with(|settings| {
         settings.max_length = Some(1);
         settings.quorum_consumers = true;
@@ -445,7 +442,7 @@ fn max_length_bytes_counts_bodies_and_may_drop_the_newest_itself() {
 }
 
 #[test]
-fn bytes_of_a_quorum_queue_are_those_of_bodies_and_properties() {
+fn quorum_queue_length_counts_bodies_and_properties() {
     let quorum = |overflow, max| {
         with(|settings| {
             settings.max_length_bytes = Some(max);
@@ -457,14 +454,14 @@ fn bytes_of_a_quorum_queue_are_those_of_bodies_and_properties() {
     let mut bench = quorum(Overflow::DropHead, 29);
     bench.publish(1..4);
     assert_eq!(bench.deaths(), [(1, "maxlen")]);
-    // It refuses once it is longer than its limit.
+    // The queue rejects only once it exceeds its limit.
     let mut bench = quorum(Overflow::RejectPublish, 10);
     assert!(is_accepted(&mut bench, 1..2) && is_accepted(&mut bench, 2..3));
     assert!(!is_accepted(&mut bench, 3..4));
 }
 
 #[test]
-fn max_length_zero_passes_what_a_consumer_takes_at_once() {
+fn max_length_zero_allows_immediate_delivery() {
     let mut bench = with(|settings| settings.max_length = Some(0));
     bench.publish(1..2);
     assert_eq!(bench.deaths(), [(1, "maxlen")]);
@@ -500,7 +497,7 @@ fn full_priority_queue_drops_the_oldest_of_the_highest_priority() {
 }
 
 #[test]
-fn reject_publish_refuses_and_keeps_what_is_there() {
+fn reject_publish_nacks_new_messages_and_keeps_old_ones() {
     let mut bench = with(|settings| {
         settings.max_length_bytes = Some(20);
         settings.overflow = Overflow::RejectPublish;
@@ -521,7 +518,7 @@ fn reject_publish_refuses_and_keeps_what_is_there() {
 }
 
 #[test]
-fn reject_publish_dlx_dead_letters_what_it_refuses() {
+fn reject_publish_dlx_dead_letters_refused_messages() {
     let mut bench = with(|settings| {
         settings.max_length = Some(1);
         settings.overflow = Overflow::RejectPublishDlx;
@@ -536,7 +533,7 @@ fn reject_publish_dlx_dead_letters_what_it_refuses() {
 }
 
 #[test]
-fn lowered_limit_holds_at_once() {
+fn lowered_limit_applies_at_once() {
     let mut bench = plain();
     bench.publish(1..4);
     let settings = QueueSettings { max_length: Some(1), ..bench.queue.settings().clone() };
@@ -545,7 +542,7 @@ fn lowered_limit_holds_at_once() {
 }
 
 #[test]
-fn limit_that_comes_with_refusing_holds_for_what_is_there() {
+fn switch_to_reject_publish_drops_the_existing_excess() {
     let mut bench = plain();
     bench.publish(1..4);
     let settings = QueueSettings {
@@ -560,7 +557,7 @@ fn limit_that_comes_with_refusing_holds_for_what_is_there() {
 // ---- priorities -----------------------------------------------------------------------------
 
 #[test]
-fn higher_priority_first_then_in_order_and_above_the_maximum_is_the_maximum() {
+fn delivery_is_by_capped_priority_then_publish_order() {
     let mut bench = with(|settings| settings.max_priority = Some(5));
     let priorities = [(1, 1), (2, 5), (3, 1), (4, 9), (5, 0), (6, 5)];
     let all = priorities.map(|(id, priority)| Draft { id, priority, ..Draft::default() });
@@ -569,7 +566,7 @@ fn higher_priority_first_then_in_order_and_above_the_maximum_is_the_maximum() {
 }
 
 #[test]
-fn priority_means_nothing_to_a_queue_without_priorities() {
+fn queue_without_priorities_ignores_the_property() {
     let mut bench = plain();
     bench.publish_drafts(&[(1, 1), (2, 9)].map(|(id, priority)| Draft {
         id,
@@ -582,7 +579,7 @@ fn priority_means_nothing_to_a_queue_without_priorities() {
 // ---- get, purge, close ----------------------------------------------------------------------
 
 #[test]
-fn get_says_how_many_are_left() {
+fn get_returns_the_remaining_count() {
     let mut bench = plain();
     bench.publish(1..4);
     let (_, left) = bench.queue.get(bench.now, &mut bench.fx).unwrap();
@@ -594,7 +591,7 @@ fn get_says_how_many_are_left() {
 }
 
 #[test]
-fn purge_leaves_what_is_unacked_and_dead_letters_nothing() {
+fn purge_keeps_unacked_messages_and_dead_letters_nothing() {
     let mut bench = plain();
     bench.publish(1..6);
     assert_eq!((bench.get(), bench.get(), bench.get()), (Some(1), Some(2), Some(3)));
@@ -607,7 +604,7 @@ fn purge_leaves_what_is_unacked_and_dead_letters_nothing() {
 }
 
 #[test]
-fn closing_cancels_consumers_and_answers_publishers() {
+fn close_cancels_consumers_and_confirms_pending_publishes() {
     let mut bench = with(|settings| settings.durable = true);
     bench.queue.set_log(replicated_log(), bench.now, &mut bench.fx);
     bench.queue.publish(confirmed(&drafts(1..3)), bench.now, &mut bench.fx);
@@ -630,7 +627,7 @@ fn replicated_log() -> LogMode {
 }
 
 #[test]
-fn message_is_handed_out_when_visible_and_confirmed_when_durable() {
+fn message_is_delivered_when_visible_and_confirmed_when_durable() {
     let mut bench = with(|settings| settings.durable = true);
     bench.queue.set_log(replicated_log(), bench.now, &mut bench.fx);
     bench.consume(spec(1));
@@ -645,7 +642,7 @@ fn message_is_handed_out_when_visible_and_confirmed_when_durable() {
 }
 
 #[test]
-fn message_with_ttl_zero_goes_to_whoever_waits_when_it_is_visible() {
+fn ttl_zero_message_reaches_a_waiting_consumer_once_visible() {
     let mut bench = with(|settings| settings.message_ttl = Some(0));
     bench.queue.set_log(replicated_log(), bench.now, &mut bench.fx);
     let mut one_at_a_time = spec(1);
@@ -670,7 +667,7 @@ fn transient_message_is_confirmed_when_visible() {
 }
 
 #[test]
-fn nothing_is_handed_out_while_it_may_not() {
+fn nothing_is_delivered_or_expired_while_delivery_is_disabled() {
     let mut bench = plain();
     bench.consume(spec(1));
     bench.queue.set_delivery_enabled(false, bench.now, &mut bench.fx);
@@ -683,7 +680,7 @@ fn nothing_is_handed_out_while_it_may_not() {
 }
 
 #[test]
-fn delivery_limit_dead_letters_what_failed_too_often() {
+fn delivery_limit_dead_letters_after_too_many_failures() {
     let mut bench = with(|settings| {
         settings.counts_deliveries = true;
         settings.delivery_limit = Some(1);
@@ -701,7 +698,7 @@ fn delivery_limit_dead_letters_what_failed_too_often() {
 }
 
 #[test]
-fn dead_letter_says_whether_a_delivery_failed() {
+fn dead_letter_reports_failed_deliveries() {
     let mut bench = plain();
     bench.publish(1..4);
     assert_eq!(drain(&mut bench), [1, 2, 3]);
@@ -715,7 +712,7 @@ fn dead_letter_says_whether_a_delivery_failed() {
 }
 
 #[test]
-fn queue_made_again_from_what_was_stored_goes_on_where_it_was() {
+fn rebuilt_queue_continues_at_its_stored_position() {
     let mut bench = plain();
     bench.publish(1..4);
     let block = Arc::new(batch(&drafts(7..9)).block);
@@ -731,7 +728,7 @@ fn queue_made_again_from_what_was_stored_goes_on_where_it_was() {
 }
 
 #[test]
-fn nothing_gets_the_position_of_what_an_earlier_leader_may_have_delivered() {
+fn new_leader_does_not_reuse_positions_of_earlier_epochs() {
     let mut bench = plain();
     bench.publish(1..4);
     for _ in 0..2 {
@@ -773,7 +770,7 @@ fn backlog_does_not_keep_unused_memory() {
 }
 
 #[test]
-fn spare_block_comes_back_from_a_small_batch() {
+fn small_batch_returns_its_block_for_reuse() {
     let mut bench = plain();
     bench.publish(1..2);
     assert!(bench.fx.spare.is_none(), "the first batch became the queue's own block");
@@ -785,7 +782,7 @@ fn spare_block_comes_back_from_a_small_batch() {
 }
 
 #[test]
-fn what_was_delivered_before_the_queue_was_here_is_settled_where_it_is_ready() {
+fn settlement_from_an_earlier_leader_applies_to_ready_messages() {
     let settings = QueueSettings { dead_letter: dead_letter(), ..QueueSettings::default() };
     let mut bench = Bench::new(settings);
     bench.publish(0..6);
@@ -795,7 +792,7 @@ fn what_was_delivered_before_the_queue_was_here_is_settled_where_it_is_ready() {
         range: SeqRange { first: Seq(first), n },
         how,
     };
-    // The first is out to somebody, who may still give it back.
+    // The first message is outstanding to a client that may still requeue it.
     bench.queue.settle_from_earlier_leader(&earlier(0, 3, Settlement::Ack), &mut bench.fx);
     bench.queue.settle_from_earlier_leader(&earlier(3, 1, Settlement::Reject), &mut bench.fx);
     bench.queue.settle_from_earlier_leader(&earlier(4, 1, Settlement::Requeue), &mut bench.fx);
@@ -806,7 +803,7 @@ fn what_was_delivered_before_the_queue_was_here_is_settled_where_it_is_ready() {
 }
 
 #[test]
-fn consumers_that_are_dismissed_are_told_nothing_and_their_channel_has_its_credit_back() {
+fn detaching_consumers_returns_credit_without_cancel_notifications() {
     let mut bench = Bench::new(QueueSettings::default());
     let credit = Arc::new(ChannelCredit::new(5));
     bench.publish(0..3);

@@ -1,5 +1,4 @@
-//! Single rules of a durable queue: what a checkpoint writes, what a restart brings back, what
-//! leaves memory and when it returns.
+//! Durable queues: checkpoints, recovery and paging.
 
 use super::disk::{Disk, contents};
 use super::support::{ALL, Bench, Draft, batch, dead_letter, drafts, queue, signed_numbers, spec};
@@ -17,7 +16,7 @@ use proptest::prelude::*;
 
 const EVERYTHING: OpIndex = OpIndex(u64::MAX);
 
-/// A queue with a disk.
+/// A queue with a fake store.
 struct Durable {
     bench: Bench,
     disk: Disk,
@@ -58,7 +57,7 @@ impl Durable {
         self.seal();
     }
 
-    /// Pages out all that may be, the head too.
+    /// Pages out everything, including the head.
     fn page_out_all(&mut self) {
         self.page_out(usize::MAX);
         let (n, _) = self.bench.queue.paged_out();
@@ -73,7 +72,7 @@ impl Durable {
         self.bench.queue = self.disk.recover(settings, self.keep, now, fx);
     }
 
-    fn answer(&mut self) {
+    fn serve_loads(&mut self) {
         let (queue, fx) = (&mut self.bench.queue, &mut self.bench.fx);
         self.disk.answer_loads(queue, self.bench.now, fx);
     }
@@ -86,7 +85,7 @@ impl Durable {
         }
     }
 
-    /// All that a new consumer gets, loads answered as they come; redelivered ones are negative.
+    /// Consumes all messages, serving loads on demand. Redelivered numbers are negative.
     fn consume_all(&mut self) -> Vec<i64> {
         let mut no_ack = spec(77);
         no_ack.no_ack = true;
@@ -98,7 +97,7 @@ impl Durable {
             let more = self.bench.queue.take(ConsumerId(77), ALL, now, &mut out, fx);
             got.extend(out.iter().flat_map(signed_numbers));
             let loading = !self.bench.fx.loads.is_empty();
-            self.answer();
+            self.serve_loads();
             if out.is_empty() && !more && !loading {
                 self.bench.cancel(77);
                 return got;
@@ -112,7 +111,7 @@ fn negative(ids: std::ops::Range<i64>) -> Vec<i64> {
 }
 
 #[test]
-fn restart_brings_back_persistent_messages_in_order_and_marked() {
+fn restart_recovers_persistent_messages_in_order_as_redelivered() {
     let mut durable = Durable::keeping(Persistence::Persistent, |_| {});
     durable.bench.publish(1..9);
     durable.restart();
@@ -131,23 +130,23 @@ fn restart_with_a_checkpoint_needs_no_records_and_reads_no_chunk() {
     durable.checkpoint();
     assert_eq!(durable.disk.n_records(), 0);
     let n_chunks = durable.disk.chunks.len();
-    assert_eq!(n_chunks, 200, "each block is one already");
+    assert_eq!(n_chunks, 200, "each block is already a chunk");
     durable.restart();
     let counts = durable.bench.queue.counts();
     assert_eq!((counts.ready, counts.ready_bytes), (20_000, 20_000 * 200));
     assert_eq!(durable.bench.queue.paged_out(), (20_000, 20_000 * 200));
-    assert!(durable.bench.fx.loads.is_empty(), "nobody asked for a message");
+    assert!(durable.bench.fx.loads.is_empty(), "no message was requested");
     let memory = durable.bench.queue.memory();
     assert!(memory < n_chunks * 400, "{memory} bytes for {n_chunks} descriptors");
     assert_eq!(durable.consume_all(), negative(1..20_001));
     let counts = durable.bench.queue.counts();
     assert_eq!((counts.ready, counts.ready_bytes, counts.in_flight), (0, 0, 0));
     durable.checkpoint();
-    assert!(durable.disk.chunks.is_empty(), "chunks of which nothing is left are removed");
+    assert!(durable.disk.chunks.is_empty(), "chunks without live messages are deleted");
 }
 
 #[test]
-fn large_messages_do_not_become_one_block_in_a_restart() {
+fn recovery_does_not_merge_large_messages_into_one_block() {
     let mut durable = Durable::new(|_| {});
     durable.fill(40, 1, 100_000);
     durable.restart();
@@ -157,7 +156,7 @@ fn large_messages_do_not_become_one_block_in_a_restart() {
 }
 
 #[test]
-fn ten_million_messages_come_back_as_descriptors() {
+fn ten_million_messages_are_recovered_from_descriptors() {
     let mut recovery = Recovery::default();
     for n in 0..30_000u64 {
         let (first, end) = (n * 334, (n + 1) * 334);
@@ -178,7 +177,7 @@ fn ten_million_messages_come_back_as_descriptors() {
 }
 
 #[test]
-fn whoever_looks_at_messages_on_disk_comes_again_when_they_are_read() {
+fn peek_resumes_after_chunks_are_loaded() {
     let mut durable = Durable::new(|_| {});
     durable.fill(30, 100, 1000);
     durable.page_out_all();
@@ -189,10 +188,10 @@ fn whoever_looks_at_messages_on_disk_comes_again_when_they_are_read() {
         from = queue.peek(from, Budget { records: 100, bytes: u32::MAX }, &mut out, fx);
         seen.extend(out.iter().flat_map(signed_numbers));
         assert!(from.is_some());
-        durable.answer();
+        durable.serve_loads();
     }
     assert!((1..1501).eq(seen[..1500].iter().copied()));
-    assert_eq!(durable.consume_all().len(), 3000, "all is there, and marked by nobody");
+    assert_eq!(durable.consume_all().len(), 3000, "a peek consumes nothing");
 }
 
 #[test]
@@ -226,7 +225,7 @@ fn checkpoint_retires_everything_when_nothing_is_left() {
 }
 
 #[test]
-fn transient_messages_are_in_no_chunk_while_there_is_memory() {
+fn checkpoint_does_not_flush_transient_messages() {
     let mut durable = Durable::keeping(Persistence::Persistent, |_| {});
     durable.bench.publish(1..2);
     durable.checkpoint();
@@ -235,7 +234,7 @@ fn transient_messages_are_in_no_chunk_while_there_is_memory() {
 }
 
 #[test]
-fn small_chunk_is_written_again_with_what_follows() {
+fn small_chunk_is_merged_with_later_messages() {
     let mut durable = Durable::new(|_| {});
     for id in 1..50 {
         durable.bench.publish(id..id + 1);
@@ -247,10 +246,10 @@ fn small_chunk_is_written_again_with_what_follows() {
 }
 
 #[test]
-fn positions_that_the_disk_may_know_are_not_given_again() {
+fn written_positions_are_not_reused_after_a_restart() {
     let mut durable = Durable::keeping(Persistence::Persistent, |_| {});
     durable.disk.keeps_records = true;
-    // A transient message behind a persistent one: one ack of both is written.
+    // A transient message follows a persistent one, and a single ack for both is written.
     durable.bench.publish(2..4);
     durable.seal();
     assert_eq!(durable.consume_all(), [2, 3]);
@@ -262,7 +261,7 @@ fn positions_that_the_disk_may_know_are_not_given_again() {
 }
 
 #[test]
-fn damaged_checkpoint_brings_messages_back_rather_than_losing_any() {
+fn corrupt_checkpoint_loses_no_messages() {
     let mut durable = Durable::new(|_| {});
     durable.fill(10, 100, 2000);
     durable.checkpoint();
@@ -302,14 +301,14 @@ fn quorum_queue_keeps_delivery_counts_over_a_restart() {
 
 #[test]
 fn checkpoint_of_the_first_version_counts_failed_deliveries_only() {
-    // The last op is 9; priority 0, covered and next 5, no entries, one count: 2 at position 3.
+    // Last op 9; priority 0, covered and next 5, no entries, one count: 2 at position 3.
     let State { last, levels, .. } = read_state(&[1, 9, 1, 0, 5, 5, 0, 1, 3, 2]).unwrap();
     assert_eq!((last, levels.len()), (OpIndex(9), 1));
     assert_eq!(levels[0].counts, [(3, ReturnCounts { all: 2, failed: 2 })]);
 }
 
 #[test]
-fn time_to_live_goes_on_over_a_restart() {
+fn ttl_continues_across_a_restart() {
     let mut durable = Durable::new(|settings| {
         settings.message_ttl = Some(100);
         settings.dead_letter = dead_letter();
@@ -321,9 +320,9 @@ fn time_to_live_goes_on_over_a_restart() {
     durable.bench.tick(99);
     assert!(durable.bench.fx.loads.is_empty() && durable.bench.ready() == 2);
     durable.bench.tick(1);
-    assert_eq!(durable.bench.fx.loads.len(), 1, "what expires is dead-lettered, so it is read");
-    assert_eq!(durable.bench.queue.next_deadline(), None, "it is on its way");
-    durable.answer();
+    assert_eq!(durable.bench.fx.loads.len(), 1, "dead-lettering loads the chunk");
+    assert_eq!(durable.bench.queue.next_deadline(), None, "the chunk is loading");
+    durable.serve_loads();
     assert_eq!(durable.bench.deaths(), [(1, "expired"), (2, "expired")]);
     assert_eq!(durable.bench.ready(), 0);
 }
@@ -331,7 +330,7 @@ fn time_to_live_goes_on_over_a_restart() {
 // ---- paging -----------------------------------------------------------------------------------
 
 #[test]
-fn tail_leaves_first_and_the_head_stays() {
+fn tail_is_paged_out_before_the_head() {
     let mut durable = Durable::new(|_| {});
     durable.fill(20, 100, 1000);
     let before = durable.bench.queue.memory();
@@ -344,7 +343,7 @@ fn tail_leaves_first_and_the_head_stays() {
 }
 
 #[test]
-fn transient_messages_leave_and_come_back_but_not_after_a_restart() {
+fn paged_out_transient_messages_reload_but_do_not_survive_a_restart() {
     let mut durable = Durable::keeping(Persistence::Persistent, |_| {});
     let transient: Vec<i64> = (0..500).map(|n| 2 * n + 1).collect();
     for ids in transient.chunks(50) {
@@ -374,7 +373,7 @@ fn queue_without_a_log_pages_too() {
 }
 
 #[test]
-fn consumer_of_a_paged_queue_is_read_ahead_for_and_not_more() {
+fn read_ahead_is_bounded() {
     let mut durable = Durable::new(|_| {});
     durable.fill(64, 100, 1000);
     durable.page_out_all();
@@ -382,9 +381,9 @@ fn consumer_of_a_paged_queue_is_read_ahead_for_and_not_more() {
     assert_eq!(durable.bench.fx.loads.len(), 4);
     assert!(durable.bench.take(1).is_empty() && durable.bench.queue.is_loading());
     assert_eq!(durable.bench.get(), None);
-    assert_eq!(durable.bench.queue.stats().got_empty, 0, "it is not empty");
-    assert_eq!(durable.bench.fx.loads.len(), 4, "nothing is asked for twice");
-    // The second comes first: still nothing.
+    assert_eq!(durable.bench.queue.stats().got_empty, 0, "the queue is not empty");
+    assert_eq!(durable.bench.fx.loads.len(), 4, "no chunk is requested twice");
+    // The second chunk arrives first, so nothing can be delivered yet.
     let loads = std::mem::take(&mut durable.bench.fx.loads);
     durable.load(loads[1]);
     assert!(durable.bench.woken().is_empty());
@@ -402,7 +401,7 @@ impl Durable {
 }
 
 #[test]
-fn damaged_chunk_costs_its_own_messages_only() {
+fn corrupt_chunk_loses_only_its_own_messages() {
     let mut durable = Durable::new(|_| {});
     durable.fill(12, 100, 1000);
     durable.page_out_all();
@@ -436,7 +435,7 @@ fn damaged_chunk_costs_its_own_messages_only() {
 }
 
 #[test]
-fn rejected_message_that_is_away_is_dead_lettered_once_it_is_back() {
+fn rejected_paged_out_message_is_dead_lettered_after_loading() {
     let mut durable = Durable::new(|settings| settings.dead_letter = dead_letter());
     durable.fill(1, 40, 2000);
     durable.bench.consume(spec(1));
@@ -447,14 +446,14 @@ fn rejected_message_that_is_away_is_dead_lettered_once_it_is_back() {
     assert!(durable.bench.deaths().is_empty());
     assert_eq!(durable.bench.queue.counts().unacked, 40);
     durable.bench.settle(1, 10, 1, Settlement::Ack);
-    durable.answer();
+    durable.serve_loads();
     assert_eq!(durable.bench.deaths(), [(4, "rejected"), (5, "rejected")]);
     let counts = durable.bench.queue.counts();
     assert_eq!((counts.unacked, counts.unacked_bytes), (37, 37 * 2000));
 }
 
 #[test]
-fn length_limit_drops_what_is_away() {
+fn length_limit_drops_paged_out_messages() {
     for dead_letters in [false, true] {
         let mut durable = Durable::new(|settings| {
             settings.dead_letter = dead_letter().filter(|_| dead_letters);
@@ -465,7 +464,7 @@ fn length_limit_drops_what_is_away() {
         settings.max_length = Some(30);
         durable.bench.queue.set_settings(settings, durable.bench.now, &mut durable.bench.fx);
         assert_eq!(durable.bench.fx.loads.is_empty(), !dead_letters);
-        durable.answer();
+        durable.serve_loads();
         assert_eq!((durable.bench.ready(), durable.bench.queue.discarded().dropped), (30, 970));
         assert_eq!(durable.bench.deaths().len(), if dead_letters { 970 } else { 0 });
         assert_eq!(durable.bench.queue.counts().ready_bytes, 30 * 700);
@@ -473,7 +472,7 @@ fn length_limit_drops_what_is_away() {
 }
 
 #[test]
-fn purge_of_what_is_away_leaves_no_bytes_and_no_chunks() {
+fn purging_paged_out_messages_leaves_no_bytes_and_no_chunks() {
     let mut durable = Durable::new(|_| {});
     let drafts: Vec<_> =
         (1..2000).map(|id| Draft { id, len: 8 + id as usize % 777, ..Draft::default() }).collect();
@@ -488,7 +487,7 @@ fn purge_of_what_is_away_leaves_no_bytes_and_no_chunks() {
 }
 
 #[test]
-fn late_answers_for_what_is_gone_are_ignored() {
+fn late_loads_of_obsolete_chunks_are_ignored() {
     let mut durable = Durable::new(|_| {});
     durable.fill(4, 100, 1000);
     durable.page_out_all();
@@ -504,7 +503,7 @@ fn late_answers_for_what_is_gone_are_ignored() {
 }
 
 #[test]
-fn uneven_sizes_are_counted_exactly_again_when_they_are_back() {
+fn byte_counts_are_exact_again_after_loading() {
     let mut durable = Durable::new(|_| {});
     let drafts: Vec<_> =
         (1..200).map(|id| Draft { id, len: 8 * id as usize, ..Draft::default() }).collect();
@@ -537,7 +536,7 @@ fn uneven_sizes_are_counted_exactly_again_when_they_are_back() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_a_checkpoint_or_refused(
+    fn decoding_arbitrary_checkpoint_bytes_does_not_panic(
         version in 1u8..3,
         bytes in prop::collection::vec(any::<u8>(), 0..80),
     ) {
@@ -547,7 +546,7 @@ proptest! {
     }
 
     #[test]
-    fn recovery_from_anything_does_not_panic(
+    fn recovery_from_arbitrary_input_does_not_panic(
         version in 1u8..3,
         state in prop::collection::vec(0u8..6, 0..40),
         chunks in prop::collection::vec((0u64..40, 0u64..60, any::<u8>(), 0u64..3), 0..8),
@@ -578,7 +577,7 @@ proptest! {
 }
 
 #[test]
-fn what_nobody_had_before_an_end_in_order_is_not_redelivered_after_it() {
+fn clean_restart_marks_only_delivered_messages_as_redelivered() {
     let mut durable = Durable::new(|_| ());
     durable.bench.publish(1..5);
     for had in 1..3 {

@@ -1,4 +1,4 @@
-//! Streams: readers with positions of their own, what survives a crash, what leaves memory, what goes.
+//! Streams: independent readers, crash safety, paging, retention and filters.
 
 use super::disk::Disk;
 use super::support::{ALL, Draft, batch, confirmed, drafts, numbers, queue, spec};
@@ -14,7 +14,7 @@ use crate::time::Timestamp;
 use leveret_codec::{Change, PropertyChanges, TableWriter, rewrite};
 use std::sync::Arc;
 
-/// A stream with a disk.
+/// A stream with a fake store.
 struct Bench {
     queue: Queue,
     disk: Disk,
@@ -43,7 +43,7 @@ impl Bench {
         self.queue.publish(batch(&drafts(ids)), self.now, &mut self.fx);
     }
 
-    /// All that was emitted is on disk.
+    /// Writes all emitted ops and marks them durable.
     fn sync(&mut self) {
         self.disk.emitted(&mut self.fx.ops);
         self.disk.seal_for(&mut self.queue);
@@ -90,7 +90,7 @@ impl Bench {
         self.queue.consume(spec, self.now, &mut self.fx).unwrap();
     }
 
-    /// What a consumer takes until it is told that there is no more, as offset and number.
+    /// Takes all available messages for a consumer, as (offset, number).
     fn take(&mut self, id: u64) -> Vec<(u64, u64)> {
         let (mut got, mut out) = (Vec::new(), Vec::new());
         loop {
@@ -117,13 +117,13 @@ impl Bench {
     }
 }
 
-/// Offset and number are the same where ids are counted from 0.
+/// Returns the expected (offset, number) pairs, which are equal when ids start at 0.
 fn same(ids: std::ops::Range<u64>) -> Vec<(u64, u64)> {
     ids.map(|id| (id, id)).collect()
 }
 
 #[test]
-fn readers_have_positions_of_their_own_and_use_nothing_up() {
+fn readers_have_independent_offsets_and_remove_nothing() {
     let mut bench = Bench::new(PLAIN);
     bench.publish(0..3);
     bench.sync();
@@ -136,21 +136,21 @@ fn readers_have_positions_of_their_own_and_use_nothing_up() {
     assert_eq!(bench.woken(), [1], "an ack makes room for one");
     assert_eq!(bench.take(1), same(2..3));
     bench.settle(1, 1, 2, Settlement::Requeue);
-    assert_eq!(bench.take(1), [], "what is given back does not come again");
+    assert_eq!(bench.take(1), [], "a requeue does not redeliver");
     let counts = bench.queue.counts();
     assert_eq!((counts.ready, counts.unacked, counts.consumers), (3, 0, 2));
     assert_eq!(bench.queue.offsets(), (0, 3));
 }
 
 #[test]
-fn reader_sees_only_what_survives_a_crash() {
+fn reader_sees_only_durable_messages() {
     let mut bench = Bench::new(PLAIN);
     bench.consume(1, 100, StreamOffset::Next);
     bench.queue.publish(confirmed(&drafts(0..3)), bench.now, &mut bench.fx);
     assert!(bench.woken().is_empty() && bench.fx.settled.is_empty());
     assert_eq!(bench.take(1), []);
     bench.restart();
-    assert_eq!(bench.queue.offsets(), (0, 0), "nobody saw them, and their offsets are free");
+    assert_eq!(bench.queue.offsets(), (0, 0), "unseen offsets may be reused");
     bench.consume(1, 100, StreamOffset::Next);
     bench.publish(0..3);
     bench.sync();
@@ -159,7 +159,7 @@ fn reader_sees_only_what_survives_a_crash() {
 }
 
 #[test]
-fn offsets_begin_where_they_say() {
+fn every_offset_kind_starts_at_the_right_message() {
     let mut bench = Bench::new(PLAIN);
     for ids in [0..2, 2..5, 5..7] {
         bench.publish(ids);
@@ -185,7 +185,7 @@ fn offsets_begin_where_they_say() {
         bench.consume(id, 100, from);
         assert_eq!(bench.take(id), same(first..7), "{from:?}");
     }
-    // All of them are there for what comes, but the one that waits for a position beyond.
+    // All of them get the new messages, except that one reader waits for a later offset.
     bench.consume(50, 100, StreamOffset::At(8));
     bench.woken();
     bench.publish(7..10);
@@ -196,7 +196,7 @@ fn offsets_begin_where_they_say() {
 }
 
 #[test]
-fn time_is_found_again_after_a_restart_and_in_chunks() {
+fn timestamp_offset_works_on_recovered_chunks() {
     let mut bench = Bench::new(PLAIN);
     for id in 0..300 {
         bench.now = Timestamp(10_000 + id * 10);
@@ -210,7 +210,7 @@ fn time_is_found_again_after_a_restart_and_in_chunks() {
 }
 
 #[test]
-fn whole_segments_go_when_there_is_too_much() {
+fn size_retention_removes_whole_segments() {
     // A record is 24 bytes, address and properties, and a body of 8.
     let stream = StreamSettings { max_bytes: Some(400), segment_bytes: 150, ..PLAIN };
     let mut bench = Bench::new(stream);
@@ -232,15 +232,15 @@ fn whole_segments_go_when_there_is_too_much() {
     let got = bench.take(1);
     assert_eq!(got.last(), Some(&(99, 99)));
     bench.consume(2, 100, StreamOffset::At(3));
-    assert_eq!(bench.take(2), got, "what is gone is passed over");
+    assert_eq!(bench.take(2), got, "truncated offsets are skipped");
 }
 
 #[test]
-fn segments_go_when_they_are_old_and_never_the_one_that_is_filled() {
+fn age_retention_keeps_the_open_segment() {
     let stream = StreamSettings { max_age: Some(5000), segment_bytes: 150, ..PLAIN };
     let mut bench = Bench::new(stream);
     bench.publish(0..10);
-    assert_eq!(bench.queue.next_deadline(), None, "a segment that is filled stays");
+    assert_eq!(bench.queue.next_deadline(), None, "the open segment never expires");
     bench.now = bench.now.plus(1000);
     bench.publish(10..20);
     let due = bench.queue.next_deadline().unwrap();
@@ -256,7 +256,7 @@ fn segments_go_when_they_are_old_and_never_the_one_that_is_filled() {
 }
 
 #[test]
-fn stream_leaves_memory_and_is_read_a_few_chunks_at_a_time() {
+fn paged_out_stream_is_read_a_few_chunks_at_a_time() {
     let mut bench = Bench::new(PLAIN);
     for at in 0..100 {
         let ids = at * 100..(at + 1) * 100;
@@ -283,7 +283,7 @@ fn stream_leaves_memory_and_is_read_a_few_chunks_at_a_time() {
 }
 
 #[test]
-fn damaged_chunk_is_passed_over() {
+fn reader_skips_a_corrupt_chunk() {
     let mut bench = Bench::new(PLAIN);
     for at in 0..4 {
         let ids = at * 100..(at + 1) * 100;
@@ -325,7 +325,7 @@ fn filtered(values: &[Option<&str>]) -> PublishBatch {
 }
 
 #[test]
-fn filter_passes_what_it_names() {
+fn filter_delivers_only_matching_messages() {
     let mut bench = Bench::new(PLAIN);
     let values = [Some("a"), Some("b"), None, Some("a"), Some("c"), None];
     bench.queue.publish(filtered(&values), bench.now, &mut bench.fx);
@@ -343,7 +343,7 @@ fn filter_passes_what_it_names() {
 }
 
 #[test]
-fn an_empty_filter_value_is_none() {
+fn empty_filter_value_counts_as_missing() {
     let mut bench = Bench::new(PLAIN);
     bench.queue.publish(filtered(&[Some(""), Some("a"), None]), bench.now, &mut bench.fx);
     bench.sync();
@@ -355,7 +355,7 @@ fn an_empty_filter_value_is_none() {
 }
 
 #[test]
-fn stream_is_pressed_by_readers_that_follow_and_not_by_those_that_replay() {
+fn only_tailing_readers_cause_backpressure() {
     let mut bench = Bench::new(PLAIN);
     bench.now = bench.now.plus(100);
     bench.consume(1, 10, StreamOffset::Next);
@@ -363,17 +363,20 @@ fn stream_is_pressed_by_readers_that_follow_and_not_by_those_that_replay() {
         bench.publish(n * 1000..n * 1000 + 1000);
     }
     bench.sync();
-    assert!(!bench.queue.needs_backpressure(bench.now), "nobody reads anything");
+    assert!(!bench.queue.needs_backpressure(bench.now), "no message is consumed");
     assert_eq!(bench.take(1), same(0..10));
     assert!(bench.queue.needs_backpressure(bench.now));
     bench.consume(2, 10, StreamOffset::Next);
     bench.consume(3, 10, StreamOffset::First);
     assert_eq!(bench.take(3), same(0..10));
-    assert!(!bench.queue.needs_backpressure(bench.now), "half of those that follow are at the end");
+    assert!(
+        !bench.queue.needs_backpressure(bench.now),
+        "half of the tailing readers are caught up"
+    );
 }
 
 #[test]
-fn budget_of_the_connection_is_kept() {
+fn read_respects_the_budget() {
     let mut bench = Bench::new(PLAIN);
     bench.publish(0..50);
     bench.sync();

@@ -1,4 +1,4 @@
-//! What the tests of the queue share: making messages and consumers, and reading deliveries.
+//! Helpers for the queue tests: building messages and consumers, and reading deliveries.
 
 use crate::block::Block;
 use crate::ids::{ChannelKey, ConnectionId, ConsumerId, QueueId, Seq, SeqRange};
@@ -42,7 +42,7 @@ pub(super) fn spec(id: u64) -> ConsumerSpec {
     }
 }
 
-/// One message in the making.
+/// The description of a test message. Even ids are persistent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Draft {
     pub(super) id: u64,
@@ -52,7 +52,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// The body: the number, then zeros; longer ones by reference.
+    /// Returns the body: the id, padded with zeros to `len`.
     fn body(&self) -> Vec<u8> {
         let mut body = self.id.to_le_bytes().to_vec();
         body.resize(self.len.max(8), 0);
@@ -79,7 +79,7 @@ pub(super) fn batch(drafts: &[Draft]) -> PublishBatch {
     incoming
 }
 
-/// All of a batch wants a confirm: the tags are the numbers of the records, from 1.
+/// Builds a batch in which every message wants a confirm. Tags start at 1.
 pub(super) fn confirmed(drafts: &[Draft]) -> PublishBatch {
     let mut incoming = batch(drafts);
     let n = incoming.block.len();
@@ -102,7 +102,7 @@ pub(super) fn numbers(delivery: &Delivery) -> Vec<u64> {
         .collect()
 }
 
-/// A queue with its clock and effects at hand, for scenarios.
+/// A queue with its clock and effects, for scenario tests.
 pub(super) struct Bench {
     pub(super) queue: Queue,
     pub(super) now: Timestamp,
@@ -136,7 +136,7 @@ impl Bench {
         out
     }
 
-    /// The numbers of what a consumer takes; redelivered ones are negative.
+    /// Returns the numbers of the messages that a consumer takes. Redelivered ones are negative.
     pub(super) fn take_numbers(&mut self, id: u64) -> Vec<i64> {
         self.take(id).iter().flat_map(signed_numbers).collect()
     }
@@ -169,7 +169,7 @@ impl Bench {
         deaths.collect()
     }
 
-    /// Tags with what became of them.
+    /// Takes the emitted confirms as (tag, outcome).
     pub(super) fn confirms(&mut self) -> Vec<(u64, ConfirmOutcome)> {
         let settled = self.fx.settled.drain(..);
         settled

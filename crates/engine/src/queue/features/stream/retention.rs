@@ -1,5 +1,7 @@
-//! The segments of a stream, and which of them it forgets: whole ones, oldest first, never the one that is being
-//! filled. They are no lasting state: they follow from what is published and what is there after a restart.
+//! Stream retention: removes whole segments by size or age, oldest first, and never the open
+//! segment.
+//!
+//! Segments are not stored. They are derived from publishes, and rebuilt after a restart.
 // rabbitmq: retention of streams
 
 use super::LEVEL;
@@ -9,26 +11,26 @@ use crate::settings::StreamSettings;
 use crate::time::Timestamp;
 use std::collections::VecDeque;
 
-/// A stretch of a stream that is forgotten as a whole.
+/// A range of a stream that is removed as a unit.
 #[derive(Clone, Copy, Debug, Default)]
 struct Segment {
     /// The position of its first message.
     first: u64,
     bytes: u64,
-    /// When its last message came, or a little later.
+    /// The arrival time of its last message, or a slightly later time.
     last_at: Timestamp,
 }
 
 /// The segments of a stream.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Segments {
-    /// Those that are full, oldest first.
+    /// The full segments, oldest first.
     full: VecDeque<Segment>,
-    /// The one that is being filled.
+    /// The segment being filled.
     open: Segment,
-    /// Of all of them.
+    /// The total size of all segments.
     bytes: u64,
-    /// The position of the first message of the batch that came last.
+    /// The first position of the most recently published batch.
     last_batch: u64,
 }
 
@@ -37,12 +39,12 @@ impl Segments {
         self.last_batch
     }
 
-    /// How many there are, the one that is being filled included.
+    /// Returns the number of segments, including the open one.
     pub(in crate::queue) fn count(&self) -> u64 {
         self.full.len() as u64 + 1
     }
 
-    /// Messages were appended; the segment that was being filled may be full.
+    /// Accounts for appended messages, first closing the open segment if it is full.
     pub(in crate::queue) fn appended(
         &mut self,
         first: u64,
@@ -62,21 +64,21 @@ impl Segments {
         self.last_batch = first;
     }
 
-    /// Where the full segment at `at` ends.
+    /// Returns the end position of the full segment at index `at`.
     fn end(&self, at: usize) -> u64 {
         self.full.get(at + 1).unwrap_or(&self.open).first
     }
 
-    /// Messages below `end` are gone.
+    /// Removes the full segments that end at or before position `end`.
     pub(in crate::queue) fn truncated(&mut self, end: u64) {
         while !self.full.is_empty() && self.end(0) <= end {
             self.bytes -= self.full.pop_front().map_or(0, |gone| gone.bytes);
         }
     }
 
-    /// Up to where messages are to go.
+    /// Returns the position up to which messages must be removed, if any.
     fn excess(&self, settings: &StreamSettings, now: Timestamp) -> Option<u64> {
-        // rabbitmq: looked at when a segment is full, before the next one has anything
+        // rabbitmq: size is checked when a segment fills, before the next one has any messages
         let mut kept = self.bytes - self.open.bytes;
         let goes = |segment: &&Segment| {
             let too_much = settings.max_bytes.is_some_and(|max| kept > max);
@@ -88,14 +90,14 @@ impl Segments {
         n.checked_sub(1).map(|last| self.end(last))
     }
 
-    /// When the oldest full segment is too old.
+    /// Returns the time at which the oldest full segment exceeds the maximum age.
     fn deadline(&self, settings: &StreamSettings) -> Option<Timestamp> {
         Some(self.full.front()?.last_at.plus(settings.max_age?))
     }
 }
 
 impl Queue {
-    /// Forgets what is too much or too old.
+    /// Removes the segments that exceed the size or age limit.
     pub(in crate::queue) fn truncate(&mut self, now: Timestamp, fx: &mut Effects) {
         let (Some(segments), Some(settings), true) =
             (&self.stream, &self.settings.stream, self.replica.is_leader)
@@ -112,12 +114,12 @@ impl Queue {
         }
     }
 
-    /// When [`Self::truncate`] has something to do next.
+    /// Returns the next time at which [`Self::truncate`] has work.
     pub(in crate::queue) fn truncation_due(&self) -> Option<Timestamp> {
         self.stream.as_ref()?.deadline(self.settings.stream.as_ref()?)
     }
 
-    /// Finds the segments of what a restart brought back.
+    /// Rebuilds the segments after recovery.
     pub(in crate::queue) fn find_segments(&mut self) {
         let Some(settings) = self.settings.stream.as_deref().copied() else { return };
         let mut segments = Segments::default();
@@ -125,7 +127,7 @@ impl Queue {
         for slot in level.iter().flat_map(|level| level.slots()).filter(|slot| slot.is_live()) {
             let amount = slot.amount(&slot.positions());
             let bytes = amount.bytes + amount.n * record::HEAD as u64;
-            // What is before it came until then.
+            // The previous block's messages arrived no later than this block's first.
             segments.open.last_at = slot.arrived_at();
             segments.appended(slot.first_live(), bytes, slot.arrived_at(), settings.segment_bytes);
         }

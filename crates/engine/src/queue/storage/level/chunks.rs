@@ -1,5 +1,5 @@
-//! A level's part in checkpoints and paging: which slots are in chunks, which of them are away, and
-//! which chunks nothing needs any more.
+//! A level's bookkeeping for checkpoints and paging: which slots are flushed to chunks, which are
+//! paged out, and which chunks are obsolete.
 
 use super::{Level, Slot};
 use crate::ids::Seq;
@@ -13,27 +13,27 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// How many slots are looked at where a quick answer is wanted.
+/// The number of slots that a quick check inspects.
 const QUICK_SCAN_SLOTS: usize = 8;
 
-/// What of a level is on disk, beyond its slots.
+/// The on-disk state of a level that its slots do not hold.
 #[derive(Debug, Default)]
 pub(super) struct LevelDisk {
-    /// How many slots have live records that are not in memory.
+    /// The number of paged-out slots with live records.
     paged_out: usize,
-    /// Chunks that nothing needs any more.
+    /// Obsolete chunks, to be deleted by the next checkpoint.
     dropped: Vec<ChunkId>,
-    /// Chunks that are being written and that nothing needs any more: first position, checkpoint.
+    /// Chunks that became obsolete while being written: (first position, checkpoint number).
     dead: Vec<(u64, u64)>,
 }
 
 impl LevelDisk {
-    /// One more slot has its live records on disk only.
+    /// Counts one more paged-out slot.
     pub(super) fn note_paged_out(&mut self) {
         self.paged_out += 1;
     }
 
-    /// Nothing needs the chunk of a slot any more.
+    /// Marks the chunk of a slot as obsolete.
     fn mark_obsolete(&mut self, priority: u8, first: u64, state: ChunkState) {
         match state {
             ChunkState::Stored(gcn) => {
@@ -45,8 +45,8 @@ impl LevelDisk {
 }
 
 impl Level {
-    /// Files the wanted slots that are in no chunk yet. Small ones that are neighbours become one,
-    /// and a small chunk before them is written again together with them, if it `may_grow`.
+    /// Flushes the wanted slots that are not yet in a chunk. Small neighbours are merged. If
+    /// `may_grow`, a small stored chunk just before them is merged too and rewritten.
     pub(in crate::queue) fn flush(
         &mut self,
         checkpoint: u64,
@@ -95,7 +95,8 @@ impl Level {
         }
     }
 
-    /// Notes where a record has the block of the slot at `first`, if that is all of it.
+    /// Records where a commit record holds the block at `first`, provided that the slot consists of
+    /// exactly those `n` records.
     pub(in crate::queue) fn note_logged_chunk(
         &mut self,
         first: u64,
@@ -109,12 +110,12 @@ impl Level {
         }
     }
 
-    /// Takes all blocks for such as no record has whole.
+    /// Forgets all locations in commit records.
     pub(in crate::queue) fn forget_commit_records(&mut self) {
         self.slots.iter_mut().for_each(|slot| slot.logged_at = None);
     }
 
-    /// Lets transient messages last as the others do, from the next checkpoint on.
+    /// Makes transient messages persistent, with effect from the next checkpoint.
     pub(in crate::queue) fn make_persistent(&mut self) {
         for slot in self.slots.iter_mut().filter(|slot| slot.kind != Durability::Persistent) {
             if let (Some(block), None) = (&mut slot.block, &slot.chunk_ref) {
@@ -124,7 +125,7 @@ impl Level {
         }
     }
 
-    /// Takes a slot for one that is in no chunk.
+    /// Detaches a slot from its chunk, which becomes obsolete.
     fn forget_chunk(&mut self, slot: &mut Slot) {
         if let Some(chunk_ref) = slot.chunk_ref.take() {
             let disk = self.disk.get_or_insert_default();
@@ -138,22 +139,22 @@ impl Level {
         }
     }
 
-    /// How many chunks nothing needs any more.
+    /// Returns the number of obsolete chunks.
     pub(in crate::queue) fn n_dropped(&self) -> usize {
         self.disk.as_ref().map_or(0, |disk| disk.dropped.len())
     }
 
-    /// Notes a chunk that nothing needs.
+    /// Schedules a stored chunk for deletion.
     pub(in crate::queue) fn drop_chunk(&mut self, id: ChunkId) {
         self.disk.get_or_insert_default().dropped.push(id);
     }
 
-    /// First positions of chunks that died before they were written.
+    /// Returns the first positions of chunks that became obsolete while being written.
     pub(in crate::queue) fn obsolete_pending_chunks(&self) -> impl Iterator<Item = u64> + '_ {
         self.disk.iter().flat_map(|disk| disk.dead.iter().map(|(first, _)| *first))
     }
 
-    /// Notes that a chunk was written; says whether its block is to leave memory.
+    /// Records that a chunk was written, and returns whether its block should now be evicted.
     pub(in crate::queue) fn note_chunk_stored(
         &mut self,
         first: u64,
@@ -178,19 +179,19 @@ impl Level {
         std::mem::take(&mut chunk_ref.leaving)
     }
 
-    /// The first slot with something that only the ops have.
+    /// Returns the first slot with live persistent records that exist only in the commit log.
     pub(in crate::queue) fn first_unflushed(&self) -> Option<&Slot> {
         let only_ops = |slot: &&Slot| slot.chunk_ref.is_none() && slot.is_live();
         self.slots.iter().filter(only_ops).find(|slot| slot.kind != Durability::Transient)
     }
 
-    /// The op that published the oldest record that is live, or an earlier one.
+    /// Returns the op that published the oldest live record, or an earlier op.
     pub(in crate::queue) fn oldest_op(&self) -> Option<u64> {
         self.slots.iter().find(|slot| slot.is_live()).map(|slot| slot.first_op)
     }
 
-    /// The first op that may have put something here that only the ops have, seen at the first slots alone; 0 if they do
-    /// not tell.
+    /// Returns the first op whose messages may exist only in the commit log. Inspects only the
+    /// first slots, and returns 0 if they are inconclusive.
     pub(in crate::queue) fn needs_ops_from(&self) -> u64 {
         let durable = |slot: &&Slot| slot.is_live() && slot.kind != Durability::Transient;
         match self.slots.iter().take(QUICK_SCAN_SLOTS).find(durable) {
@@ -200,7 +201,8 @@ impl Level {
         }
     }
 
-    /// Slots of which a restart brings back something else than their chunks say: a part, or what was transient then.
+    /// Returns the slots that need a checkpoint entry: only part of the chunk survives a restart,
+    /// or the chunk was written as transient and its messages have become persistent.
     pub(in crate::queue) fn slots_differing_from_chunks(&self) -> impl Iterator<Item = &Slot> {
         let durable =
             self.slots.iter().filter(|slot| slot.is_live() && slot.kind != Durability::Transient);
@@ -215,7 +217,7 @@ impl Level {
         self.disk.as_ref().is_some_and(|disk| disk.paged_out > 0)
     }
 
-    /// A slot that is in a chunk has no live record any more.
+    /// Marks the chunk of a slot as obsolete after its last live record is done.
     pub(super) fn release_chunk(&mut self, at: usize, was_paged_out: bool) {
         let slot = &mut self.slots[at];
         let (first, Some(chunk_ref)) = (slot.first, slot.chunk_ref.take()) else { return };
@@ -224,7 +226,7 @@ impl Level {
         disk.paged_out -= usize::from(was_paged_out);
     }
 
-    /// Whether the record at `position` is not in memory.
+    /// Whether the record at `position` is paged out.
     pub(in crate::queue) fn needs_load(&self, position: u64) -> bool {
         self.has_paged_out() && self.slot(position).is_some_and(Slot::is_paged_out)
     }
@@ -233,7 +235,7 @@ impl Level {
         self.slots.get(self.slot_index(position)?)
     }
 
-    /// The slots from the one of `position` on.
+    /// Returns the slots starting with the one that holds `position`.
     pub(in crate::queue) fn slots_from(&self, position: u64) -> impl Iterator<Item = &Slot> {
         let from = self.slot_index(position).unwrap_or(self.slots.len());
         self.slots.range(from..)
@@ -243,7 +245,8 @@ impl Level {
         self.slots.iter()
     }
 
-    /// Asks for the blocks that are away among the `n` slots from the one of `position` on.
+    /// Requests loads for the paged-out blocks among `n` slots, starting with the one that holds
+    /// `position`.
     pub(in crate::queue) fn request_chunks(
         &mut self,
         position: u64,
@@ -261,8 +264,9 @@ impl Level {
         }
     }
 
-    /// Lets the block of the slot at `first` leave memory, now or as soon as it is stored. Says
-    /// how many bytes that frees and whether it has left, or `None` if it is in no chunk.
+    /// Evicts the block of the slot at `first`, now or as soon as its chunk is stored. Returns the
+    /// bytes that this frees and whether the block is already evicted, or `None` if it has no
+    /// chunk.
     pub(in crate::queue) fn evict(&mut self, first: u64) -> Option<(usize, bool)> {
         let at = self.slot_index(first)?;
         let slot = &mut self.slots[at];
@@ -277,7 +281,7 @@ impl Level {
         Some((freed, true))
     }
 
-    /// The slot that waits for a chunk.
+    /// Returns the slot that is waiting for this chunk to load.
     pub(in crate::queue) fn waits_for(&self, id: ChunkId) -> Option<&Slot> {
         let slot = self.slot(id.first.index())?;
         let loading = slot.chunk_ref.as_ref().is_some_and(|chunk_ref| chunk_ref.loading);
@@ -285,7 +289,7 @@ impl Level {
         (loading && same && slot.is_paged_out()).then_some(slot)
     }
 
-    /// Gives the block of the slot at `first` back.
+    /// Restores the block of the slot at `first` from its chunk.
     pub(in crate::queue) fn load(&mut self, first: u64, data: &Bytes) -> Result<(), Corrupt> {
         if let Some(at) = self.slot_index(first) {
             self.slots[at].load(self.priority, data)?;
@@ -294,7 +298,7 @@ impl Level {
         Ok(())
     }
 
-    /// How much of a stretch of live and done records is ready, and how much is out.
+    /// Returns the live messages of a range, totalled by state.
     pub(in crate::queue) fn amounts_by_state(&self, range: &Range<u64>) -> Finished {
         let mut live = Vec::new();
         self.live_parts(range.clone(), &mut live);
@@ -313,7 +317,8 @@ impl Level {
         amounts
     }
 
-    /// The longest stretch from the start of `range` that is all ready or not at all.
+    /// Returns the end of the leading run of `range` that is uniformly ready or not ready, and
+    /// which of the two it is.
     fn leading_ready_run(&self, range: Range<u64>) -> (u64, bool) {
         if range.start >= self.read {
             return (range.end, true);
@@ -321,8 +326,8 @@ impl Level {
         self.returned.leading_run(range.start..range.end.min(self.read))
     }
 
-    /// The parts of a live stretch, with whether each is in memory; those that are not lie in one
-    /// slot each.
+    /// Splits a live range into parts, each with whether it is in memory. Every paged-out part lies
+    /// within one slot.
     pub(in crate::queue) fn parts_by_presence(
         &self,
         range: Range<u64>,
@@ -339,7 +344,7 @@ impl Level {
         }
     }
 
-    /// How much is not in memory.
+    /// Returns the amount of live messages that are paged out.
     pub(in crate::queue) fn paged_out_amount(&self) -> Amount {
         let none = Amount::default();
         if !self.has_paged_out() {

@@ -1,4 +1,5 @@
-//! Where the messages of a level are: in memory, and safe from a restart. For those who look; nothing is kept up for it.
+//! Counts a level's resident and persistent messages for management. The counts are computed on
+//! demand.
 
 use super::Level;
 use crate::queue::stats::{Amount, QueueResidence};
@@ -6,7 +7,7 @@ use crate::queue::storage::slot::{Durability, Slot};
 use std::ops::Range;
 
 impl Level {
-    /// Adds what this level has of each.
+    /// Adds this level's counts to `sum`.
     pub(in crate::queue) fn add_residence(&self, sum: &mut QueueResidence) {
         let mut parts = Vec::new();
         for slot in self.slots.iter().filter(|slot| slot.is_live()) {
@@ -26,7 +27,7 @@ impl Level {
         sum.ready_resident += ready.map(|piece| u64::from(piece.n)).sum::<u64>();
     }
 
-    /// The time that the publisher gave the first ready message, if it is in memory and has one.
+    /// Returns the `timestamp` property of the first ready message, if it is in memory and has one.
     pub(in crate::queue) fn head_timestamp(&self) -> Option<u64> {
         let piece = self.piece(self.ready_head()?)?;
         let record = piece.block.record(piece.first);
@@ -34,7 +35,8 @@ impl Level {
     }
 }
 
-/// How much of a stretch of live records survives a restart. Of a block that is away only such records are kept.
+/// Returns the persistent amount of a live range. A paged-out mixed block counts as fully
+/// persistent.
 fn persistent(slot: &Slot, part: &Range<u64>) -> Amount {
     match (slot.kind, &slot.block) {
         (Durability::Transient, _) => Amount::default(),

@@ -1,4 +1,4 @@
-//! A level that is made again from what was stored of it: chunks first, then ops.
+//! Rebuilds a level during recovery: first from chunks, then from ops.
 
 use super::{Level, Slot};
 use crate::block::{BLOCK_TARGET, Block};
@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 impl Level {
-    /// Adds a slot whose block is in a chunk; says whether it fits between the others.
+    /// Inserts a slot whose block is in a chunk. Returns `false` if it overlaps another slot.
     pub(in crate::queue) fn restore_chunk(&mut self, slot: Slot) -> bool {
         let at = self.slots.partition_point(|other| other.first < slot.first);
         let before = at.checked_sub(1).and_then(|before| self.slots.get(before));
@@ -25,8 +25,8 @@ impl Level {
         fits
     }
 
-    /// Adds what an op published; none of it is here yet. A small gap before it is filled with
-    /// holes. Says from where on positions are taken now.
+    /// Inserts published records whose positions are still vacant, and fills a small gap before
+    /// them with holes. Returns the first position that was filled.
     pub(in crate::queue) fn restore_records(
         &mut self,
         first: u64,
@@ -54,13 +54,13 @@ impl Level {
         first
     }
 
-    /// Marks a stretch as done, of whatever is here.
+    /// Marks the existing records of a range as done.
     pub(in crate::queue) fn restore_done(&mut self, range: &Range<u64>) {
         self.mark_done(range);
     }
 
-    /// All that is live and not held is ready again, wherever it was; what was not to be seen yet still is not, unless
-    /// something behind it is. Says how much that is.
+    /// Makes every live, unparked message ready again, and returns their amount. A hidden message
+    /// stays hidden unless a later one is visible.
     pub(in crate::queue) fn requeue_all(&mut self, redelivered: bool) -> Amount {
         let visible = self.visible;
         let amount = self.finish_restore(self.next, redelivered);
@@ -68,8 +68,8 @@ impl Level {
         amount
     }
 
-    /// All is here: what is live is ready, and the next record gets the position `next`, or a later
-    /// one if there is something. What is held is not ready. Says how much is.
+    /// Completes recovery: makes live, unparked messages ready and returns their amount. The next
+    /// record gets position `next`, or the end of the last slot if that is later.
     pub(in crate::queue) fn finish_restore(&mut self, next: u64, redelivered: bool) -> Amount {
         let live = self.live_ranges();
         let next = self.slots.back().map_or(next, |slot| slot.end().max(next));

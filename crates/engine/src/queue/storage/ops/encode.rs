@@ -1,20 +1,22 @@
-//! The bytes of the ops of one queue and one group commit. What is over before it was written is
-//! left out: a message that was acknowledged in the group that published it never touches the disk.
+//! Encodes the ops of one queue for one group commit. Messages that are finished within the group
+//! are elided: a message acknowledged in the group that published it never reaches the disk.
 //!
 //! ```text
-//! version | ops: kind u8, number since the op before, then
+//! version | ops: kind u8, index distance from the previous op, then
 //!   publish: level u8, first position, time, run of records
-//!   ack, purge: how many ranges, each: level u8, first position, length
+//!   ack, purge: number of ranges, each: level u8, first position, length
 //!   drop: range, reason u8
-//!   return, requeue, return elsewhere: range
+//!   return, requeue, return from another queue: range
 //!   die: range, reason u8
 //!   delay: range, time
-//!   remember: how many, each: level u8, position, key of 16 bytes, time
-//!   publish a chunk: time, the bytes of a chunk
-//!   publish a chunk whose bodies are elsewhere: time, where they begin in the record, their length, the bytes before them
+//!   remember: number of keys, each: level u8, position, key of 16 bytes, time
+//!   publish chunk: time, the chunk
+//!   publish chunk with shared bodies: time, offset of the bodies in the commit record,
+//!     their length, the chunk without them
 //! ```
 //!
-//! A large block is written as the chunk that it becomes if it stays in the queue: then it need not be written again.
+//! A large block is written in chunk format, so that a later checkpoint can refer to it instead of
+//! writing it again.
 
 mod bodies;
 mod decode;
@@ -38,7 +40,7 @@ use elision::{Elision, push_part};
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// The first byte of encoded ops.
+/// The format version, stored in the first byte.
 const VERSION: u8 = 1;
 
 const PUBLISH: u8 = 1;
@@ -46,7 +48,8 @@ const ACK: u8 = 2;
 const DROP: u8 = 3;
 const RETURN: u8 = 4;
 const PURGE: u8 = 5;
-/// Came back without a failure; [`RETURN`] is after one, [`RETURN_OTHER_QUEUE`] after one in another queue.
+/// A return without a failure. [`RETURN`] is a failed delivery, and [`RETURN_OTHER_QUEUE`] a failed
+/// delivery in another queue.
 const REQUEUE: u8 = 6;
 const DIE: u8 = 7;
 const DELAY: u8 = 8;
@@ -55,36 +58,39 @@ const PUBLISH_CHUNK: u8 = 10;
 const PUBLISH_CHUNK_SHARED: u8 = 11;
 const RETURN_OTHER_QUEUE: u8 = 12;
 
-/// Blocks from this size are written as chunks. For smaller ones it pays to become one with their neighbours.
+/// Blocks of at least this many bytes are written in chunk format. Smaller ones are better merged
+/// with their neighbours first.
 const CHUNK_BYTES_THRESHOLD: usize = if cfg!(test) { 256 } else { 16 * 1024 };
 
-/// As many positions in a row without a message end a publish op: in memory each costs as much as
-/// a small record, and beginning another block costs about this many.
+/// This many consecutive holes split a publish op. In memory a hole costs as much as a small
+/// record, and a new block costs about as much as this many holes.
 pub(in crate::queue) const HOLES_IN_A_ROW_MAX: u64 = 16;
 
-/// A published block that was written as a chunk.
+/// A published block that was encoded in chunk format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedChunk {
-    /// The position of its first record.
+    /// The position of the first record.
     pub first: Seq,
-    /// How many records it has.
+    /// The number of records.
     pub n: u32,
-    /// Where the bytes of the chunk are.
+    /// The byte range of the chunk in the output.
     pub bytes: Range<usize>,
-    /// Where the rest of them is, if that is another place: the shared bodies.
+    /// The byte range of the chunk's shared bodies, if they are stored separately.
     pub bodies: Option<Range<usize>>,
 }
 
-/// Appends the bytes of a queue's ops, which are those of one group commit in their order; nothing
-/// if the disk need not hear of any. Transient messages are left out, and so is what a later
-/// op of the group ends, together with its end. So the group must be written as a whole. Says which blocks are chunks
-/// there, for [`Queue::note_logged_chunk`](crate::queue::Queue::note_logged_chunk).
+/// Appends the encoding of a queue's ops for one group commit, or nothing if none must be written.
+/// `ops` must be in log order.
+///
+/// Transient messages are omitted. So are messages that a later op of the group finishes, along
+/// with that op; the group must therefore be written atomically. Returns the blocks that were
+/// encoded as chunks, for [`Queue::note_logged_chunk`](crate::queue::Queue::note_logged_chunk).
 pub fn encode_ops(ops: &[LoggedOp], out: &mut Vec<u8>) -> Vec<LoggedChunk> {
     encode_all(ops, None, out)
 }
 
-/// Appends the bytes of a queue's ops to the record of a group commit, less the large bodies that the ops of other queues have
-/// there. Otherwise like [`encode_ops`]; [`decode_ops_from`] reads them.
+/// Like [`encode_ops`], but appends to a commit record and refers to large bodies that other queues
+/// have already written there. Decode with [`decode_ops_from`].
 pub fn encode_ops_to(
     record: &mut Vec<u8>,
     bodies: &mut WrittenBodies,
@@ -112,8 +118,8 @@ fn encode_all(
     chunks
 }
 
-/// Appends the bytes of one op with all that it says, transient messages too: what copies of the queue tell each other.
-/// [`decode_ops`] reads them, and [`find_chunk`] finds a block that is written as a chunk.
+/// Appends the complete encoding of one op, including transient messages, for replication. Decode
+/// with [`decode_ops`]; [`find_chunk`] locates a block encoded as a chunk.
 pub fn encode_op(logged: &LoggedOp, out: &mut Vec<u8>) {
     out.push(VERSION);
     let elision = Elision::default();
@@ -131,11 +137,11 @@ pub fn encode_op(logged: &LoggedOp, out: &mut Vec<u8>) {
 
 struct Writer<'a> {
     out: &'a mut Vec<u8>,
-    /// The number of the op before.
+    /// The index of the previous op.
     before: u64,
     elision: Elision,
     chunks: Vec<LoggedChunk>,
-    /// Those that the record has; `None` if the ops are to be read without it.
+    /// The bodies already in the commit record; `None` if the output must be self-contained.
     bodies: Option<&'a mut WrittenBodies>,
 }
 
@@ -152,7 +158,8 @@ impl Writer<'_> {
                     self.out.push(reason_to_u8(*reason));
                 }
             }
-            // What was returned and ended later is over, too; rare enough to be written anyway.
+            // A return could be elided if its message is finished later in the group, but that is
+            // too rare to matter.
             Op::Return { range, from } => {
                 let kind = match from {
                     ReturnCause::Consumer => REQUEUE,
@@ -215,7 +222,7 @@ impl Writer<'_> {
         self.chunks.push(LoggedChunk { first, n, bytes: start..self.out.len(), bodies: None });
     }
 
-    /// The same for a block whose bodies the record has at `location`.
+    /// Writes a block as a chunk whose bodies the commit record already holds at `location`.
     fn publish_chunk_shared(
         &mut self,
         index: OpIndex,
@@ -247,7 +254,7 @@ impl Writer<'_> {
         block.write_run(0..block.len(), &parts, self.out);
     }
 
-    /// The part of a range of which the disk has to hear.
+    /// Returns the part of a range whose removal must be written.
     fn written_part(&self, logged: &LoggedOp, range: SeqRange) -> Option<SeqRange> {
         if logged.trace == DiskFootprint::Chunk {
             Some(range)
@@ -291,7 +298,7 @@ pub(in crate::queue) fn reason_to_u8(reason: DropReason) -> u8 {
     }
 }
 
-/// Appends deduplication headers, `n` of them.
+/// Appends `n` deduplication keys.
 pub(in crate::queue) fn write_seen(
     keys: impl Iterator<Item = SeenKey>,
     n: usize,

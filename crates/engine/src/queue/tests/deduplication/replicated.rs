@@ -1,4 +1,4 @@
-//! Deduplication headers on a follower that is promoted.
+//! Deduplication keys on a follower that is promoted.
 
 use super::{Deduplicating, batch};
 use crate::queue::storage::ops::{LoggedOp, OpIndex};
@@ -6,7 +6,7 @@ use crate::settings::Deduplication;
 
 const WINDOW: Deduplication = Deduplication { ttl: None, size: Some(100) };
 
-/// A follower that has applied `ops` and then leads.
+/// Returns a follower that has applied `ops` and then become the leader.
 fn promoted(ops: &[LoggedOp]) -> Deduplicating {
     let mut follower = Deduplicating::new(WINDOW, |_| {});
     let bench = &mut follower.bench;

@@ -1,4 +1,4 @@
-//! The harness's part with a disk: batches, checkpoints, paging, crashes.
+//! The storage steps of the property test: batches, checkpoints, paging and crashes.
 
 use super::{Harness, Mode, Step};
 use crate::ids::ConsumerId;
@@ -13,7 +13,7 @@ use crate::time::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Numbers of messages as the disk was told of them.
+/// The message numbers that are live or done according to the written state.
 #[derive(Debug, Default)]
 pub(super) struct Written {
     live: BTreeSet<u64>,
@@ -37,7 +37,7 @@ impl Harness {
 
     pub(super) fn answer_loads(&mut self) {
         if self.mode == Mode::Durable {
-            // What comes back may turn out to have expired, so both drop what has.
+            // Loaded messages may have expired, so run expiry on both the queue and the model.
             let now = Timestamp(self.now);
             self.disk.answer_loads(&mut self.queue, now, &mut self.fx);
             self.queue.tick(now, &mut self.fx);
@@ -46,7 +46,7 @@ impl Harness {
         }
     }
 
-    /// Takes as if all were in memory: what is loaded in the meantime is taken as well.
+    /// Takes as if nothing were paged out, by serving loads and taking again.
     pub(super) fn take_with_loads(&mut self, id: u64, budget: Budget) -> (Vec<Delivery>, bool) {
         let (mut all, mut left) = (Vec::new(), budget);
         loop {
@@ -99,13 +99,13 @@ impl Harness {
         self.on_disk.done.extend(done.map(|message| message.id));
     }
 
-    /// What would come back is what has to.
+    /// Checks that recovery would yield exactly the messages that must survive.
     pub(super) fn check_disk(&mut self) {
         let (_, ids) = self.recover_from(&self.disk);
         let now: BTreeSet<u64> = self.durable_messages().map(|message| message.id).collect();
         let back: BTreeSet<u64> = ids.iter().copied().collect();
-        assert!(back.is_superset(&(&self.on_disk.live & &now)), "lost");
-        assert!(back.is_disjoint(&self.on_disk.done), "come back to life");
+        assert!(back.is_superset(&(&self.on_disk.live & &now)), "a written message was lost");
+        assert!(back.is_disjoint(&self.on_disk.done), "a finished message was recovered");
         assert!(back.iter().all(|id| self.is_durable(*id)));
         let mut disk = self.disk.clone();
         disk.seal();
@@ -118,7 +118,7 @@ impl Harness {
         assert_eq!(queue.delivery_counts().collect::<Vec<_>>(), counts.collect::<Vec<_>>());
     }
 
-    /// The queue that a disk makes, all of it in memory, and the numbers of its messages.
+    /// Recovers and fully loads a queue from `disk`, and returns it with its message numbers.
     fn recover_from(&self, disk: &Disk) -> (Queue, Vec<u64>) {
         let (mut fx, now) = (Effects::default(), Timestamp(0));
         let mut queue = disk.recover(QueueSettings::default(), self.keep, now, &mut fx);
@@ -157,7 +157,7 @@ impl Harness {
         self.answer_loads();
     }
 
-    /// The model after a restart that brought these messages back.
+    /// Resets the model to a restart that recovered these messages.
     fn reset_model_to(&mut self, ids: &[u64]) {
         let before = std::mem::take(&mut self.model);
         let limit = before.credit_limit;
@@ -180,7 +180,7 @@ impl Harness {
         self.credit = Arc::new(ChannelCredit::new(limit));
         self.awake.clear();
         self.taken.clear();
-        (self.unanswered, self.n_deaths, self.n_refused) = (0, 0, 0);
+        (self.unconfirmed, self.n_deaths, self.n_refused) = (0, 0, 0);
         self.on_disk.live = ids.iter().copied().collect();
         assert_eq!(self.mode, Mode::Durable);
     }

@@ -1,5 +1,5 @@
-//! Large bodies that several queues have. The record of a group commit has them once, with the ops of the first queue; those
-//! of the others say where.
+//! Large bodies shared by several queues. A commit record stores them once, with the ops of the
+//! first queue; the ops of other queues refer to that location.
 
 use super::LoggedChunk;
 use crate::block::Block;
@@ -8,19 +8,21 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use std::ops::Range;
 
-/// A block refers to bodies that make this many bytes together. For fewer, finding them in another place costs more than
-/// having them twice.
+/// The smallest total size of a block's bodies that is shared. Below it, reading them from a
+/// separate location costs more than storing them twice.
 const SHARED_BYTES_MIN: usize = if cfg!(test) { 64 } else { 32 * 1024 };
 
-/// The large bodies that a record has so far.
+/// The large bodies written to a commit record so far.
 #[derive(Debug, Default)]
 pub struct WrittenBodies {
-    /// Where they begin, by their address in memory. Each is kept, so that no other gets its address.
+    /// The offset of each body, keyed by its memory address. The body is retained so that its
+    /// address is not reused.
     offsets: HashMap<*const u8, (Bytes, usize)>,
 }
 
 impl WrittenBodies {
-    /// Where the record has all shared bodies of a block, one after another.
+    /// Returns the location of a block's shared bodies, if the commit record holds all of them
+    /// consecutively.
     pub(super) fn find(&self, block: &Block) -> Option<Range<usize>> {
         let bodies = block.shared_bodies();
         let start = self.location(bodies.first()?)?;
@@ -39,7 +41,7 @@ impl WrittenBodies {
         (known.len() == body.len()).then_some(*at)
     }
 
-    /// Notes that the record has the shared bodies of a block, which end at `end`.
+    /// Records that a block's shared bodies were written, ending at offset `end`.
     pub(super) fn note(&mut self, block: &Block, end: usize) {
         let bodies = block.shared_bodies();
         let len: usize = bodies.iter().map(Bytes::len).sum();
@@ -54,35 +56,37 @@ impl WrittenBodies {
     }
 }
 
-/// A record whose ops are read, queue by queue. What several have of it they share in memory, too.
+/// Reads a commit record queue by queue. Bodies that queues share on disk are shared in memory too.
 #[derive(Debug, Default)]
 pub struct CommitRecordReader<'a> {
     bytes: &'a [u8],
-    /// Where the ops begin that are being read.
+    /// The offset of the ops being read.
     at: usize,
     bodies: HashMap<Range<usize>, Bytes>,
     chunks: Vec<LoggedChunk>,
 }
 
 impl<'a> CommitRecordReader<'a> {
-    /// The one with these bytes.
+    /// Creates a reader for the bytes of a commit record.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, ..Self::default() }
     }
 
-    /// Takes out which blocks were chunks in what was read, as [`encode_ops_to`](super::encode_ops_to) has said.
+    /// Takes the list of chunks read so far. It matches the result of
+    /// [`encode_ops_to`](super::encode_ops_to).
     pub fn take_chunks(&mut self) -> Vec<LoggedChunk> {
         std::mem::take(&mut self.chunks)
     }
 
-    /// The bytes of a queue's ops, which are read next.
+    /// Starts reading one queue's ops, and returns their bytes.
     pub(super) fn begin(&mut self, ops: Range<usize>) -> &'a [u8] {
         self.at = ops.start;
         self.bytes.get(ops).unwrap_or_default()
     }
 
-    /// The `len` bytes from `start` on and where they are, if there are so many.
+    /// Returns the range and content of `len` bytes at `start`, or `None` if they are out of
+    /// bounds.
     pub(super) fn bodies(&mut self, start: u64, len: u64) -> Option<(Range<usize>, Bytes)> {
         let start = usize::try_from(start).ok()?;
         let location = start..start.checked_add(usize::try_from(len).ok()?)?;
@@ -91,7 +95,8 @@ impl<'a> CommitRecordReader<'a> {
         Some((location, known.or_insert_with(|| Bytes::copy_from_slice(bytes)).clone()))
     }
 
-    /// Notes that the ops have a block as a chunk there, whose shared bodies are at its end or in another `location`.
+    /// Records a chunk found in the current ops. Its shared bodies are at `location`, or else at
+    /// its end.
     pub(super) fn note(
         &mut self,
         chunk: Range<usize>,

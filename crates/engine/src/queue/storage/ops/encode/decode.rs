@@ -1,4 +1,4 @@
-//! Ops from their bytes.
+//! Decodes ops.
 
 use super::{
     ACK, CommitRecordReader, DELAY, DIE, DROP, LoggedChunk, PUBLISH, PUBLISH_CHUNK,
@@ -14,14 +14,16 @@ use crate::wire::{Corrupt, Reader};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The ops that [`encode_ops`](super::encode_ops) wrote, in their order. One op may come in several parts of the same
-/// number, and with holes where messages were left out. Ends after the first error.
+/// Decodes the output of [`encode_ops`](super::encode_ops), in log order. A publish may arrive as
+/// several parts with the same index, and with holes for omitted messages. Iteration ends after the
+/// first error.
 pub fn decode_ops(bytes: &[u8]) -> impl Iterator<Item = Result<(OpIndex, Op), Corrupt>> + '_ {
     let (mut ops, mut none) = (Ops::new(bytes), CommitRecordReader::default());
     std::iter::from_fn(move || ops.read(&mut none))
 }
 
-/// The ops that [`encode_ops_to`](super::encode_ops_to) wrote to this place of a record, like [`decode_ops`].
+/// Like [`decode_ops`], for the output of [`encode_ops_to`](super::encode_ops_to) at `location` in
+/// a commit record.
 pub fn decode_ops_from(
     record: &mut CommitRecordReader<'_>,
     location: Range<usize>,
@@ -30,7 +32,8 @@ pub fn decode_ops_from(
     std::iter::from_fn(move || ops.read(record))
 }
 
-/// The chunk in the bytes of an op that [`encode_op`](super::encode_op) wrote, if it is one that publishes a block as a chunk.
+/// Locates the chunk in the output of [`encode_op`](super::encode_op), if the op publishes a block
+/// in chunk format.
 #[must_use]
 pub fn find_chunk(op: &[u8]) -> Option<LoggedChunk> {
     let mut reader = Reader::new(op);
@@ -46,7 +49,7 @@ pub fn find_chunk(op: &[u8]) -> Option<LoggedChunk> {
 
 struct Ops<'a> {
     reader: Reader<'a>,
-    /// The number of the op before.
+    /// The index of the previous op.
     before: Option<u64>,
     failed: bool,
 }
@@ -83,7 +86,7 @@ fn read_op(
     };
     let kind = reader.byte()?;
     let index = last.checked_add(reader.varint()?);
-    let index = index.ok_or_else(|| reader.corrupt("the number of an op is too large"))?;
+    let index = index.ok_or_else(|| reader.corrupt("op index overflows"))?;
     *before = Some(index);
     let op = match kind {
         PUBLISH => read_publish(reader)?,
@@ -107,7 +110,7 @@ fn read_op(
         REQUEUE => returned(reader, ReturnCause::Consumer)?,
         RETURN_OTHER_QUEUE => returned(reader, ReturnCause::OtherQueue)?,
         PURGE => Op::Purge(read_ranges(reader)?.collect::<Result<_, _>>()?),
-        _ => return Err(reader.corrupt("the kind of an op is unknown")),
+        _ => return Err(reader.corrupt("unknown op kind")),
     };
     Ok((OpIndex(index), op))
 }
@@ -116,7 +119,7 @@ fn returned(reader: &mut Reader<'_>, from: ReturnCause) -> Result<Op, Corrupt> {
     Ok(Op::Return { range: read_range(reader)?, from })
 }
 
-/// Reads what [`write_seen`](super::write_seen) wrote.
+/// Decodes the output of [`write_seen`](super::write_seen).
 pub(in crate::queue) fn read_seen(reader: &mut Reader<'_>) -> Result<Vec<SeenKey>, Corrupt> {
     let n = reader.count(19)?;
     let mut keys = Vec::with_capacity(n);
@@ -146,13 +149,17 @@ fn reason_from_u8(reason: u8) -> Option<DropReason> {
 }
 
 fn read_reason(reader: &mut Reader<'_>) -> Result<DropReason, Corrupt> {
-    reason_from_u8(reader.byte()?).ok_or_else(|| reader.corrupt("a reason is unknown"))
+    reason_from_u8(reader.byte()?).ok_or_else(|| reader.corrupt("unknown drop reason"))
 }
 
-/// The reason of a dead letter.
+/// Reads a drop reason that is valid for a dead letter.
 pub(in crate::queue) fn read_death(reader: &mut Reader<'_>) -> Result<DropReason, Corrupt> {
     let reason = read_reason(reader)?;
-    if reason.death().is_some() { Ok(reason) } else { Err(reader.corrupt("nothing dies of that")) }
+    if reason.death().is_some() {
+        Ok(reason)
+    } else {
+        Err(reader.corrupt("invalid dead-letter reason"))
+    }
 }
 
 fn read_publish(reader: &mut Reader<'_>) -> Result<Op, Corrupt> {
@@ -170,12 +177,12 @@ fn read_chunk_shared(
 ) -> Result<Op, Corrupt> {
     let at = Timestamp(reader.varint()?);
     let found = record.bodies(reader.varint()?, reader.varint()?);
-    let found = found.ok_or_else(|| reader.corrupt("the record does not have the bodies"))?;
+    let found = found.ok_or_else(|| reader.corrupt("shared bodies are outside the record"))?;
     let (location, mut bodies) = (found.0, Reader::sharing(&found.1));
     let start = reader.position();
     let (first, block) = read_chunk(reader, Some(&mut bodies))?;
     if !bodies.is_at_end() {
-        return Err(reader.corrupt("there are more bodies than messages"));
+        return Err(reader.corrupt("more bodies than messages"));
     }
     record.note(start..reader.position(), first, &block, Some(location));
     published(first, at, block, reader)
@@ -183,7 +190,7 @@ fn read_chunk_shared(
 
 fn published(first: Seq, at: Timestamp, block: Block, reader: &Reader<'_>) -> Result<Op, Corrupt> {
     if block.holes() == block.len() {
-        return Err(reader.corrupt("nothing is published"));
+        return Err(reader.corrupt("publish op has no messages"));
     }
     Ok(Op::Publish { first, at, block: Arc::new(block) })
 }
@@ -193,7 +200,7 @@ fn read_ranges<'a, 'b>(
 ) -> Result<impl Iterator<Item = Result<SeqRange, Corrupt>> + use<'a, 'b>, Corrupt> {
     let n = reader.count(3)?;
     if n == 0 {
-        return Err(reader.corrupt("an op is about nothing"));
+        return Err(reader.corrupt("op has no ranges"));
     }
     Ok((0..n).map(move |_| read_range(reader)))
 }
@@ -202,10 +209,10 @@ fn read_range(reader: &mut Reader<'_>) -> Result<SeqRange, Corrupt> {
     let level = reader.byte()?;
     let (first, n) = (reader.varint()?, reader.varint_u32()?);
     let range = checked_range(reader, level, first, n)?;
-    if range.n > 0 { Ok(range) } else { Err(reader.corrupt("a range is empty")) }
+    if range.n > 0 { Ok(range) } else { Err(reader.corrupt("empty range")) }
 }
 
-/// The range, if its positions are possible.
+/// Builds a range after checking that its positions fit the index bits.
 pub(in crate::queue) fn checked_range(
     reader: &Reader<'_>,
     level: u8,
@@ -213,6 +220,6 @@ pub(in crate::queue) fn checked_range(
     n: u32,
 ) -> Result<SeqRange, Corrupt> {
     let end = first.checked_add(u64::from(n)).filter(|end| *end < 1 << Seq::INDEX_BITS);
-    end.ok_or_else(|| reader.corrupt("a position is too large"))?;
+    end.ok_or_else(|| reader.corrupt("position out of range"))?;
     Ok(SeqRange { first: Seq::new(level, first), n })
 }

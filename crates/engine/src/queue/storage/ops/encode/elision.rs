@@ -1,4 +1,5 @@
-//! What need not be written of the ops of one group commit, because a later one of them ends it.
+//! Finds the messages that are published and finished within one group commit, and so need not be
+//! written.
 
 use crate::block::Block;
 use crate::ids::{Seq, SeqRange};
@@ -7,7 +8,7 @@ use crate::seq::RangeSet;
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// What need not be written of some ops.
+/// The positions that can be elided from a group of ops.
 #[derive(Debug, Default)]
 pub(super) struct Elision {
     levels: SmallVec<[ElisionLevel; 1]>,
@@ -16,9 +17,9 @@ pub(super) struct Elision {
 #[derive(Debug)]
 struct ElisionLevel {
     priority: u8,
-    /// Everything from here on was published by these ops.
+    /// The first position that the group publishes.
     from: u64,
-    /// What of that is done.
+    /// The positions from `from` on that the group also finishes.
     done: RangeSet,
 }
 
@@ -56,14 +57,14 @@ impl Elision {
         self.levels.iter().find(|level| level.priority == priority)
     }
 
-    /// The part of a range whose publishing the disk knows.
+    /// Returns the part of a range that was published before this group.
     pub(super) fn written_part(&self, range: SeqRange) -> Option<SeqRange> {
         let from = self.level(range.first.level()).map_or(u64::MAX, |level| level.from);
         let n = from.saturating_sub(range.first.index()).min(u64::from(range.n)) as u32;
         (n > 0).then_some(SeqRange { first: range.first, n })
     }
 
-    /// The records of a published block that have to be written.
+    /// Appends the records of a published block that must be written to `parts`.
     pub(super) fn surviving_parts(&self, first: Seq, block: &Block, parts: &mut Vec<Range<u32>>) {
         let start = first.index();
         let end = start + u64::from(block.len());
@@ -79,7 +80,7 @@ impl Elision {
     }
 }
 
-/// Adds the stretches of persistent records.
+/// Appends the runs of persistent records to `parts`.
 fn persistent_parts(block: &Block, records: Range<u32>, parts: &mut Vec<Range<u32>>) {
     if block.all_persistent() && block.holes() == 0 {
         return push_part(parts, records);

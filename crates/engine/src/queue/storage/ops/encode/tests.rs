@@ -1,4 +1,4 @@
-//! Ops come back as they were, less what is over; whatever the bytes are, reading them ends well.
+//! Ops round-trip except for elided messages, and decoding arbitrary bytes never panics.
 
 use super::*;
 use crate::queue::storage::ops::AckRanges;
@@ -8,10 +8,10 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What some ops do, told one message at a time.
+/// The effect of a sequence of ops, message by message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Effect {
-    /// Position to body.
+    /// Bodies by position.
     published: BTreeMap<Seq, Vec<u8>>,
     done: BTreeSet<Seq>,
 }
@@ -35,7 +35,7 @@ fn block(bodies: &[(bool, Vec<u8>)]) -> Block {
 #[derive(Clone, Debug)]
 enum Step {
     Publish(u8, Vec<(bool, Vec<u8>)>),
-    /// Finishes some of what is there: level, start, length as shares of 64; how.
+    /// Finishes a range: level, start and length in 64ths of the level, and the kind of op.
     Finish(u8, u64, u64, u8),
     Seal,
 }
@@ -51,13 +51,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A queue that only counts: where each message was published, and what the disk was told.
+/// A minimal queue model that tracks positions and the expected written state.
 #[derive(Default)]
 struct Model {
     ops: Vec<LoggedOp>,
     next: [u64; 2],
     index: u64,
-    /// Messages that are there, with body if they are persistent, and whether they were told.
+    /// The live messages: the body if persistent, and whether the publish was written.
     live: BTreeMap<Seq, (Option<Vec<u8>>, bool)>,
     expected: Effect,
 }
@@ -149,7 +149,7 @@ fn note_done(range: SeqRange, effect: &mut Effect) {
 
 proptest! {
     #[test]
-    fn what_is_left_is_what_the_disk_has_to_know(steps in prop::collection::vec(step(), 1..40)) {
+    fn encoding_keeps_everything_that_recovery_needs(steps in prop::collection::vec(step(), 1..40)) {
         let mut model = Model::default();
         let mut effect = Effect::default();
         for step in steps.iter().chain([&Step::Seal]) {
@@ -166,13 +166,13 @@ proptest! {
             }
         }
         prop_assert_eq!(&effect.published, &model.expected.published);
-        // More may be told to be done than was told to be there, but nothing that still is.
+        // Written removals may cover unwritten messages, but never a live one.
         prop_assert!(effect.done.is_superset(&model.expected.done));
         prop_assert!(model.live.keys().all(|seq| !effect.done.contains(seq)));
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_terminates(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut versioned = vec![VERSION];
         versioned.extend_from_slice(&bytes);
         prop_assert!(decode_ops(&bytes).take(1000).count() < 1000);
@@ -180,7 +180,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bytes_are_read_or_refused(
+    fn decoding_corrupt_bytes_is_bounded(
         steps in prop::collection::vec(step(), 1..10),
         at in any::<prop::sample::Index>(),
         value in any::<u8>(),
@@ -254,7 +254,7 @@ fn ack_of_a_message_in_a_chunk_is_written_even_if_its_publishing_is_not() {
 }
 
 #[test]
-fn ack_that_goes_beyond_its_group_is_cut_to_what_was_written_before() {
+fn ack_is_clipped_to_messages_of_earlier_groups() {
     let ops = [
         logged(8, publish(5, 2, true), DiskFootprint::Log),
         logged(9, ack(3, 4), DiskFootprint::Log),
@@ -272,7 +272,7 @@ fn small_persistent_message_costs_few_bytes_beside_its_record() {
 }
 
 #[test]
-fn returns_come_back_with_what_they_count() {
+fn return_causes_round_trip() {
     let range = SeqRange { first: Seq(3), n: 2 };
     let all = [ReturnCause::Consumer, ReturnCause::Failure, ReturnCause::OtherQueue];
     let ops = all.map(|from| logged(8, Op::Return { range, from }, DiskFootprint::Log));
@@ -284,7 +284,7 @@ fn returns_come_back_with_what_they_count() {
     assert_eq!(read.collect::<Vec<_>>(), all);
 }
 
-/// A queue's op for persistent messages with these bodies.
+/// Builds a publish op for persistent messages with these shared bodies.
 fn publish_shared(bodies: &[&Bytes]) -> LoggedOp {
     let mut block = Block::new();
     for body in bodies {
@@ -305,7 +305,7 @@ fn publish_shared(bodies: &[&Bytes]) -> LoggedOp {
 }
 
 #[test]
-fn large_bodies_that_several_queues_have_are_in_a_record_once() {
+fn shared_bodies_are_written_once_per_commit_record() {
     let [a, b] = [7, 8].map(|byte| Bytes::from(vec![byte; 1000]));
     let queues = [vec![&a, &b], vec![&a, &b], vec![&a, &b], vec![&b], vec![&b, &a]];
     let (mut record, mut written) = (Vec::new(), WrittenBodies::default());
@@ -329,5 +329,5 @@ fn large_bodies_that_several_queues_have_are_in_a_record_once() {
     assert_eq!(read.take_chunks(), chunks);
     let address = |queue: usize| blocks[queue].shared_bodies()[0].as_ptr();
     assert_eq!(address(1), address(2), "in memory they are shared again");
-    assert!(decode_ops(&record[ends[0]..ends[1]]).any(|op| op.is_err()), "the record has them");
+    assert!(decode_ops(&record[ends[0]..ends[1]]).any(|op| op.is_err()), "needs the whole record");
 }
