@@ -1,9 +1,9 @@
 //! Storage: the in-memory log of each priority, and its on-disk forms.
 //!
 //! In memory, each priority is a `level` whose `slot`s hold one block each. Every change is an
-//! [op](ops), which the node writes to the commit log and sends to followers. A [checkpoint] flushes
-//! blocks to chunks so that old commit records can be retired, [paging] evicts flushed blocks from
-//! memory, and [recovery] rebuilds the queue from its checkpoint, chunks and ops.
+//! [op](ops), which the node writes to the commit log and sends to followers. A [checkpoint]
+//! flushes blocks to chunks so that old commit records can be retired, [paging] evicts flushed
+//! blocks from memory, and [recovery] rebuilds the queue from its checkpoint, chunks and ops.
 
 pub mod checkpoint;
 pub(super) mod chunk;
