@@ -1,4 +1,4 @@
-//! `leveret cluster`: makes brokers into a cluster, and says how it is.
+//! `leveret cluster`: creates a cluster, changes its membership and shows its status.
 
 use crate::control_api::{CONFIGURATION, FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER};
 use crate::target::{LocalHost, Target};
@@ -10,13 +10,14 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long the broker may take to start again in its new role.
+/// Time allowed for the broker to restart after it creates, joins or leaves a cluster.
 const AGAIN_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Make brokers into a cluster, and look after it.
+/// Create a cluster, add and remove nodes, and show their status.
 ///
-/// Each command speaks to the broker of this machine whose data directory it is given.
+/// Each command acts on the broker on this machine, through the control socket in its data
+/// directory.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct ClusterArgs {
@@ -27,69 +28,80 @@ pub struct ClusterArgs {
 }
 
 const HELP: &str = "\
-A broker can be a node when it listens to others and has the secret that all nodes have:
+Every node needs a cluster listener and the same cluster secret:
   leveret serve --cluster-listen 0.0.0.0:25672     with LEVERET_CLUSTER_SECRET set
 
 Examples:
   leveret cluster init                             on the first node
-  leveret cluster join first.example:25672         on each other one, while it has no durable queues
+  leveret cluster join first.example:25672         on every other node; it must have no durable queues
   leveret cluster status";
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Found a cluster with this broker, and all that it has, as the first node.
+    /// Create a cluster with this broker as its first node.
+    ///
+    /// The broker keeps its definitions and messages, and restarts.
     Init,
-    /// Become a node of the cluster to which another node belongs.
+    /// Join this broker to an existing cluster.
+    ///
+    /// The broker must have no durable queues. It restarts as a member of the cluster.
     Join {
-        /// Its address for nodes, HOST:PORT.
+        /// Cluster address of any current member, as HOST:PORT.
         seed: String,
     },
-    /// Leave the cluster: what this node leads goes to others, and it begins anew.
+    /// Remove this node from its cluster.
+    ///
+    /// The node transfers its leadership to other nodes, then restarts as an empty standalone
+    /// broker.
     Leave,
-    /// Take a node out that is down and does not come back.
+    /// Remove a permanently failed node from the cluster.
     Forget {
-        /// Its name or number.
+        /// Name or number of the node, which must be down.
         node: String,
     },
-    /// Show the nodes.
+    /// Show the nodes of the cluster and its feature level.
+    ///
+    /// The `votes` column is `leads` for the Raft leader and `yes` for other voters. `leads` counts
+    /// the queues that a node leads, and `copies` counts its queue replicas.
     Status {
-        /// As JSON.
+        /// Print the status as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Let another node lead the agreement.
+    /// Transfer Raft (metadata) leadership to another node.
     TransferLeader {
-        /// Its name or number.
+        /// Name or number of the new leader.
         node: String,
     },
     /// Set `cluster.feature_level_max` on this node until its next start or SIGHUP.
     ///
-    /// The cluster feature level does not rise above the lowest limit of any node. Once it has risen, nodes cannot be rolled back.
+    /// The cluster feature level does not rise above the lowest limit of any node. Once it has
+    /// risen, nodes cannot be rolled back.
     FeatureLevelMax {
-        /// The highest level that this node allows.
+        /// The highest feature level that this node allows.
         level: u8,
     },
 }
 
-/// Runs the command.
+/// Runs `leveret cluster`.
 ///
 /// # Errors
-/// When there is no broker, or it refuses.
+/// Fails if the broker is unreachable, refuses the request or does not restart in time.
 pub fn run(mut args: ClusterArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     args.target.set_local_host(host);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let text = runtime.block_on(args.verb.run(&args.target))?;
-    // A closed pipe ends the output, not the work.
+    // A closed pipe is not an error.
     let _unheard = writeln!(std::io::stdout(), "{text}");
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes a broker a node of the cluster to which the node at `seed` belongs.
+/// Joins the broker to the cluster of the node at `seed`. Returns the message to print.
 pub(crate) async fn join(target: &Target, seed: String) -> anyhow::Result<String> {
     Verb::Join { seed }.run(target).await
 }
 
-/// Takes a node out that does not come back.
+/// Removes a permanently failed node. Returns the message to print.
 pub(crate) async fn forget(target: &Target, node: String) -> anyhow::Result<String> {
     Verb::Forget { node }.run(target).await
 }
@@ -103,7 +115,7 @@ impl Verb {
                 let begun = post(INIT, json!({})).await?;
                 again(target, |status| status["cluster"] == begun["cluster"]).await?;
                 format!(
-                    "founded cluster {}; on each other node: leveret cluster join THIS_NODE:PORT",
+                    "created cluster {}; on every other node, run: leveret cluster join THIS_NODE:PORT",
                     text(&begun["cluster"])
                 )
             }
@@ -115,22 +127,22 @@ impl Verb {
             Self::Leave => {
                 post(LEAVE, json!({})).await?;
                 again(target, |status| status["cluster"].is_null()).await?;
-                "left the cluster; this broker is alone and new".into()
+                "left the cluster; this broker is now standalone and empty".into()
             }
             Self::Forget { node } => {
                 post(FORGET, json!(Named { node: node.clone() })).await?;
-                format!("node {node} is no longer in the cluster")
+                format!("removed node {node} from the cluster")
             }
             Self::TransferLeader { node } => {
                 post(TRANSFER, json!(Named { node: node.clone() })).await?;
-                format!("node {node} leads the agreement")
+                format!("node {node} is the Raft leader")
             }
             Self::FeatureLevelMax { level } => {
                 let current =
                     target.call(Method::GET, STATUS, None).await?["feature_level"].as_u64();
                 if let Some(current) = current.filter(|current| *current > u64::from(*level)) {
                     bail!(
-                        "the cluster is already at feature level {current}, and the level never falls"
+                        "the cluster is already at feature level {current}, which cannot be lowered"
                     );
                 }
                 post(CONFIGURATION, json!({"cluster": {"feature_level_max": level}})).await?;
@@ -146,7 +158,7 @@ impl Verb {
     }
 }
 
-/// Waits until the broker has started again.
+/// Waits until the broker has restarted and its cluster status satisfies `is_done`.
 async fn again(target: &Target, is: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
     let looked = async {
         loop {
@@ -158,7 +170,7 @@ async fn again(target: &Target, is: impl Fn(&Value) -> bool) -> anyhow::Result<(
     };
     if tokio::time::timeout(AGAIN_WITHIN, looked).await.is_err() {
         bail!(
-            "the broker has not started again within {} s: see its log, and `leveret cluster status`",
+            "the broker did not restart within {} s; check its log and `leveret cluster status`",
             AGAIN_WITHIN.as_secs()
         );
     }
@@ -169,21 +181,21 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// The status for people.
+/// Formats the cluster status as a table. Reads the JSON keys that brokers of every release send.
 fn shown(status: &Value) -> String {
     if status["cluster"].is_null() {
         let ready = status["ready"] == true;
         let next = if ready {
-            "`leveret cluster init` founds one, `leveret cluster join HOST:PORT` joins one"
+            "create one with `leveret cluster init`, or join one with `leveret cluster join HOST:PORT`"
         } else {
-            "to change that, start it with `cluster.listen` and `cluster.secret`"
+            "to enable clustering, start it with `cluster.listen` and `cluster.secret`"
         };
         return format!("this broker belongs to no cluster; {next}");
     }
     let mut lines =
         vec![format!("cluster {}, this is node {}", text(&status["cluster"]), status["node"])];
     if status["leader"].is_null() {
-        lines.push("no node leads: no majority of the votes is connected".into());
+        lines.push("no Raft leader: a majority of the voters is not connected".into());
     }
     lines.extend(feature_level(status));
     lines.push(String::new());
@@ -212,7 +224,8 @@ fn shown(status: &Value) -> String {
     lines.join("\n")
 }
 
-/// The feature level and the nodes that hold it back; nothing for a broker whose release has no levels.
+/// Formats the feature level and the nodes that block its increase. Returns no lines for a broker
+/// whose release has no feature levels.
 fn feature_level(status: &Value) -> Vec<String> {
     let (level, supported) = (&status["feature_level"], &status["feature_level_supported"]);
     if level.is_null() {

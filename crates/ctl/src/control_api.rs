@@ -3,32 +3,32 @@
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// Its file in the data directory.
+/// File name of the control socket in the data directory.
 pub const SOCKET: &str = "leveret.sock";
 
-/// How the paths begin that are served there only.
+/// Prefix of the paths that are served only on the control socket.
 pub const HERE_ONLY: &str = "/control/";
 
-/// The path of a backup.
+/// The path that creates a backup; takes a [`BackupRequest`] and returns a [`BackupDone`].
 pub const BACKUP: &str = "/control/backup";
 
-/// The path of the configuration in force: it is read there, and values of it are changed.
+/// The path that reads the effective configuration (GET) and changes values at run time (POST).
 pub const CONFIGURATION: &str = "/control/configuration";
 
-/// The path that ends the broker.
+/// The path that shuts the broker down.
 pub const STOP: &str = "/control/stop";
 
-/// A backup to be made.
+/// The request body of [`BACKUP`].
 #[derive(Debug, Deserialize, Serialize)]
 pub struct BackupRequest {
-    /// The new directory, absolute.
+    /// Absolute path of the directory to create.
     pub to: PathBuf,
 }
 
-/// The backup that was made.
+/// The response body of [`BACKUP`].
 #[derive(Debug, Deserialize, Serialize)]
 pub struct BackupDone {
-    /// Bytes of messages in it.
+    /// Message bytes in the backup.
     pub bytes: u64,
 }
 
@@ -57,9 +57,9 @@ pub struct Named {
     pub node: String,
 }
 
-/// Where a node is that belongs to the cluster.
+/// The request body of [`JOIN`]: any current member of the cluster.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Seed {
-    /// Its cluster address, `HOST:PORT`.
+    /// The member's cluster address, `HOST:PORT`.
     pub seed: String,
 }

@@ -1,21 +1,21 @@
-//! What a command ends with when it fails: a code by which scripts tell failures apart, as rabbitmqctl has them.
+//! Errors that carry one of rabbitmqctl's exit codes, so that scripts can distinguish them.
 
 use std::process::ExitCode;
 
-/// `EX_USAGE` of sysexits.h: the command makes no sense.
+/// Exit code for an invalid command line (`EX_USAGE` in sysexits.h).
 pub const USAGE: u8 = 64;
 /// The exit code after a second interrupt, as a shell reports an interrupted command.
 pub(crate) const INTERRUPTED: u8 = 130;
-/// `EX_DATAERR`: what it is about is not there.
+/// `EX_DATAERR`: the object does not exist.
 const NOTHING: u8 = 65;
-/// `EX_NOUSER`: there is no such user.
+/// `EX_NOUSER`: the user does not exist.
 const NO_USER: u8 = 67;
-/// `EX_UNAVAILABLE`: the broker does not answer, or does not do this.
+/// `EX_UNAVAILABLE`: the broker is unreachable or does not support the operation.
 const UNAVAILABLE: u8 = 69;
-/// `EX_SOFTWARE`: the broker refuses.
+/// `EX_SOFTWARE`: the broker refused the request.
 const REFUSED: u8 = 70;
 
-/// A failure with a code of its own.
+/// An error with a specific exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct Failure {
@@ -36,8 +36,8 @@ impl Failure {
         Self { code: REFUSED, text: text.into() }
     }
 
-    /// What is missing, as the path of a request names it.
-    // rabbitmq: rabbitmqctl's words
+    /// Builds the error for a 404 response, naming the object in the request path.
+    // rabbitmq: rabbitmqctl's error texts
     pub(crate) fn missing(path: &str) -> Self {
         let path = path.split_once('?').map_or(path, |(path, _)| path);
         let decode = |part| percent_encoding::percent_decode_str(part).decode_utf8_lossy();
@@ -57,12 +57,12 @@ impl Failure {
             ["vhosts", vhost, ..] | [_, vhost] => {
                 (NOTHING, format!("Virtual host '{vhost}' does not exist"))
             }
-            _ => (NOTHING, format!("there is no such thing: {path}")),
+            _ => (NOTHING, format!("not found: {path}")),
         };
         Self { code, text }
     }
 
-    /// What the process ends with after an error.
+    /// Returns the exit code for an error: its own if it is a [`Failure`], otherwise 1.
     pub fn code_of(error: &anyhow::Error) -> ExitCode {
         error.downcast_ref::<Self>().map_or(ExitCode::FAILURE, |failure| failure.code.into())
     }

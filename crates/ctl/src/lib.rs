@@ -1,4 +1,19 @@
 //! Command-line tools that talk to a running broker.
+//!
+//! Each tool is a module with a clap `Args` type and a `run` function, which the `leveret` binary
+//! calls:
+//!
+//! | Module | Command |
+//! |---|---|
+//! | [`verbs`] | `leveret ctl`, the rabbitmqctl equivalent |
+//! | [`cluster`] | `leveret cluster` |
+//! | [`migrate`] | `leveret migrate` |
+//! | [`top`] | `leveret top` |
+//! | [`plugins`] | `leveret plugins`, the rabbitmq-plugins equivalent |
+//!
+//! Start with [`Target`], which sends management API requests over the control socket or HTTP, then
+//! read [`verbs`]. [`control_api`] defines the requests that only the control socket serves, and
+//! [`Failure`] maps errors to exit codes.
 
 #![forbid(unsafe_code)]
 

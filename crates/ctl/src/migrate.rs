@@ -1,5 +1,9 @@
-//! `leveret migrate`: takes over what another broker has. First its definitions, then its messages: each is taken from
-//! there, put into the queue of the same name here with the address it had, and acknowledged there once it is on disk here.
+//! `leveret migrate`: moves definitions and messages from another broker.
+//!
+//! Definitions are imported first. Each message is then consumed from the old broker (`source`),
+//! stored in the target's queue of the same name with its original exchange and routing key
+//! (`sink`), and acknowledged once it is on the target's disk. `requeue` returns the messages in
+//! flight after a failure.
 
 mod connection;
 mod give_back;
@@ -22,40 +26,43 @@ use source::{Next, Source};
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-/// Take over definitions and messages of a running RabbitMQ, LavinMQ or leveret.
+/// Move definitions and messages from a running RabbitMQ, LavinMQ or leveret.
 ///
-/// Stop the clients of the old broker, or let them connect to leveret, before the messages are moved. It can be interrupted
-/// and run again: what was moved is gone from the old broker, and only what was under way at that moment may come twice.
+/// Before moving messages, stop the old broker's clients or switch them to leveret. The command can
+/// be interrupted and run again: moved messages are removed from the old broker, and only those in
+/// flight at the interruption may be duplicated. Streams and exclusive queues are not drained.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct MigrateArgs {
-    /// Management address of the old broker: http://USER:PASSWORD@HOST:15672, or https://...
+    /// Management URL of the old broker: http://USER:PASSWORD@HOST:15672, or https with port 15671.
     #[arg(long, value_name = "URL")]
     from: String,
-    /// AMQP address of the old broker, amqp://... or amqps://...; without it only definitions are taken.
+    /// AMQP URI of the old broker (amqp or amqps), needed to move messages [default: import
+    /// definitions only].
     #[arg(long, value_name = "URI")]
     amqp: Option<Uri>,
     #[command(flatten)]
     target: Target,
-    /// Only the messages of this queue; can be given several times.
+    /// Move only the messages of queues with this name; repeatable [default: all queues].
     #[arg(long, value_name = "NAME")]
     queue: Vec<String>,
-    /// Only the messages of this virtual host.
+    /// Move only the messages of this virtual host [default: all virtual hosts].
     #[arg(short = 'p', long, value_name = "VHOST")]
     vhost: Option<String>,
 }
 
 const HELP: &str = "\
-The target is the broker on this machine (--data-dir, by default ./data) or one anywhere (--url).
+The target is the broker on this machine (--data-dir) or a remote one (--url).
 
 Examples:
   leveret migrate --from http://guest:guest@old:15672
   leveret migrate --from http://guest:guest@old:15672 --amqp amqp://guest:guest@old:5672";
 
-/// Runs the command.
+/// Runs `leveret migrate`.
 ///
 /// # Errors
-/// When the definitions cannot be imported, or any queue is not emptied. A failed queue does not stop the others.
+/// Fails if the definitions cannot be imported or any queue is not drained. A failed queue does not
+/// stop the others.
 pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     args.target.set_local_host(host);
     let args = &args;
@@ -68,26 +75,27 @@ pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
         let import = args.target.call(Method::POST, "/api/definitions", Some(&definitions));
         let look = async || progress::objects(&args.target).await;
         let import = progress::shown("Definitions", import, look).await;
-        import.context("the definitions of the old broker are not taken in")?;
+        import.context("cannot import the definitions of the old broker")?;
         say(&taken(&definitions));
         if let Some(uri) = &args.amqp {
             return messages(args, &from, uri).await;
         }
-        say("Messages stay where they are: --amqp names the address to take them from.\n");
+        say("No messages were moved; to move them, pass the old broker's AMQP URI with --amqp.\n");
         Ok(ExitCode::SUCCESS)
     })
 }
 
-/// Asks the old broker, and checks that the answer is not that of a login page or another service.
+/// Gets a resource from the old broker, and rejects the response of a login page or another
+/// service.
 async fn fetch(from: &Target, path: &str, is_valid: fn(&Value) -> bool) -> anyhow::Result<Value> {
     let answer = from.get(path).await.context("the old broker (--from)")?;
     if !is_valid(&answer) {
-        bail!("the old broker (--from): the answer to {path} is not that of a management API");
+        bail!("the old broker (--from): the response to {path} is not from a management API");
     }
     Ok(answer)
 }
 
-/// Puts in the internal exchanges, which RabbitMQ 4 leaves out of its definitions.
+/// Adds the internal exchanges, which RabbitMQ 4 omits from its definitions.
 // rabbitmq: seen with 4.3
 fn add_internal(definitions: &mut Value, exchanges: &Value) {
     let Some(known) = definitions["exchanges"].as_array_mut() else { return };
@@ -109,7 +117,7 @@ fn taken(definitions: &Value) -> String {
     };
     let sections =
         ["vhosts", "users", "permissions", "policies", "exchanges", "queues", "bindings"];
-    format!("Taken in: {}.\n", sections.map(count).join(", "))
+    format!("Imported: {}.\n", sections.map(count).join(", "))
 }
 
 async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Result<ExitCode> {
@@ -133,7 +141,9 @@ async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Resul
         } else if let Err(error) = drain(args, uri, queue, &interrupt, &mut outcome).await {
             outcome.problems.insert(0, format!("{error:#}"));
         } else if let Some(n @ 1..) = queue["messages_unacknowledged"].as_u64() {
-            outcome.problems.push(format!("{n} messages that consumers of the old broker hold"));
+            outcome
+                .problems
+                .push(format!("consumers of the old broker hold {n} unacknowledged messages"));
         } else if outcome.n_consumers > 0 {
             // The count of unacknowledged messages is a statistic that lags by seconds; the count of consumers is current.
             let (start, n) = (line_start(), outcome.n_consumers);
@@ -156,7 +166,7 @@ async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Resul
     say("Not moved:\n");
     left_behind.iter().for_each(|what| say(&format!("  {what}\n")));
     bail!(
-        "not everything was moved: {n_moved} messages moved, {} queues incomplete; the first is {}; run it again when that is settled",
+        "migration incomplete: {n_moved} messages moved, {} queues incomplete; the first is {}; fix the cause and run the command again",
         left_behind.len(),
         left_behind[0]
     )
@@ -166,21 +176,21 @@ async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Resul
 #[derive(Default)]
 struct Outcome {
     n_moved: u64,
-    /// Other consumers at the old broker.
+    /// Number of other consumers on the old broker.
     n_consumers: u32,
     problems: Vec<String>,
 }
 
-/// Why the messages of a queue cannot be taken.
+/// Returns the reason why a queue cannot be drained, if there is one.
 fn stays(queue: &Value) -> Option<&'static str> {
     match (text(&queue["type"]), queue["exclusive"] == true) {
-        (_, true) => Some("it belongs to one connection"),
-        ("stream", _) => Some("a stream is read with offsets, not emptied"),
+        (_, true) => Some("an exclusive queue is accessible only to its own connection"),
+        ("stream", _) => Some("a stream cannot be drained"),
         _ => None,
     }
 }
 
-/// Moves the ready messages of a queue, given as the old broker's HTTP API lists it.
+/// Moves the ready messages of a queue. `queue` is its entry in the old broker's HTTP API.
 async fn drain(
     args: &MigrateArgs,
     uri: &Uri,
@@ -222,7 +232,7 @@ async fn drain(
     interrupt.check()
 }
 
-/// Takes messages until they make a batch; returns whether it is the last one.
+/// Collects messages into `batch` until it must be sent. Returns whether it is the last batch.
 fn fill(source: &mut Source, batch: &mut Vec<Message>) -> anyhow::Result<bool> {
     let mut bytes = 0;
     while bytes < BATCH_BYTES {
@@ -238,7 +248,7 @@ fn fill(source: &mut Source, batch: &mut Vec<Message>) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-/// A numeric limit of a queue of the HTTP API: the lower of the argument `x-KEY` and the policy's `KEY`.
+/// Returns a queue's numeric limit: the lower of the argument `x-KEY` and the policy key `KEY`.
 fn limit(queue: &Value, key: &str) -> Option<u64> {
     let values =
         [&queue["arguments"][format!("x-{key}")], &queue["effective_policy_definition"][key]];
@@ -249,7 +259,7 @@ fn live() -> bool {
     std::io::stdout().is_terminal()
 }
 
-/// Overwrites the progress line, if there is one.
+/// Returns the prefix that overwrites the progress line, if there is one.
 fn line_start() -> &'static str {
     if live() { "\r" } else { "" }
 }
@@ -260,7 +270,7 @@ fn progress(name: &str, moved: u64) {
     }
 }
 
-/// A closed pipe ends the output, not the work.
+/// Writes to standard output. A closed pipe does not stop the migration.
 fn say(text: &str) {
     let mut out = std::io::stdout();
     let _unheard = out.write_all(text.as_bytes()).and_then(|()| out.flush());

@@ -1,5 +1,6 @@
-//! `leveret plugins`: answers what Dockerfiles and scripts ask `rabbitmq-plugins` for. There is nothing to enable: what a
-//! plugin of RabbitMQ does is in the program, or it is not there.
+//! `leveret plugins`: accepts the `rabbitmq-plugins` commands found in Dockerfiles and scripts.
+//!
+//! Leveret has no plugins. Each RabbitMQ plugin's feature is either built in or unsupported.
 
 use clap::{Args, Subcommand};
 use leveret_management::PLUGINS;
@@ -7,7 +8,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-/// What is in the program besides what the management API calls enabled: parts of RabbitMQ's that have no sign there.
+/// Built-in plugins in addition to [`PLUGINS`], which the management API reports as enabled.
 const ALSO: [&str; 5] = [
     "rabbitmq_auth_backend_oauth2",
     "rabbitmq_auth_mechanism_ssl",
@@ -16,7 +17,9 @@ const ALSO: [&str; 5] = [
     "rabbitmq_web_dispatch",
 ];
 
-/// Say which of RabbitMQ's plugins are in the box. There is nothing to enable.
+/// Show which RabbitMQ plugins are built in, with the commands of rabbitmq-plugins.
+///
+/// Plugins cannot be enabled or disabled: each feature is either built in or unsupported.
 #[derive(Debug, Args)]
 pub struct PluginsArgs {
     #[command(subcommand)]
@@ -28,16 +31,25 @@ pub struct PluginsArgs {
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 enum Verb {
-    /// Say which of these are in the box.
+    /// Report whether each plugin is built in; changes nothing and always succeeds.
     #[command(aliases = ["set", "disable"])]
-    Enable { plugins: Vec<String> },
-    /// Succeed if all of these are in the box.
-    IsEnabled { plugins: Vec<String> },
-    /// Those that are in the box.
-    List { pattern: Option<String> },
+    Enable {
+        /// Plugin names, such as `rabbitmq_management`.
+        plugins: Vec<String>,
+    },
+    /// Exit with 0 if all the named plugins are built in.
+    IsEnabled {
+        /// Plugin names, such as `rabbitmq_management`.
+        plugins: Vec<String>,
+    },
+    /// List the built-in plugins.
+    List {
+        /// List only names that contain this text [default: all plugins].
+        pattern: Option<String>,
+    },
 }
 
-/// Options of rabbitmq-plugins that change nothing here.
+/// Options of rabbitmq-plugins that are accepted and ignored.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are rabbitmq-plugins' flags")]
 struct Accepted {
@@ -63,16 +75,16 @@ struct Accepted {
     timeout: Option<u64>,
 }
 
-/// Runs the command.
+/// Runs `leveret plugins`.
 ///
 /// # Errors
-/// When a plugin is asked after that is not there.
+/// Fails if `is_enabled` names a plugin that is not built in.
 pub fn run(args: &PluginsArgs) -> anyhow::Result<ExitCode> {
     let text = match &args.verb {
         Verb::Enable { plugins } => plugins.iter().map(|name| told(name)).collect(),
         Verb::IsEnabled { plugins } => {
             if let Some(missing) = plugins.iter().find(|name| !is_there(name)) {
-                anyhow::bail!("Plugin {missing} is not enabled: leveret does not have it");
+                anyhow::bail!("Plugin {missing} is not enabled: leveret does not support it");
             }
             format!("{}: enabled\n", plugins.join(", "))
         }
@@ -87,7 +99,7 @@ pub fn run(args: &PluginsArgs) -> anyhow::Result<ExitCode> {
             })
         }
     };
-    // A closed pipe ends the output, not the work.
+    // A closed pipe is not an error.
     let _unheard = std::io::stdout().write_all(text.as_bytes());
     Ok(ExitCode::SUCCESS)
 }
@@ -98,9 +110,9 @@ fn is_there(name: &str) -> bool {
 
 fn told(name: &str) -> String {
     if is_there(name) {
-        format!("{name}: in the box, nothing has to be enabled\n")
+        format!("{name}: built in, always enabled\n")
     } else {
-        format!("{name}: leveret does not have it, and goes on without it\n")
+        format!("{name}: not supported by leveret, ignored\n")
     }
 }
 
@@ -110,7 +122,7 @@ mod tests {
 
     #[test]
     fn what_is_in_the_box_is_told_from_what_is_not() {
-        assert!(told("rabbitmq_management").contains("in the box"));
-        assert!(told("rabbitmq_mqtt").contains("does not have it"));
+        assert!(told("rabbitmq_management").contains("built in"));
+        assert!(told("rabbitmq_mqtt").contains("not supported"));
     }
 }

@@ -1,4 +1,4 @@
-//! Long work in front of a person: a line on the terminal that is renewed, and nothing where nobody looks.
+//! A progress line on standard error for long operations, shown only on a terminal.
 
 use crate::target::Target;
 use std::future::Future;
@@ -6,15 +6,16 @@ use std::io::{IsTerminal as _, Write as _};
 use std::pin::pin;
 use std::time::Duration;
 
-/// How often the line is renewed.
+/// Interval between updates of the line.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 
-/// Whether a person looks.
+/// Returns whether standard error is a terminal.
 pub(crate) fn is_watched() -> bool {
     std::io::stderr().is_terminal()
 }
 
-/// Does the work, and shows a person meanwhile how long it goes on and what `look` finds.
+/// Runs `work`. On a terminal, shows `label`, the elapsed seconds and the text from `detail` until
+/// it completes.
 pub async fn shown<T>(
     what: &str,
     work: impl Future<Output = T>,
@@ -40,7 +41,8 @@ pub async fn shown<T>(
     }
 }
 
-/// How many queues and exchanges a broker has by now, for whoever watches an import.
+/// Describes the broker's current exchange and queue counts, as the detail of an import's progress
+/// line.
 pub(crate) async fn objects(target: &Target) -> String {
     let overview = target.get("/api/overview?columns=object_totals").await.unwrap_or_default();
     let totals = &overview["object_totals"];
@@ -52,8 +54,8 @@ pub(crate) async fn objects(target: &Target) -> String {
     }
 }
 
-/// Shows another text in the same line.
+/// Replaces the text of the progress line.
 pub(super) fn write_over(text: &str) {
-    // Nobody may be looking.
+    // A closed terminal is not an error.
     let _unseen = std::io::stderr().write_all(format!("\r\x1b[K{text}").as_bytes());
 }

@@ -1,4 +1,5 @@
-//! Asks a running broker: over the socket in its data directory, or over HTTP with a user name and password.
+//! The management API client. Connects to the control socket in a broker's data directory, or over
+//! HTTP with a user name and password.
 
 mod remote;
 
@@ -20,13 +21,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio_rustls::rustls::ClientConfig;
 
-/// Where a broker keeps its data if nothing is said.
+/// The broker's default data directory.
 const DATA_DIR: &str = "./data";
 
-/// Where the broker of the Debian package keeps it.
+/// The data directory of the Debian package.
 const DATA_DIR_INSTALLED: &str = "/var/lib/leveret";
 
-/// Bytes of the largest answer: a list of some million queues. It guards against an address that is something else.
+/// Maximum response size in bytes, enough for a list of several million queues. Guards against a
+/// URL that is not a broker.
 const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 
 /// Facts about this machine that depend on the broker's configuration rules. The binary resolves
@@ -39,14 +41,15 @@ pub struct LocalHost {
     pub memory_total: Option<u64>,
 }
 
-/// Which broker.
+/// The options that select a broker, and the client that sends requests to it.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Target {
-    /// Data directory of a broker on this machine [default: the one that the environment gives a broker, ./data, or that of the
-    /// Debian package].
+    /// Data directory of a broker on this machine [default: the first with a control socket among
+    /// the directory set by the environment, ./data and /var/lib/leveret].
     #[arg(long, value_name = "DIR", env = "LEVERET_DATA_DIR", global = true)]
     data_dir: Option<PathBuf>,
-    /// Management address of a broker anywhere, instead: http://USER:PASSWORD@HOST:15672, or https://... with port 15671.
+    /// Management URL of a broker: http://USER:PASSWORD@HOST:15672, or https with port 15671.
+    /// Overrides --data-dir.
     #[arg(long, value_name = "URL", env = "LEVERET_URL", global = true)]
     url: Option<String>,
     #[command(flatten)]
@@ -55,12 +58,12 @@ pub struct Target {
     host: LocalHost,
 }
 
-/// A question.
+/// A management API request.
 struct Ask<'a> {
     method: Method,
     path: &'a str,
     body: Option<&'a Value>,
-    /// What the clients are told that this concerns.
+    /// The `x-reason` header: the close reason that the affected clients receive.
     reason: Option<&'a str>,
 }
 
@@ -75,22 +78,23 @@ impl Target {
         self.host.memory_total
     }
 
-    /// The broker at another address, which is read when it is asked; what is trusted here is trusted there.
+    /// Returns a target for another URL with the same TLS settings. The URL is parsed on each
+    /// request.
     pub(crate) fn elsewhere(&self, url: &str) -> Self {
         Self { url: Some(url.to_owned()), ..self.clone() }
     }
 
-    /// Which certificates are believed, for a connection of another kind.
+    /// Returns the TLS client configuration, for use with AMQP connections.
     pub(crate) fn tls(&self) -> Result<Arc<ClientConfig>, TlsError> {
         Ok(Arc::clone(self.trust.connector()?.config()))
     }
 
-    /// Asks, and returns the answer whatever its status is.
+    /// Sends a request and returns the response, whatever its status.
     async fn ask(&self, ask: Ask<'_>) -> anyhow::Result<(StatusCode, Value)> {
         if let Some(url) = &self.url {
             if ask.path.starts_with(HERE_ONLY) {
                 bail!(
-                    "only the broker's own machine can ask for this: run it there, with --data-dir"
+                    "this command needs the control socket; run it on the broker's machine with --data-dir instead of --url"
                 );
             }
             let remote = Remote::parse(url)?;
@@ -107,7 +111,7 @@ impl Target {
         let socket = self.socket();
         let stream = UnixStream::connect(&socket).await.with_context(|| {
             Failure::unavailable(format!(
-                "no broker listens at {}; name its data directory with --data-dir, or its address with --url",
+                "no broker is listening at {}; pass its data directory with --data-dir, or its URL with --url",
                 socket.display()
             ))
         })?;
@@ -124,7 +128,10 @@ impl Target {
         directories[in_use.unwrap_or(0)].join(SOCKET)
     }
 
-    /// Asks for what can be refused, and makes an error of a refusal.
+    /// Sends a request and returns the JSON response body.
+    ///
+    /// # Errors
+    /// Fails if the broker is unreachable or the status is not 2xx.
     pub async fn call(
         &self,
         method: Method,
@@ -140,7 +147,7 @@ impl Target {
         if status.is_success() { Ok(body) } else { Err(refusal(path, status, &body).into()) }
     }
 
-    /// Asks for something that may not be there; `None` if it is not.
+    /// Sends a request without a body. Returns `None` if the status is 404.
     pub(crate) async fn find(&self, method: Method, path: &str) -> anyhow::Result<Option<Value>> {
         match self.ask(Ask { method, path, body: None, reason: None }).await? {
             (status, body) if status.is_success() => Ok(Some(body)),
@@ -149,7 +156,7 @@ impl Target {
         }
     }
 
-    /// Deletes, and says why: the client of a connection is told.
+    /// Closes the connection at `path`. Its client receives `reason`.
     pub(crate) async fn close(&self, path: &str, reason: &str) -> anyhow::Result<()> {
         let ask = Ask { method: Method::DELETE, path, body: None, reason: Some(reason) };
         self.demand(ask).await.map(drop)
@@ -160,7 +167,7 @@ impl Target {
     }
 }
 
-/// Why the broker did not do what it was asked, in words that say what to look at.
+/// Converts an error response into a [`Failure`] that names the cause.
 fn refusal(path: &str, status: StatusCode, body: &Value) -> Failure {
     let reason = match (&body["reason"], body) {
         (Value::String(reason), _) | (Value::Null, Value::String(reason)) => reason.clone(),
@@ -172,10 +179,10 @@ fn refusal(path: &str, status: StatusCode, body: &Value) -> Failure {
     match status {
         StatusCode::NOT_FOUND if matches!(&*reason, "" | "Not Found") => Failure::missing(path),
         StatusCode::UNAUTHORIZED if reason == "Not_Authorized" => Failure::refused(
-            "the broker does not know this user and password; --url takes them as in \
-                 http://USER:PASSWORD@HOST:15672",
+            "the broker rejected the user and password; pass them as \
+             --url http://USER:PASSWORD@HOST:15672",
         ),
-        _ if reason.is_empty() => Failure::refused(format!("the broker answered {status}")),
+        _ if reason.is_empty() => Failure::refused(format!("the broker responded with {status}")),
         _ => Failure::refused(reason),
     }
 }
@@ -187,7 +194,7 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     ask: Ask<'_>,
 ) -> anyhow::Result<(StatusCode, Value)> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the sender; what went wrong the request says.
+    // The task ends when `sender` is dropped. Connection errors surface through the request.
     tokio::spawn(connection);
     let mut request =
         Request::builder().method(ask.method).uri(ask.path).header(header::HOST, host);
@@ -204,7 +211,7 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         }
         None => Body::empty(),
     };
-    let response = sender.send_request(request.body(content)?).await.context("no answer")?;
+    let response = sender.send_request(request.body(content)?).await.context("no response")?;
     let status = response.status();
     if let Some(warning) = response.headers().get(WARNING) {
         let warning = String::from_utf8_lossy(warning.as_bytes());

@@ -1,4 +1,4 @@
-//! `leveret top`: a live view of a broker in the terminal. Asks the management API every second or so; draws text.
+//! `leveret top`: a live terminal view of a broker, drawn from periodic management API requests.
 
 mod list;
 mod screen;
@@ -14,38 +14,39 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 
-/// Watch a broker: its queues, rates and connections, live.
+/// Show a live view of a broker's queues, connections and message rates.
 ///
-/// Keys: v shows connections instead of queues, and back; m, r, n and c sort by messages, rate, name and consumers (of
-/// connections by bytes out, bytes in, name and channels); q ends.
+/// Keys: v switches between queues and connections, and q quits. m, r, n and c sort queues by
+/// messages, publish rate, name and consumers; they sort connections by bytes out, bytes in, name
+/// and channels.
 #[derive(Debug, Args)]
 pub struct TopArgs {
     #[command(flatten)]
     target: Target,
-    /// What is listed first.
+    /// The list to show at startup.
     #[arg(long, value_enum, default_value = "queues")]
     list: List,
-    /// Only queues and connections of this virtual host.
+    /// List only the queues and connections of this virtual host [default: all virtual hosts].
     #[arg(short = 'p', long, value_name = "VHOST")]
     vhost: Option<String>,
-    /// Seconds between two looks.
+    /// Refresh interval in seconds, from 0.2 to 3600.
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
     interval: f64,
-    /// What the list is sorted by.
+    /// The sort order at startup.
     #[arg(long, value_enum, default_value = "messages")]
     sort: Sort,
-    /// Look once, print and end.
+    /// Print one snapshot and exit. Implied when standard output is not a terminal.
     #[arg(long)]
     once: bool,
 }
 
-/// Rows that fit on no screen are not asked for.
+/// Maximum number of rows requested; more would not fit on a screen.
 const ROWS_MAX: usize = 200;
 
-/// Runs the command.
+/// Runs `leveret top`.
 ///
 /// # Errors
-/// When there is no broker, or it refuses.
+/// Fails if the broker is unreachable at startup or refuses the request.
 pub fn run(mut args: TopArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     args.target.set_local_host(host);
     let args = &args;
@@ -56,7 +57,7 @@ pub fn run(mut args: TopArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
             screen::print(&format!("{}\n", seen.text(100, ROWS_MAX + 10)));
             return Ok(ExitCode::SUCCESS);
         }
-        // Before the screen is taken, so that an error stays readable.
+        // Fetch once before switching to the alternate screen, so that an error stays visible.
         Seen::look(args, (args.list, args.sort), 1).await?;
         watch(args).await
     })
@@ -72,7 +73,7 @@ async fn watch(args: &TopArgs) -> anyhow::Result<ExitCode> {
         let rows = height.saturating_sub(8).min(ROWS_MAX);
         let text = match Seen::look(args, (list, sort), rows).await {
             Ok(seen) => seen.text(width, height),
-            Err(error) => format!("leveret top\n\n{error:#}\n\nasking again; q ends"),
+            Err(error) => format!("leveret top\n\n{error:#}\n\nretrying; q quits"),
         };
         screen.show(&text);
         tokio::select! {
@@ -87,7 +88,7 @@ async fn watch(args: &TopArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// One look.
+/// The data of one refresh.
 struct Seen {
     overview: Value,
     node: Value,
@@ -103,7 +104,7 @@ impl Seen {
     ) -> anyhow::Result<Self> {
         let overview = args.target.get("/api/overview").await?;
         let name = overview["node"].as_str().unwrap_or_default();
-        // Those who do not monitor see queues all the same.
+        // A user without the `monitoring` tag cannot read the node, but can still list queues.
         let node = args.target.get(&format!("/api/nodes/{}", crate::verbs::segment(name))).await;
         let rows = args.target.get(&list.path(args.vhost.as_deref(), sort, rows.max(1))).await?;
         Ok(Self { overview, node: node.unwrap_or(Value::Null), shown, rows })
@@ -127,7 +128,7 @@ impl Seen {
         };
         let _infallible = write!(
             text,
-            "{} of {total} {what}, by {}; m r n c sort, v {other}, q ends",
+            "{} of {total} {what}, by {}; m r n c sort, v {other}, q quits",
             items.len(),
             list.sorted_by(sort)
         );

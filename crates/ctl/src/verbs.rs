@@ -1,8 +1,20 @@
-//! `leveret ctl`: rabbitmqctl's verbs, arguments and output, asked over HTTP or the data directory's socket.
+//! `leveret ctl`: rabbitmqctl's verbs, arguments and output, implemented on the management API.
 //!
-//! Only the command line is here and what all verbs share; what they do is in `verbs/list.rs` (look), `verbs/change.rs`,
-//! `verbs/users.rs` and `verbs/rules.rs` (change), `verbs/replicas.rs` (the cluster), `verbs/messages.rs` and `verbs/redrive.rs` (publish, look, move), `verbs/node.rs` (the broker itself),
-//! `verbs/machine.rs` (what only its machine can ask for) and `verbs/otherwise.rs` (what is done in another way here).
+//! This file holds the global options and the dispatch. The verbs are defined in:
+//!
+//! | Module | Verbs |
+//! |---|---|
+//! | `list` | `list_queues` and most other listings |
+//! | `resources` | vhosts, queues, connections, definitions |
+//! | `users` | users, permissions, user limits |
+//! | `policies` | policies, parameters, vhost limits |
+//! | `replicas` | cluster status, queue replicas |
+//! | `messages`, `redrive` | publishing, reading and moving messages |
+//! | `node`, `report` | node status and health checks |
+//! | `local` | verbs that need the control socket |
+//! | `compat` | RabbitMQ verbs that map to another command or do not apply |
+//!
+//! A new verb also needs an entry in [`VERB_GROUPS`], which lays out `--help`.
 
 mod change;
 mod columns;
@@ -31,7 +43,9 @@ use std::process::ExitCode;
 
 /// Manage a running broker with rabbitmqctl's commands.
 ///
-/// It finds the broker by its data directory on this machine, or by --url anywhere.
+/// A broker on this machine is reached through the control socket in its data directory
+/// (--data-dir), and a remote one through its management API (--url). `leveret ctl help COMMAND`
+/// describes the arguments of a command.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct CtlArgs {
@@ -48,37 +62,37 @@ Examples:
   leveret ctl set_policy ttl '^tmp\\.' '{\"message-ttl\":60000}' --apply-to queues
   leveret ctl --url http://admin:secret@broker:15672 status --formatter json";
 
-/// What applies to every verb.
+/// The options shared by all verbs.
 #[derive(Clone, Debug, Args)]
 struct Options {
     #[command(flatten)]
     target: Target,
-    /// Virtual host.
+    /// The virtual host of commands that act on a single one.
     #[arg(short = 'p', long, value_name = "VHOST", default_value = "/", global = true)]
     vhost: String,
-    /// Print results only.
+    /// Suppress informational messages.
     #[arg(short, long, global = true)]
     quiet: bool,
-    /// Print results only, without the names of columns.
+    /// Suppress informational messages and table headers.
     #[arg(short, long, global = true)]
     silent: bool,
-    /// Leave out the names of columns.
+    /// Suppress table headers.
     #[arg(long, global = true)]
     no_table_headers: bool,
-    /// How lists are printed.
+    /// Output format.
     #[arg(long, value_enum, value_name = "FORMAT", default_value = "table", global = true)]
     formatter: Format,
-    /// The node that is meant. It is found by --data-dir or --url: another one than the broker there, or a node of its
-    /// cluster, is refused.
-    // Some verbs have an argument `node` as well, so this one goes by another name.
+    /// Fail unless the broker is this node or, for cluster-wide commands, is in its cluster. The
+    /// broker is still selected by --data-dir or --url.
+    // The explicit id avoids a clash with the `node` argument of some verbs.
     #[arg(id = "named_node", short, long = "node", value_name = "NODE", global = true)]
     node: Option<String>,
-    /// Seconds that the command may take.
+    /// Timeout in seconds. Does not apply to redrives, `import_definitions` or `sync_queue`.
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60, global = true)]
     timeout: u64,
 }
 
-/// rabbitmqctl's verbs, as far as they make sense for leveret.
+/// All verbs of `leveret ctl`.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 enum Verb {
@@ -98,7 +112,10 @@ enum Verb {
     Machine(machine::MachineVerb),
     #[command(flatten)]
     Otherwise(otherwise::Otherwise),
-    /// All that says how the broker is, for whoever is asked for help.
+    /// Print a diagnostic report for a support request.
+    ///
+    /// The report contains the node and cluster status, the configuration, connections, channels,
+    /// global parameters and the objects of every virtual host.
     Report,
     #[command(flatten)]
     Message(messages::MessageVerb),
@@ -107,7 +124,8 @@ enum Verb {
 }
 
 impl Verb {
-    /// Whether it takes as long as there are messages, or definitions.
+    /// Returns whether `--timeout` is ignored, because the run time grows with the number of
+    /// messages or definitions.
     fn takes_its_time(&self) -> bool {
         match self {
             Self::Redrive(_) => true,
@@ -117,7 +135,7 @@ impl Verb {
         }
     }
 
-    /// Whether another node of the cluster would answer otherwise.
+    /// Returns whether the result depends on which node of the cluster handles the verb.
     fn is_about_one_node(&self) -> bool {
         match self {
             Self::Node(_) | Self::Machine(_) | Self::Otherwise(_) | Self::Report => true,
@@ -128,8 +146,8 @@ impl Verb {
 }
 
 impl Options {
-    /// Refuses a node that the broker cannot answer for.
-    // rabbitmq: rabbitmqctl connects to the node that is named
+    /// Checks `--node`, and fails if the broker cannot respond on behalf of that node.
+    // rabbitmq: rabbitmqctl connects to the named node
     async fn find_node(&self, verb: &Verb) -> anyhow::Result<()> {
         let Some(named) = &self.node else { return Ok(()) };
         if let Verb::Node(verb) = verb {
@@ -143,11 +161,11 @@ impl Options {
         let nodes = names_of(&self.target.get("/api/nodes?columns=name").await?);
         let refusal = if !nodes.iter().any(|node| is_named(node, named)) {
             format!(
-                "{named} is neither this broker, which is {own}, nor a node of its cluster; name the data directory of the one that is meant with --data-dir, or its address with --url"
+                "{named} is neither this broker, which is {own}, nor a node of its cluster; pass that node's data directory with --data-dir, or its URL with --url"
             )
         } else if verb.is_about_one_node() {
             format!(
-                "this is about {named} alone, and {own} answers here; name the address of {named} with --url"
+                "this command is node-specific, and this broker is {own}, not {named}; pass the URL of {named} with --url"
             )
         } else {
             return Ok(());
@@ -155,7 +173,7 @@ impl Options {
         Err(Failure::unavailable(refusal).into())
     }
 
-    /// Says what is being done, unless only results are wanted.
+    /// Prints an informational message, unless the output is quiet or machine-readable.
     fn say(&self, what: &str) {
         let for_programs = matches!(self.formatter, Format::Json | Format::Csv);
         if !self.quiet && !self.silent && !for_programs {
@@ -169,7 +187,7 @@ impl Options {
     }
 }
 
-/// Whether a node is the one that a person names, perhaps without its host or the domain of that.
+/// Returns whether `named` refers to `node`. Either may omit the host or its domain.
 fn is_named(node: &str, named: &str) -> bool {
     let begins = |long: &str, short: &str| {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '.']))
@@ -177,26 +195,26 @@ fn is_named(node: &str, named: &str) -> bool {
     !node.is_empty() && (begins(node, named) || begins(named, node))
 }
 
-/// The names of the objects in a list.
+/// Returns the `name` of each object in a JSON array.
 fn names_of(list: &Value) -> Vec<String> {
     let names = list.as_array().into_iter().flatten().filter_map(|object| object["name"].as_str());
     names.map(str::to_owned).collect()
 }
 
-/// A closed pipe ends the output, not the work.
+/// Writes to standard output, ignoring a closed pipe.
 fn print(text: &str) {
     let _unheard = std::io::stdout().write_all(text.as_bytes());
 }
 
-/// A name as one segment of a path.
+/// Percent-encodes a name as one URL path segment.
 pub(crate) fn segment(name: &str) -> String {
     percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-/// Runs the command.
+/// Runs `leveret ctl`.
 ///
 /// # Errors
-/// When there is no broker, it refuses, or it takes too long.
+/// Fails if the broker is unreachable or refuses the request, or if `--timeout` expires.
 pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     args.options.target.set_local_host(host);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -223,7 +241,7 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
         }
         let within = tokio::time::timeout(std::time::Duration::from_secs(seconds), work).await;
         within.unwrap_or_else(|_| {
-            anyhow::bail!("this took longer than {seconds} s; --timeout gives it more")
+            anyhow::bail!("timed out after {seconds} s; raise the limit with --timeout")
         })
     })?;
     Ok(ExitCode::SUCCESS)

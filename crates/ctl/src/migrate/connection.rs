@@ -1,5 +1,6 @@
-//! An AMQP connection to the old broker, read as a sequence of events. It assembles one message at a time, so unread
-//! deliveries wait in the socket and not in memory.
+//! Adapts a [`Client`] connected to the old broker to a sequence of events.
+//!
+//! Messages are assembled one at a time, so unread deliveries wait in the socket, not in memory.
 
 use crate::target::Target;
 use anyhow::bail;
@@ -18,16 +19,17 @@ use std::time::Duration;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
-/// The channel used.
+/// The only channel of the connection.
 pub(super) const CHANNEL: u16 = 1;
 
-/// Bytes read at once; a frame of the usual size fits several times.
+/// Size of the read buffer in bytes; holds several frames of the usual size.
 const BUFFER: usize = 1024 * 1024;
 
-/// How long the old broker may take for each step of a TLS handshake.
+/// Timeout for each step of the TLS handshake.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
 
-/// How long the old broker may send nothing before the migration of a queue fails. A slow transfer has no limit.
+/// A queue's migration fails if the old broker sends nothing for this long. A slow transfer has no
+/// time limit.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// A socket with or without TLS.
@@ -35,7 +37,7 @@ trait Stream: Read + Write {}
 
 impl<T: Read + Write> Stream for T {}
 
-/// A message of the old broker.
+/// A message received from the old broker.
 #[derive(Debug, Default)]
 pub(super) struct Message {
     pub(super) tag: u64,
@@ -46,7 +48,7 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// The message as leveret's API takes it.
+    /// Encodes the message for leveret's HTTP API.
     pub(super) fn to_json(&self) -> Value {
         json!({
             "exchange": self.exchange,
@@ -56,7 +58,7 @@ impl Message {
         })
     }
 
-    /// An upper bound of the length of [`Message::to_json`] in a request.
+    /// Returns an upper bound on the length of [`Message::to_json`] in a request.
     pub(super) fn json_bytes(&self) -> usize {
         const KEYS_AND_PADDING: usize = 100;
         const ESCAPED: usize = r"\u0000".len();
@@ -65,10 +67,10 @@ impl Message {
     }
 }
 
-/// What the old broker sent.
+/// An event received from the old broker.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// A complete delivery or answer to `basic.get`.
+    /// A complete delivery or `basic.get-ok`.
     Message(Message),
     /// A publisher confirm.
     Confirmed,
@@ -76,7 +78,7 @@ pub(super) enum Event {
     Refused,
     /// Any other method.
     Method(AMQPClass),
-    /// Nothing for [`SOCKET_TICK`], between two messages.
+    /// No data arrived for [`SOCKET_TICK`], and no message is partly received.
     Idle,
 }
 
@@ -84,7 +86,7 @@ pub(super) enum Event {
 #[derive(Clone)]
 pub(super) struct Endpoint<'a> {
     pub(super) uri: Uri,
-    /// Says which certificates are trusted.
+    /// Supplies the TLS trust settings.
     pub(super) trust: &'a Target,
 }
 
@@ -111,7 +113,7 @@ impl Connection {
         self.send_frames(|out, _| put_method(out, CHANNEL, method))
     }
 
-    /// Sends the frames that `put` appends, given the largest frame size.
+    /// Sends the frames that `put` appends. `put` receives the negotiated maximum frame size.
     pub(super) fn send_frames(
         &mut self,
         put: impl FnOnce(&mut BytesMut, u32),
@@ -120,10 +122,11 @@ impl Connection {
         self.client.flush()
     }
 
-    /// The next event.
+    /// Waits for the next event.
     ///
     /// # Errors
-    /// When the broker closes the channel or the connection, or is silent for [`SILENCE_MAX`].
+    /// Fails if the broker closes the channel or the connection, or sends nothing for
+    /// [`SILENCE_MAX`].
     pub(super) fn event(&mut self) -> anyhow::Result<Event> {
         loop {
             let Some(event) = self.client.poll(|frame| assemble(&mut self.partial, frame))? else {
@@ -172,7 +175,7 @@ fn assemble(
             Method::Ack { .. } => return Ok(Some(Event::Confirmed)),
             Method::Other(method) => return Ok(Some(Event::Method(method))),
             Method::Publish(_) | Method::Reject { .. } => {
-                return Err(ClientError::Protocol("a method that only clients send".into()));
+                return Err(ClientError::Protocol("received a client-only method".into()));
             }
         },
         (FrameKind::HEADER, Some((message, size))) => {
@@ -188,7 +191,7 @@ fn assemble(
     Ok(whole.map(|(message, _)| Event::Message(message)))
 }
 
-/// Shakes hands with a broker whose certificate has the host among its names.
+/// Performs the TLS handshake, using the URI's host as the server name.
 fn secure(
     mut stream: TcpStream,
     uri: &Uri,

@@ -1,8 +1,10 @@
-//! Returns the messages that a failed migration still holds to the old broker, without letting a delivery limit destroy them.
+//! Returns the unacknowledged messages of a failed migration to the old broker without losing any
+//! to a delivery limit.
 //!
-//! A requeue counts against the limit of a quorum queue, so a failure that repeats would use it up. A message with no
-//! redelivery left is therefore not requeued: a copy is published to the tail of its queue, and the original is acknowledged
-//! after the confirm. If the old broker cannot take the copy, the message is saved in a file.
+//! A requeue counts against the limit of a quorum queue, so repeated failures would exhaust it. A
+//! message with no redelivery left is therefore not requeued: a copy is published to the tail of
+//! its queue, and the original is acknowledged after the confirm. If the old broker does not accept
+//! the copy, the message is saved to a file.
 
 use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
 use super::source::{Next, Source};
@@ -21,21 +23,21 @@ const QUORUM_DELIVERY_LIMIT: u64 = 20;
 /// With these headers a copy would reach other queues too, or be confirmed and discarded as a duplicate.
 const NOT_REPUBLISHED: [&str; 2] = ["CC", "x-deduplication-header"];
 
-/// Gives the messages of one queue back.
+/// Returns the unacknowledged messages of one queue to the old broker.
 pub(super) struct GiveBack<'a> {
     endpoint: &'a Endpoint<'a>,
     queue: &'a str,
     delivery_limit: Option<u64>,
     /// Separate from the consumer's connection, where an error would requeue everything.
     publisher: Option<Connection>,
-    /// Set after a failed publish, so that a blocked broker is waited for once.
+    /// Set after a failed publish, so that a blocked broker causes only one timeout.
     is_refusing: bool,
     n_republished: u64,
     n_saved: u64,
 }
 
 impl<'a> GiveBack<'a> {
-    /// `listed` is the queue as the old broker's HTTP API lists it.
+    /// `listed` is the queue's entry in the old broker's HTTP API.
     pub(super) fn new(endpoint: &'a Endpoint<'a>, listed: &'a Value) -> Self {
         Self {
             endpoint,
@@ -48,11 +50,11 @@ impl<'a> GiveBack<'a> {
         }
     }
 
-    /// Gives back `held` and the messages in transit. Returns notes for the operator.
+    /// Requeues `held` and the messages in transit. Returns notes for the operator.
     pub(super) fn run(mut self, mut source: Source, held: Vec<Message>) -> Vec<String> {
         let outcome = self.protect_all(&mut source, held).and_then(|()| source.close());
         if let Some(publisher) = self.publisher.take() {
-            // Every publish on it is confirmed.
+            // Every publish on this connection is already confirmed.
             let _ = publisher.close();
         }
         let mut notes = Vec::new();
@@ -106,7 +108,7 @@ impl<'a> GiveBack<'a> {
         source.acknowledge(&[message])
     }
 
-    /// Whether one more return would exceed the delivery limit.
+    /// Returns whether one more requeue would exceed the delivery limit.
     fn is_at_limit(&self, message: &Message) -> bool {
         let headers = Properties::new(&message.properties).headers().unwrap_or_default();
         let count = headers.get("x-delivery-count").and_then(|count| count.as_i64()).unwrap_or(0);
@@ -144,7 +146,8 @@ impl<'a> GiveBack<'a> {
         Ok(connection)
     }
 
-    /// Appends a line that the target's API takes as a request body.
+    /// Appends the message to the rescue file, as a line that the target's API accepts as a request
+    /// body.
     fn save(&mut self, message: &Message) -> anyhow::Result<()> {
         let vhost = self.endpoint.uri.vhost();
         let line = json!({"vhost": vhost, "queue": self.queue, "messages": [message.to_json()]});
@@ -156,7 +159,7 @@ impl<'a> GiveBack<'a> {
     }
 }
 
-/// In the current directory.
+/// Returns the path of the rescue file, in the current directory.
 fn rescue_file() -> PathBuf {
     format!("leveret-migrate-{}.jsonl", std::process::id()).into()
 }
@@ -167,7 +170,8 @@ fn append(path: &Path, line: &str) -> std::io::Result<()> {
     file.sync_all()
 }
 
-/// How often the queue lets a message return. Too low an answer only causes a needless republish.
+/// Returns how often the queue allows a message to be requeued. An underestimate only causes a
+/// needless republish.
 fn delivery_limit(listed: &Value) -> Option<u64> {
     let reported = &listed["delivery_limit"];
     let default = listed["type"] == "quorum" && reported != "unlimited";

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 /// How long the target has after a signal to store the prefetched messages. After that they return to the old broker.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Whether a stop was requested.
+/// Reports whether a signal has requested a stop.
 #[derive(Clone)]
 pub(super) struct Interrupt(watch::Receiver<bool>);
 

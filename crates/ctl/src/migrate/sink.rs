@@ -1,5 +1,7 @@
-//! The target's end of a migration: stores batches of messages in one queue, within the target's request size and the queue's
-//! length limits. A batch that exceeded those would be refused in part, or would push other messages out.
+//! The target side of a migration: stores batches of messages in one queue.
+//!
+//! Batches stay within the target's request size limit and the queue's length limits. A larger
+//! batch would be partly rejected, or would evict other messages.
 
 use super::connection::Message;
 use crate::target::Target;
@@ -14,30 +16,31 @@ pub(super) const BATCH_BYTES: usize = 8 * 1024 * 1024;
 /// The request size of a target that does not report it: the default `management.max_body_size` of 0.1.0.
 const REQUEST_BYTES_ASSUMED: usize = 20_000_000;
 
-/// Bytes of a request beside its messages.
+/// Size of a request without its messages, in bytes.
 const ENVELOPE_BYTES: usize = r#"{"messages":[]}"#.len();
 
-/// A queue of the target.
+/// A queue on the target broker.
 pub(super) struct Sink<'a> {
     target: &'a Target,
-    /// The virtual host and the queue, as segments of a path.
+    /// The virtual host and the queue name, as encoded path segments.
     queue_path: String,
-    /// Bytes that the messages of one request may have.
+    /// Maximum size of the messages in one request, in bytes.
     request_bytes: usize,
     has_length_limit: bool,
 }
 
-/// How much more a queue takes before it reaches its length limits.
+/// The capacity left before a queue reaches its length limits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Room {
     n_messages: u64,
     bytes: u64,
-    /// Whether properties count towards `bytes` beside the body, as they do in a quorum queue.
+    /// Whether properties count towards `bytes` in addition to the body, as in a quorum queue.
     counts_properties: bool,
 }
 
 impl<'a> Sink<'a> {
-    /// Checks everything that can be known before a message is taken from the old broker, where a failure costs a redelivery.
+    /// Checks the target's alarms and limits up front: once a message is consumed from the old
+    /// broker, a failure costs a redelivery.
     pub(super) async fn open(target: &'a Target, vhost: &str, queue: &str) -> anyhow::Result<Self> {
         let alarms = target.get("/api/health/checks/alarms").await;
         alarms.context("the target is not ready for messages")?;
@@ -54,7 +57,8 @@ impl<'a> Sink<'a> {
         Ok(sink)
     }
 
-    /// Stores as many of the first messages as fit, at least one, and returns their number once the target has confirmed them.
+    /// Stores the longest prefix of `messages` that fits, at least one message. Returns its length
+    /// once the target has confirmed it.
     pub(super) async fn store(&self, messages: &[Message]) -> anyhow::Result<usize> {
         let n = fitting(messages, self.request_bytes, self.room().await?)?;
         let answer = self.post(&messages[..n]).await?;
@@ -100,14 +104,14 @@ impl Room {
         }
     }
 
-    /// How many of the bytes a message uses.
+    /// Returns the bytes that a message counts against the queue's limit.
     fn cost(self, message: &Message) -> u64 {
         let properties = if self.counts_properties { message.properties.len() } else { 0 };
         (message.body.len() + properties) as u64
     }
 }
 
-/// How many of the first messages go into the next request.
+/// Returns how many messages from the front fit into the next request.
 fn fitting(messages: &[Message], request_bytes: usize, room: Room) -> anyhow::Result<usize> {
     let (mut json_bytes, mut queue_bytes) = (0, 0);
     for (n, message) in messages.iter().enumerate() {

@@ -1,7 +1,9 @@
-//! The old broker's end of a migration: takes the messages of one queue and acknowledges them when told.
+//! The source side of a migration: consumes one queue of the old broker and acknowledges messages
+//! on request.
 //!
-//! It holds at most one prefetch window of unacknowledged messages, and stops only when the queue has no ready ones, so a
-//! migration that succeeds causes no redelivery. After a signal it yields the rest of that window and ends.
+//! It holds at most one prefetch window of unacknowledged messages, and stops only when the queue
+//! has no ready messages, so a successful migration causes no redelivery. After a signal it yields
+//! the rest of that window and ends.
 
 use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
 use super::interrupt::Interrupt;
@@ -20,7 +22,7 @@ const PREFETCH_MAX: u16 = 500;
 /// The prefetch when the old broker does not report the size of its messages.
 const PREFETCH_UNKNOWN_SIZE: u16 = 100;
 
-/// Bytes that a prefetch window of average messages may have; the old broker holds them in memory.
+/// Byte budget for a prefetch window of average messages; the old broker holds them in memory.
 const PREFETCH_BYTES: u64 = 16 * 1024 * 1024;
 
 /// How long a queue may report ready messages without delivering one before its migration fails.
@@ -32,9 +34,9 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// The result of [`Source::next`].
 pub(super) enum Next {
     Message(Message),
-    /// The messages taken so far must be acknowledged before more can come.
+    /// The messages received so far must be acknowledged before more can arrive.
     Flush,
-    /// No more messages come.
+    /// No more messages will arrive.
     End,
 }
 
@@ -46,14 +48,14 @@ enum State {
     Counting,
     /// Waiting for `basic.cancel-ok`.
     Cancelling,
-    /// Using `basic.get`; the count is how many answers are outstanding.
+    /// Polling with `basic.get`; the count is the number of outstanding responses.
     Getting(u16),
-    /// Waiting for the outstanding answers, and asking for no more.
+    /// Waiting for the outstanding `basic.get` responses, without sending more requests.
     LastGets(u16),
     Ended,
 }
 
-/// A queue of the old broker.
+/// A queue on the old broker.
 pub(super) struct Source {
     connection: Connection,
     queue: String,
@@ -71,7 +73,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Connects and counts the queue's messages, but takes none.
+    /// Connects and counts the queue's messages without consuming any.
     pub(super) fn open(
         endpoint: &Endpoint<'_>,
         queue: &str,
@@ -108,15 +110,16 @@ impl Source {
         self.n_consumers
     }
 
-    /// Starts to take messages. `listed` is the queue as the old broker's HTTP API lists it.
+    /// Starts consuming. `listed` is the queue's entry in the old broker's HTTP API.
     pub(super) fn start(&mut self, listed: &Value) -> anyhow::Result<()> {
         self.prefetch = prefetch(listed);
         let (is_quorum, is_used) = (listed["type"] == "quorum", self.n_consumers > 0);
         if is_quorum && is_used && listed["arguments"]["x-single-active-consumer"] == true {
             bail!("its single active consumer is still connected to the old broker; stop it");
         }
-        // An auto-delete queue goes with its last consumer, along with any messages that are left. On a classic queue an exclusive
-        // or single active consumer shuts out other consumers, but not `basic.get`.
+        // Cancelling the last consumer would delete an auto-delete queue with its remaining
+        // messages. On a classic queue, an exclusive or single active consumer blocks other
+        // consumers, but not `basic.get`.
         if listed["auto_delete"] == true || (is_used && !is_quorum) {
             self.state = State::Getting(0);
             return Ok(());
@@ -215,7 +218,7 @@ impl Source {
         Ok(())
     }
 
-    /// Asks for no more messages. [`Source::next`] then yields those in transit, and ends.
+    /// Stops requesting messages. [`Source::next`] then yields those in transit, and ends.
     pub(super) fn stop(&mut self) -> anyhow::Result<()> {
         match self.state {
             State::Consuming(_) | State::Counting => {

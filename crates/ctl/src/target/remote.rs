@@ -1,4 +1,4 @@
-//! A broker somewhere else: what `--url` says, and how its certificate is checked.
+//! Connections to a remote broker: `--url` parsing and TLS certificate verification.
 
 use crate::failure::Failure;
 use anyhow::{Context as _, bail};
@@ -12,13 +12,13 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// The authorities that most systems trust.
+/// The system CA bundle on most Linux distributions.
 const AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// How the certificate of an `https` address is checked, in the words of rabbitmqadmin.
+/// Certificate verification options, named as in rabbitmqadmin.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Trust {
-    /// File with the authorities that the certificate of an https address is checked with.
+    /// PEM file with the CA certificates that verify the broker's TLS certificate.
     #[arg(
         long = "tls-ca-cert-file",
         alias = "ssl-ca-cert-file",
@@ -27,7 +27,7 @@ pub(super) struct Trust {
         global = true
     )]
     authorities: PathBuf,
-    /// Do not check the certificate of an https address: whoever is in between can read the password.
+    /// Skip TLS certificate verification. An attacker on the network path can read the password.
     #[arg(short = 'k', long, alias = "ssl-insecure", global = true)]
     insecure: bool,
 }
@@ -47,9 +47,9 @@ pub(super) struct Remote {
     pub(super) address: String,
     /// The `management.path_prefix` of the broker: empty, or a path without a trailing slash.
     pub(super) prefix: String,
-    /// User and password as HTTP has them.
+    /// Base64 credentials for HTTP basic authentication.
     pub(super) login: Option<String>,
-    /// Whether it speaks TLS.
+    /// Whether the scheme is `https`.
     pub(super) secure: bool,
 }
 
@@ -59,14 +59,14 @@ impl Remote {
             Some(("http", rest)) => (false, 15672, rest),
             Some(("https", rest)) => (true, 15671, rest),
             _ => bail!(
-                "the address of a broker is http://USER:PASSWORD@HOST:PORT, or https://..., not {url}"
+                "invalid broker URL {url}; expected http://USER:PASSWORD@HOST:PORT or https://..."
             ),
         };
         let (login, host) = match rest.rsplit_once('@') {
             Some((login, host)) => (Some(login), host),
             None => (None, rest),
         };
-        // The address of the management page ends with `/#/`.
+        // A URL copied from the web UI ends with `/#/`.
         let host = host.split_once('#').map_or(host, |(before, _)| before).trim_end_matches('/');
         let (host, prefix) = host.split_at(host.find('/').unwrap_or(host.len()));
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
@@ -81,11 +81,12 @@ impl Remote {
 
     pub(super) async fn connect(&self) -> anyhow::Result<TcpStream> {
         let connected = TcpStream::connect(&*self.address).await;
-        connected
-            .with_context(|| Failure::unavailable(format!("no broker answers at {}", self.address)))
+        connected.with_context(|| {
+            Failure::unavailable(format!("cannot connect to a broker at {}", self.address))
+        })
     }
 
-    /// Shakes hands with a broker whose certificate has the host among its names.
+    /// Performs the TLS handshake, using the URL's host as the server name.
     pub(super) async fn shake_hands(
         &self,
         stream: TcpStream,
@@ -95,7 +96,7 @@ impl Remote {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
         trust.connector()?.connect(name, stream).await.with_context(|| {
             format!(
-                "there is no safe connection to {}; --tls-ca-cert-file names the authority that has signed its certificate",
+                "TLS handshake with {} failed; pass the CA that signed its certificate with --tls-ca-cert-file",
                 self.address
             )
         })

@@ -1,37 +1,40 @@
-//! What `leveret top` lists: queues, or the connections of clients.
+//! The two lists of `leveret top`, queues and connections: their requests, columns and sort orders.
 
 use crate::verbs::{bytes, segment};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-/// Which list.
+/// The kind of object that is listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum List {
+    /// Queues, with message counts and rates.
     Queues,
+    /// Client connections, with byte rates.
     Connections,
 }
 
-/// What a list is sorted by: what is much comes first.
+/// A sort order. Numbers sort in descending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Sort {
-    /// Messages in a queue; bytes that a client is sent.
+    /// Queues by message count; connections by bytes sent to the client per second.
     Messages,
-    /// Messages that come into a queue; bytes that come from a client.
+    /// Queues by publish rate; connections by bytes received per second.
     Rate,
+    /// By name, ascending.
     Name,
-    /// Consumers of a queue; channels of a connection.
+    /// Queues by consumer count; connections by channel count.
     Consumers,
 }
 
-/// The columns of queues that are asked for.
+/// The queue columns requested from the API.
 const QUEUES: &str = "name,vhost,state,messages_ready,messages_unacknowledged,consumers,\
                       message_stats.publish_details.rate,message_stats.deliver_get_details.rate";
 
-/// The columns of connections that are asked for.
+/// The connection columns requested from the API.
 const CONNECTIONS: &str = "name,user_provided_name,vhost,user,state,channels,\
                            recv_oct_details.rate,send_oct_details.rate";
 
-/// Characters of a user's name that there is room for.
+/// Width of the user and state columns, in characters.
 const USER_WIDTH: usize = 10;
 
 impl Sort {
@@ -47,7 +50,7 @@ impl Sort {
 }
 
 impl List {
-    /// The list that is shown after this one.
+    /// Returns the other list.
     pub(super) fn next(self) -> Self {
         match self {
             Self::Queues => Self::Connections,
@@ -55,7 +58,7 @@ impl List {
         }
     }
 
-    /// Where its first rows are.
+    /// Returns the API path for the first `rows` rows.
     pub(super) fn path(self, vhost: Option<&str>, sort: Sort, rows: usize) -> String {
         let (list, columns) = match (self, vhost.map(segment)) {
             (Self::Queues, None) => ("queues".to_owned(), QUEUES),
@@ -84,7 +87,7 @@ impl List {
         }
     }
 
-    /// What the list is sorted by, in its own words.
+    /// Returns the label of a sort order for this list.
     pub(super) fn sorted_by(self, sort: Sort) -> &'static str {
         match (sort, self) {
             (Sort::Name, _) => "name",
@@ -97,7 +100,7 @@ impl List {
         }
     }
 
-    /// One row, whose name has so much room.
+    /// Formats one row, truncating the name to `name_width` characters.
     pub(super) fn cells(self, item: &Value, name_width: usize) -> [String; 6] {
         let name = match self {
             Self::Queues => item["name"].as_str().unwrap_or_default(),
@@ -125,14 +128,14 @@ impl List {
     }
 }
 
-/// What a client calls itself, or else where it comes from.
+/// Returns the client-provided connection name, or else the peer address.
 fn client(connection: &Value) -> &str {
     let name = connection["name"].as_str().unwrap_or_default();
     let peer = name.split_once(" -> ").map_or(name, |(peer, _)| peer);
     connection["user_provided_name"].as_str().unwrap_or(peer)
 }
 
-/// A name, with its vhost where that is not the usual one.
+/// Prefixes a name with its vhost, unless that is `/`.
 fn in_vhost(name: &str, item: &Value) -> String {
     match item["vhost"].as_str() {
         Some("/") | None => name.to_owned(),
@@ -140,7 +143,7 @@ fn in_vhost(name: &str, item: &Value) -> String {
     }
 }
 
-/// A text that fits; what would move the cursor is left out.
+/// Truncates text to `width` characters and replaces control characters.
 fn cut(text: &str, width: usize) -> String {
     let printable = text.chars().map(|c| if c.is_control() { '?' } else { c });
     let mut shown: String = printable.take(width).collect();

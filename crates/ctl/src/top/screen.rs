@@ -1,26 +1,26 @@
-//! The terminal while something live is shown: a screen of its own, keys without Enter; given back when it is dropped.
+//! Terminal handling for the live view: the alternate screen and unbuffered key input.
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use std::io::{self, Read as _, Write as _};
 use tokio::sync::mpsc::{Receiver, channel};
 
-/// What a terminal has that does not say how large it is.
+/// Columns and lines assumed when the terminal does not report its size.
 const SIZE_DEFAULT: (usize, usize) = (100, 30);
 
-/// Keys that nobody has looked at yet.
+/// Capacity of the queue of unread key presses.
 const KEYS_WAITING: usize = 16;
 
-/// Another screen, no cursor; and back.
+/// Switches to the alternate screen and hides the cursor; `GIVE_BACK` reverts both.
 const TAKE: &str = "\x1b[?1049h\x1b[?25l";
 const GIVE_BACK: &str = "\x1b[?25h\x1b[?1049l";
 
-/// A terminal that was taken.
+/// The terminal in full-screen mode. Dropping it restores the previous state.
 pub(super) struct Screen {
     before: Option<Termios>,
 }
 
 impl Screen {
-    /// Takes the terminal of the process. Without one to read keys from, only Ctrl-C ends.
+    /// Enters full-screen mode. If standard input is not a terminal, only Ctrl-C quits.
     pub(super) fn take() -> io::Result<Self> {
         let before = tcgetattr(io::stdin()).ok();
         if let Some(before) = &before {
@@ -32,7 +32,7 @@ impl Screen {
         Ok(Self { before })
     }
 
-    /// Keys as they are pressed. The thread behind it ends with the process.
+    /// Returns a stream of key presses. The reader thread runs until the process exits.
     pub(super) fn keys(&self) -> Receiver<u8> {
         let (send, keys) = channel(KEYS_WAITING);
         std::thread::spawn(move || {
@@ -42,14 +42,14 @@ impl Screen {
                     return;
                 }
             }
-            // Without a keyboard the view goes on.
+            // Keep the channel open at the end of input, so that the view keeps running.
             std::thread::park();
             drop(send);
         });
         keys
     }
 
-    /// Columns and lines.
+    /// Returns the size in columns and lines.
     pub(super) fn size(&self) -> (usize, usize) {
         match tcgetwinsize(io::stdout()) {
             Ok(size) if size.ws_col > 0 => (size.ws_col.into(), size.ws_row.into()),
@@ -57,13 +57,13 @@ impl Screen {
         }
     }
 
-    /// Shows a text instead of the last one.
+    /// Replaces the screen contents.
     pub(super) fn show(&self, text: &str) {
         let (_, height) = self.size();
         let mut all = String::from("\x1b[H");
         for line in text.lines().take(height) {
             all.push_str(line);
-            // What was behind it on this line goes.
+            // Erase the rest of the line.
             all.push_str("\x1b[K\r\n");
         }
         let all = all.strip_suffix("\r\n").unwrap_or(&all);
@@ -80,7 +80,7 @@ impl Drop for Screen {
     }
 }
 
-/// A closed terminal ends the output, not the work.
+/// Writes to standard output, ignoring a closed terminal.
 pub(super) fn print(text: &str) {
     let mut out = io::stdout();
     let _unseen = out.write_all(text.as_bytes()).and_then(|()| out.flush());

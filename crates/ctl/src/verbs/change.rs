@@ -1,4 +1,4 @@
-//! The verbs that change vhosts, queues and connections, and whole definitions.
+//! Verbs that manage vhosts, queues, connections and definitions.
 
 use super::list::connection_name;
 use super::node::node_name;
@@ -10,67 +10,121 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
-/// Vhosts, queues, connections, definitions.
+/// Verbs for vhosts, queues, connections and definitions.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum Change {
     /// Create a virtual host.
     AddVhost {
+        /// Name of the virtual host.
         name: String,
+        /// Free-form description [default: none].
         #[arg(long)]
         description: Option<String>,
+        /// Comma-separated tags [default: none].
         #[arg(long)]
         tags: Option<String>,
+        /// Type of queues declared without x-queue-type: classic, quorum or stream [default: the
+        /// broker's default].
         #[arg(long = "default-queue-type")]
         default_queue_type: Option<String>,
     },
     /// Delete a virtual host and everything in it.
-    DeleteVhost { name: String },
-    /// Give a virtual host these tags instead of those that it has.
-    SetVhostTags { name: String, tags: Vec<String> },
-    /// Change what is said of a virtual host, and what its queues are by default.
-    UpdateVhostMetadata {
+    DeleteVhost {
+        /// Name of the virtual host.
         name: String,
+    },
+    /// Replace the tags of a virtual host.
+    SetVhostTags {
+        /// Name of the virtual host.
+        name: String,
+        /// The new tags; give none to remove all tags.
+        tags: Vec<String>,
+    },
+    /// Change a vhost's description, tags or default queue type.
+    UpdateVhostMetadata {
+        /// Name of the virtual host.
+        name: String,
+        /// New description [default: keep the current one].
         #[arg(long)]
         description: Option<String>,
-        /// With commas in between.
+        /// New comma-separated tags [default: keep the current ones].
         #[arg(long)]
         tags: Option<String>,
+        /// Type of queues declared without x-queue-type: classic, quorum or stream [default: keep
+        /// the current one].
         #[arg(long = "default-queue-type")]
         default_queue_type: Option<String>,
     },
-    /// Let nobody delete a virtual host.
-    EnableVhostDeletionProtection { name: String },
-    /// Let it be deleted again.
-    DisableVhostDeletionProtection { name: String },
-    /// Succeed if a virtual host runs, which it does as long as it exists.
-    RestartVhost,
-    /// Delete a queue.
-    DeleteQueue {
+    /// Protect a virtual host from deletion.
+    EnableVhostDeletionProtection {
+        /// Name of the virtual host.
         name: String,
-        /// Only if nothing is in it.
+    },
+    /// Allow a protected virtual host to be deleted.
+    DisableVhostDeletionProtection {
+        /// Name of the virtual host.
+        name: String,
+    },
+    /// Check that a virtual host exists; restarts nothing.
+    ///
+    /// A virtual host runs for as long as it exists. Select it with --vhost.
+    RestartVhost,
+    /// Delete a queue and its messages.
+    DeleteQueue {
+        /// Name of the queue.
+        name: String,
+        /// Fail if the queue contains messages.
         #[arg(short = 'e', long = "if-empty")]
         if_empty: bool,
-        /// Only if nobody consumes.
+        /// Fail if the queue has consumers.
         #[arg(short = 'u', long = "if-unused")]
         if_unused: bool,
     },
-    /// Remove the ready messages of a queue.
-    PurgeQueue { name: String },
-    /// Close a connection, named as in `list_connections pid` or `name`.
-    CloseConnection { name: String, reason: String },
-    /// Close the connections of a vhost.
-    CloseAllConnections { reason: String },
-    /// Close the connections of a user.
-    CloseAllUserConnections { user: String, reason: String },
-    /// Copy every message of a vhost to amq.rabbitmq.trace.
+    /// Delete all ready messages of a queue.
+    ///
+    /// Unacknowledged messages are not affected.
+    PurgeQueue {
+        /// Name of the queue.
+        name: String,
+    },
+    /// Close one client connection.
+    CloseConnection {
+        /// The connection's `name` or `pid`, as shown by `list_connections name pid`.
+        name: String,
+        /// Explanation sent to the client.
+        reason: String,
+    },
+    /// Close all client connections of a virtual host.
+    CloseAllConnections {
+        /// Explanation sent to the clients.
+        reason: String,
+    },
+    /// Close all client connections of a user.
+    CloseAllUserConnections {
+        /// Name of the user.
+        user: String,
+        /// Explanation sent to the clients.
+        reason: String,
+    },
+    /// Start copying a vhost's messages to amq.rabbitmq.trace.
     TraceOn,
-    /// Stop that.
+    /// Stop copying a vhost's messages to amq.rabbitmq.trace.
     TraceOff,
-    /// Take in a definitions file of RabbitMQ or leveret; `-` reads standard input. Ctrl-C ends it: what was taken in stays.
-    ImportDefinitions { file: String },
-    /// Write everything but messages to a file; `-` writes to standard output.
-    ExportDefinitions { file: String },
+    /// Import a RabbitMQ or leveret definitions file.
+    ///
+    /// Ctrl-C stops the import; definitions imported so far remain.
+    ImportDefinitions {
+        /// Path of the JSON file, or `-` for standard input.
+        file: String,
+    },
+    /// Export users, vhosts, policies and topology as JSON.
+    ///
+    /// The export contains all definitions, but no messages.
+    ExportDefinitions {
+        /// Path of the file to write, or `-` for standard output.
+        file: String,
+    },
 }
 
 impl Change {
@@ -156,13 +210,13 @@ fn protection(vhost: &str) -> String {
     format!("/api/vhosts/{}/deletion/protection", segment(vhost))
 }
 
-/// Description, tags and default queue type of a vhost, as far as they were given.
+/// Builds a vhost's metadata from the description, tags and default queue type that were given.
 fn metadata(given: [&Option<String>; 3]) -> Map<String, Value> {
     let keys = ["description", "tags", "default_queue_type"].into_iter().zip(given);
     keys.filter_map(|(key, value)| Some((key.to_owned(), json!(value.as_ref()?)))).collect()
 }
 
-/// Changes some of what is said of a vhost, and leaves the rest.
+/// Updates the given metadata fields of a vhost and preserves the others.
 async fn change_vhost(
     options: &Options,
     says: &str,
@@ -212,9 +266,9 @@ async fn close_those(
 async fn import(options: &Options, file: &str) -> anyhow::Result<()> {
     options.say(&format!("Importing definitions in JSON from a file at \"{file}\" ..."));
     let text = if file == "-" {
-        std::io::read_to_string(std::io::stdin()).context("standard input cannot be read")?
+        std::io::read_to_string(std::io::stdin()).context("cannot read standard input")?
     } else {
-        std::fs::read_to_string(file).with_context(|| format!("{file} cannot be read"))?
+        std::fs::read_to_string(file).with_context(|| format!("cannot read {file}"))?
     };
     let definitions = json_of("file", &text)?;
     let target = &options.target;
@@ -230,5 +284,5 @@ async fn export(options: &Options, file: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     options.say(&format!("Exporting definitions in JSON to a file at \"{file}\" ..."));
-    std::fs::write(file, text).with_context(|| format!("{file} cannot be written"))
+    std::fs::write(file, text).with_context(|| format!("cannot write {file}"))
 }

@@ -1,10 +1,13 @@
-//! The columns of rabbitmqctl's lists, of which the management API does not have all: those are empty. What neither knows is
-//! a mistake.
+//! Validates the column names passed to the list verbs.
+//!
+//! A rabbitmqctl column that the management API lacks is valid and prints as empty. A name that
+//! neither defines is a usage error.
 
 use serde_json::Value;
 
-/// What `rabbitmqctl help` names for each list, and what the API has besides, by the list's path in the API.
-// rabbitmq: 4.3, and what 3.x had besides for queues
+/// The valid columns of each list, keyed by its API path: those in `rabbitmqctl help`, then the
+/// API's additional ones.
+// rabbitmq: 4.3, plus the queue columns of 3.x
 const KNOWN: [(&str, &str); 7] = [
     (
         "queues",
@@ -55,7 +58,7 @@ const KNOWN: [(&str, &str); 7] = [
     ),
 ];
 
-/// The columns that nothing is known of and that no row has.
+/// Returns the requested columns that are neither in [`KNOWN`] nor present in any row.
 pub(super) fn unknown<'a>(path: &str, wanted: &[&'a str], rows: &Value) -> Vec<&'a str> {
     let mut parts = path.trim_start_matches("/api/").split('/');
     let list = parts.next().unwrap_or_default();

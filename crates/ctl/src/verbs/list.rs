@@ -1,4 +1,4 @@
-//! The verbs that look: rabbitmqctl's lists, from the lists of the management API.
+//! The `list_*` verbs: rabbitmqctl's listings, built from the management API's.
 
 use super::node::node_name;
 use super::table::{Format, Table};
@@ -7,79 +7,121 @@ use crate::failure::Failure;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-/// Lists. Columns are those of the management API and of rabbitmqctl.
+/// Verbs that list objects. Columns may have their rabbitmqctl or management API names.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 #[expect(clippy::enum_variant_names, reason = "they are rabbitmqctl's names")]
 pub(super) enum Look {
-    /// Queues of a vhost.
+    /// List the queues of a virtual host.
     ListQueues {
+        /// Columns to print, such as `type`, `state`, `consumers`, `messages_ready`,
+        /// `messages_unacknowledged`, `leader` or `policy` [default: name messages].
         columns: Vec<String>,
         #[command(flatten)]
         which: Which,
     },
-    /// Exchanges of a vhost.
-    ListExchanges { columns: Vec<String> },
-    /// Bindings of a vhost.
-    ListBindings { columns: Vec<String> },
-    /// Consumers of a vhost.
-    ListConsumers { columns: Vec<String> },
-    /// Connections of clients.
-    ListConnections { columns: Vec<String> },
-    /// Channels of clients.
-    ListChannels { columns: Vec<String> },
-    /// Virtual hosts.
-    ListVhosts { columns: Vec<String> },
-    /// Users and their tags.
+    /// List the exchanges of a virtual host.
+    ListExchanges {
+        /// Columns to print, such as `durable`, `auto_delete`, `internal`, `arguments` or `policy`
+        /// [default: name type].
+        columns: Vec<String>,
+    },
+    /// List the bindings of a virtual host.
+    ListBindings {
+        /// Columns to print [default: `source_name source_kind destination_name destination_kind
+        /// routing_key arguments`].
+        columns: Vec<String>,
+    },
+    /// List the consumers of a virtual host.
+    ListConsumers {
+        /// Columns to print [default: `queue_name channel_pid consumer_tag ack_required
+        /// prefetch_count active arguments`].
+        columns: Vec<String>,
+    },
+    /// List the client connections of all virtual hosts.
+    ListConnections {
+        /// Columns to print, such as `name`, `pid`, `vhost`, `channels` or `ssl` [default: `user
+        /// peer_host peer_port state`].
+        columns: Vec<String>,
+    },
+    /// List the channels of all client connections.
+    ListChannels {
+        /// Columns to print, such as `vhost`, `confirm` or `prefetch_count` [default: `pid user
+        /// consumer_count messages_unacknowledged`].
+        columns: Vec<String>,
+    },
+    /// List the virtual hosts.
+    ListVhosts {
+        /// Columns to print, such as `description`, `tags`, `default_queue_type` or `tracing`
+        /// [default: name].
+        columns: Vec<String>,
+    },
+    /// List the users and their tags.
     ListUsers,
-    /// Who may do what in a vhost.
+    /// List the permissions of all users in a virtual host.
     ListPermissions,
-    /// What a user may do.
-    ListUserPermissions { user: String },
-    /// Who may use which routing keys in a vhost.
+    /// List a user's permissions in all virtual hosts.
+    ListUserPermissions {
+        /// Name of the user.
+        user: String,
+    },
+    /// List the topic permissions of all users in a virtual host.
     ListTopicPermissions,
-    /// Which routing keys a user may use.
-    ListUserTopicPermissions { user: String },
-    /// Policies of a vhost.
+    /// List a user's topic permissions in all virtual hosts.
+    ListUserTopicPermissions {
+        /// Name of the user.
+        user: String,
+    },
+    /// List the policies of a virtual host.
     ListPolicies,
-    /// Operator policies of a vhost.
+    /// List the operator policies of a virtual host.
     ListOperatorPolicies,
-    /// Runtime parameters of a vhost.
+    /// List the runtime parameters of a virtual host.
     ListParameters,
-    /// Runtime parameters of the whole broker.
+    /// List the global runtime parameters.
     ListGlobalParameters,
-    /// Queues of a vhost that nobody leads.
-    ListUnresponsiveQueues { columns: Vec<String> },
-    /// RabbitMQ's deprecated features, and whether they may be used.
-    ListDeprecatedFeatures { columns: Vec<String> },
-    /// RabbitMQ's feature flags, which are always on.
-    ListFeatureFlags { columns: Vec<String> },
-    /// Limits of a vhost.
+    /// List the queues of a virtual host that have no leader.
+    ListUnresponsiveQueues {
+        /// Columns to print, such as `type`, `durable` or `members` [default: name].
+        columns: Vec<String>,
+    },
+    /// List RabbitMQ's deprecated features and their state.
+    ListDeprecatedFeatures {
+        /// Columns to print [default: `name deprecation_phase state`].
+        columns: Vec<String>,
+    },
+    /// List RabbitMQ's feature flags, which are always enabled.
+    ListFeatureFlags {
+        /// Columns to print [default: name state].
+        columns: Vec<String>,
+    },
+    /// List the connection and queue limits of a virtual host.
     ListVhostLimits {
-        /// Of all vhosts.
+        /// List the limits of all virtual hosts.
         #[arg(long = "global")]
         all: bool,
     },
-    /// Limits of a user.
+    /// List the connection and channel limits of a user.
     ListUserLimits {
+        /// Name of the user.
         #[arg(long, default_value = "guest")]
         user: String,
-        /// Of all users.
+        /// List the limits of all users.
         #[arg(long = "global")]
         all: bool,
     },
 }
 
-/// Which queues.
+/// The filters of `list_queues`.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Which {
-    /// Only those that somebody leads.
+    /// List only queues that have a leader.
     #[arg(long)]
     online: bool,
-    /// Only those that nobody leads.
+    /// List only queues that have no leader.
     #[arg(long)]
     offline: bool,
-    /// Only those that the broker leads which is asked.
+    /// List only queues whose leader is on this node.
     #[arg(long)]
     local: bool,
 }
@@ -93,7 +135,7 @@ impl Which {
     }
 }
 
-/// Where a list comes from and what of it is shown.
+/// The title, API path and columns of a listing.
 struct Source<'a> {
     title: String,
     path: String,
@@ -106,20 +148,21 @@ impl Source<'_> {
     }
 }
 
-/// The name of a connection as a script can pass it on, in place of RabbitMQ's process: `HOST:PORT->HOST:PORT`.
+/// Returns a connection name without spaces, `HOST:PORT->HOST:PORT`, which stands in for RabbitMQ's
+/// process id in scripts.
 fn one_word(name: &str) -> String {
     name.replace(' ', "")
 }
 
-/// The name that [`one_word`] was made of.
+/// Restores a connection name from the result of [`one_word`].
 pub(super) fn connection_name(given: &str) -> String {
     one_word(given).replace("->", " -> ")
 }
 
-/// The default columns, and what rabbitmqctl calls otherwise than the API.
+/// Default columns. In these lists, `a=b` maps the rabbitmqctl name `a` to the API key `b`.
 const QUEUES: &[&str] = &["name", "messages"];
 
-/// Columns of queues that the API calls otherwise, and that are not shown unless asked for.
+/// Non-default queue columns whose API key differs from their rabbitmqctl name.
 const QUEUES_ALSO: &[&str] = &[
     "leader=node",
     "mirrors=slave_nodes",
@@ -150,7 +193,8 @@ const CHANNELS: &[&str] = &["pid=name", "user", "consumer_count", "messages_unac
 const PERMISSIONS: &[&str] = &["user", "configure", "write", "read"];
 const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition", "priority"];
 
-/// Columns that were asked for, by rabbitmqctl's or the API's name; the usual ones when none was.
+/// Resolves the requested columns by rabbitmqctl or API name. Returns the defaults if none were
+/// requested.
 fn wanted<'a>(given: &'a [String], usual: &[&'a str]) -> Vec<&'a str> {
     if given.is_empty() {
         return usual.to_vec();
@@ -284,7 +328,7 @@ impl Look {
         }
     }
 
-    /// Whether it is about the limits of one vhost or user.
+    /// Returns whether the verb lists the limits of a single vhost or user.
     fn is_of_one(&self) -> bool {
         matches!(
             self,
@@ -292,7 +336,7 @@ impl Look {
         )
     }
 
-    /// What rabbitmqctl's lists have and the API's lack, and the other way round.
+    /// Filters the API's rows and adds the fields that only rabbitmqctl has.
     async fn adapt(&self, list: &mut Value, options: &Options) -> anyhow::Result<()> {
         let Some(list) = list.as_array_mut() else { return Ok(()) };
         match self {

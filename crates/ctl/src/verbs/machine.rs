@@ -1,4 +1,4 @@
-//! The verbs that only the broker's machine can ask for: the configuration in force, changes of it, and the end.
+//! Verbs that need the control socket: reading and changing the configuration, and shutdown.
 
 use super::table::Format;
 use super::{Options, print};
@@ -9,32 +9,49 @@ use hyper::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How often a broker that is ending is asked whether it is there.
+/// Interval between checks whether a stopping broker still responds.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// The broker's process.
+/// Verbs that control the broker process.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum MachineVerb {
-    /// The configuration in force. Secrets are not shown.
+    /// Print the effective configuration, without secrets.
+    ///
+    /// Needs the control socket; does not work with --url.
     Environment,
-    /// Log more or less until the next start: debug, info, warning, error or none.
-    SetLogLevel { level: String },
-    /// Hold publishers back from other memory on, until the next start: a share as 0.4, or `absolute 4GB`.
+    /// Set the log level until the next restart.
+    ///
+    /// Needs the control socket; does not work with --url.
+    SetLogLevel {
+        /// One of debug, info, warning, error or none.
+        level: String,
+    },
+    /// Set the memory alarm threshold until the next restart.
+    ///
+    /// Publishers are blocked while the broker uses more memory than this. Give a fraction (`0.4`)
+    /// or a size (`absolute 4GB`). Needs the control socket; does not work with --url.
     SetVmMemoryHighWatermark {
-        /// A share of the memory there is, or `absolute`.
+        /// Fraction of total memory, such as 0.4, or the word `absolute`.
         share: String,
-        /// Then an amount.
+        /// After `absolute`: a size in bytes or with a unit, such as 4GB.
         amount: Option<String>,
     },
-    /// Hold publishers back below other free space, until the next start: an amount as 5GB, or `mem_relative 1.0`.
+    /// Set the disk alarm threshold until the next restart.
+    ///
+    /// Publishers are blocked while less disk space than this is free. Give a size (`5GB`) or a
+    /// multiple of total memory (`mem_relative 1.0`). Needs the control socket; does not work with
+    /// --url.
     SetDiskFreeLimit {
-        /// An amount, or `mem_relative`.
+        /// Size in bytes or with a unit, such as 5GB, or the word `mem_relative`.
         limit: String,
-        /// Then how many times the memory there is.
+        /// After `mem_relative`: a multiple of total memory, such as 1.0.
         share: Option<f64>,
     },
-    /// End the broker, and wait until it serves nobody. What restarts it by itself, as systemd may, does so.
+    /// Shut the broker down and wait until it stops responding.
+    ///
+    /// A service manager such as systemd may restart it. Needs the control socket; does not work
+    /// with --url.
     #[command(alias = "shutdown")]
     Stop,
 }
@@ -68,7 +85,7 @@ impl MachineVerb {
     }
 }
 
-/// rabbitmqctl's names of levels as leveret has them.
+/// Maps a rabbitmqctl log level to leveret's.
 fn own_level(level: &str) -> &str {
     match level {
         "warning" => "warn",
@@ -83,21 +100,24 @@ fn watermark(share: &str, amount: Option<&str>) -> anyhow::Result<Value> {
     match (share, amount) {
         ("absolute", Some(amount)) => Ok(json!(amount)),
         (share, None) => {
-            let share: f64 = share.parse().context("a share of the memory is a number as 0.4")?;
+            let share: f64 =
+                share.parse().context("expected a fraction of total memory, such as 0.4")?;
             Ok(json!(share))
         }
-        _ => bail!("write a share of the memory as 0.4, or an amount as `absolute 4GB`"),
+        _ => bail!("expected a fraction such as 0.4, or a size such as `absolute 4GB`"),
     }
 }
 
 fn disk_limit(limit: &str, share: Option<f64>, memory: Option<u64>) -> anyhow::Result<Value> {
     match (limit, share) {
         ("mem_relative", Some(share)) => {
-            let memory = memory.context("how much memory there is cannot be read")?;
+            let memory = memory.context("cannot determine the total memory")?;
             Ok(json!((memory as f64 * share) as u64))
         }
         (limit, None) if limit != "mem_relative" => Ok(json!(limit)),
-        _ => bail!("write an amount as 5GB, or `mem_relative 1.0`"),
+        _ => {
+            bail!("expected a size such as 5GB, or a multiple of memory such as `mem_relative 1.0`")
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Publishing a message and looking at messages by hand.
+//! Verbs that publish, read and cancel individual messages.
 
 use super::table::Table;
 use super::{Options, segment};
@@ -10,73 +10,82 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-/// Messages.
+/// Verbs for individual messages.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum MessageVerb {
-    /// Publish a message, and fail if no queue takes it.
+    /// Publish one message; fail if it reaches no queue.
     Publish {
-        /// The exchange; amq.default is the one that leads to the queue of the key's name.
+        /// Name of the exchange; amq.default routes to the queue named by the routing key.
         exchange: String,
-        /// The routing key.
+        /// Routing key of the message.
         routing_key: String,
-        /// The payload, a text.
+        /// Message body, as text.
         payload: String,
-        /// Properties as JSON, such as `{"delivery_mode": 2, "headers": {"x": 1}}`.
+        /// Message properties as JSON, such as `{"delivery_mode": 2, "headers": {"x": 1}}`.
         #[arg(long, value_name = "JSON", default_value = "{}")]
         properties: String,
     },
-    /// Publish the messages of a file to a queue, such as those in the folder set-aside of a data directory.
+    /// Publish the messages in a JSON Lines file to a queue.
+    ///
+    /// Use this to restore the messages in the set-aside directory of a data directory.
     PublishFile {
-        /// The queue.
+        /// Name of the queue.
         queue: String,
-        /// The file: a line of JSON for each message, with `properties`, `payload` and `payload_encoding`.
+        /// File with one JSON object per line, with the keys `properties`, `payload` and
+        /// `payload_encoding`.
         file: PathBuf,
     },
-    /// Look at messages of a queue, in the order in which consumers would get them. They stay as they are.
+    /// Show the next messages of a queue without changing it.
+    ///
+    /// Messages appear in delivery order and are not marked as redelivered.
     Peek {
-        /// The queue.
+        /// Name of the queue.
         queue: String,
-        /// How many.
+        /// Maximum number of messages to show.
         #[arg(long, value_name = "N", default_value_t = 10)]
         count: u32,
     },
-    /// Get messages out of a queue. As a rule they go back to their places, seen by clients as redelivered.
+    /// Fetch messages from a queue; requeues them by default.
+    ///
+    /// Requeued messages keep their position and are marked as redelivered.
     Get {
-        /// The queue.
+        /// Name of the queue.
         queue: String,
-        /// How many.
+        /// Maximum number of messages to fetch.
         #[arg(long, value_name = "N", default_value_t = 1)]
         count: u32,
-        /// What happens to them.
+        /// How to settle the fetched messages.
         #[arg(long, value_enum, default_value = "ack_requeue_true")]
         ackmode: AckMode,
     },
-    /// Messages of a delayed message exchange that wait for their time, soonest first.
+    /// List the pending messages of a delayed message exchange.
+    ///
+    /// The message that is due first is listed first.
     ListDelayed {
-        /// The exchange.
+        /// Name of the x-delayed-message exchange.
         exchange: String,
     },
-    /// Take back a message that waits for its time.
+    /// Delete a pending message from a delayed message exchange.
     CancelDelayed {
-        /// The exchange.
+        /// Name of the x-delayed-message exchange.
         exchange: String,
-        /// The message's id, as `list_delayed` shows it.
+        /// Message id, as shown by `list_delayed`.
         id: u64,
     },
 }
 
-/// RabbitMQ's words for what happens to messages that were looked at.
+/// The `ackmode` values of RabbitMQ's HTTP API.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(super) enum AckMode {
-    /// They go back.
+    /// Requeue the messages.
     AckRequeueTrue,
-    /// They are gone.
+    /// Acknowledge the messages, which deletes them.
     AckRequeueFalse,
-    /// They go back, as rejected ones.
+    /// Reject and requeue the messages.
     RejectRequeueTrue,
-    /// They are rejected: dead-lettered, where the queue says so.
+    /// Reject the messages, which dead-letters or drops them.
     RejectRequeueFalse,
 }
 
@@ -100,8 +109,8 @@ impl MessageVerb {
                 let answer = options.target.call(Method::POST, &path, Some(&body)).await?;
                 if answer["routed"] != true {
                     bail!(
-                        "no queue took the message: nothing is bound that fits {routing_key}, or it waits in a \
-                         delayed message exchange (list_delayed)"
+                        "the message reached no queue: no binding matches {routing_key}, or it is \
+                         waiting in a delayed message exchange (see list_delayed)"
                     );
                 }
                 options.say("Message published");
@@ -109,7 +118,7 @@ impl MessageVerb {
             }
             Self::PublishFile { queue, file } => publish_file(options, queue, file).await,
             Self::Peek { queue, count } => {
-                options.say(&format!("Looking at messages of queue {queue} ..."));
+                options.say(&format!("Peeking at messages in queue {queue} ..."));
                 let path = format!("/api/leveret/queues/{vhost}/{}/messages", segment(queue));
                 let seen = options.target.get(&format!("{path}?count={count}")).await?;
                 options.show(&Table::of(&seen, &COLUMNS));
@@ -123,14 +132,14 @@ impl MessageVerb {
                 Ok(())
             }
             Self::ListDelayed { exchange } => {
-                options.say(&format!("Listing what waits in exchange {exchange} ..."));
+                options.say(&format!("Listing delayed messages in exchange {exchange} ..."));
                 let waiting = options.target.get(&delayed(&vhost, exchange)).await?;
                 let columns = ["id", "due=due_at", "routing_key", "payload_bytes", "properties"];
                 options.show(&Table::of(&waiting, &columns));
                 Ok(())
             }
             Self::CancelDelayed { exchange, id } => {
-                options.say(&format!("Taking back message {id} of exchange {exchange} ..."));
+                options.say(&format!("Cancelling delayed message {id} in exchange {exchange} ..."));
                 let path = format!("{}/{id}", delayed(&vhost, exchange));
                 options.target.call(Method::DELETE, &path, None).await.map(drop)
             }
@@ -139,12 +148,12 @@ impl MessageVerb {
 }
 
 async fn publish_file(options: &Options, queue: &str, file: &Path) -> anyhow::Result<()> {
-    let opened = File::open(file).with_context(|| format!("{} cannot be read", file.display()))?;
+    let opened = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
     let mut n = 0;
     for line in BufReader::new(opened).lines() {
         n += 1;
         let failed =
-            || format!("line {n} of {} failed; those before it are published", file.display());
+            || format!("line {n} of {} failed; the earlier lines were published", file.display());
         publish_line(options, queue, &line.with_context(failed)?).await.with_context(failed)?;
     }
     options.say(&format!("{n} messages published"));
@@ -156,7 +165,7 @@ async fn publish_line(options: &Options, queue: &str, line: &str) -> anyhow::Res
     message.insert("routing_key".into(), queue.into());
     let path = format!("/api/exchanges/{}/amq.default/publish", segment(&options.vhost));
     if options.target.call(Method::POST, &path, Some(&message.into())).await?["routed"] != true {
-        bail!("there is no queue {queue} in vhost {}: see list_queues", options.vhost);
+        bail!("no queue {queue} in vhost {}; see list_queues", options.vhost);
     }
     Ok(())
 }

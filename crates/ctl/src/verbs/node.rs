@@ -1,4 +1,4 @@
-//! The verbs about the broker itself: how it is, whether it is there, and backups.
+//! Verbs for the status and health of a node.
 
 use super::table::{Format, Table};
 use super::{Options, print};
@@ -10,86 +10,91 @@ use std::fmt::Write as _;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// How often a broker that is being waited for is asked.
+/// Interval between polls while waiting for a condition.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// The broker itself.
+/// Verbs for node status and health checks.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum NodeVerb {
-    /// What the broker is and does: addresses, memory, disk, alarms, store, totals.
+    /// Show the node's resources, alarms, totals and listeners.
     Status,
-    /// Succeed if the broker answers.
+    /// Exit with 0 if the broker responds.
     #[command(aliases = ["check_running", "is_running", "node_health_check"])]
     Ping,
-    /// Succeed if no alarm is on.
+    /// Exit with 0 if no memory or disk alarm is active.
     #[command(alias = "check_local_alarms")]
     CheckAlarms,
-    /// Succeed if every listener of the broker takes connections.
+    /// Exit with 0 if every listener accepts a TCP connection.
     CheckPortConnectivity,
-    /// Succeed if the broker listens on this port.
+    /// Exit with 0 if the broker listens on a port.
     CheckPortListener {
-        /// The port.
+        /// TCP port number.
         port: u16,
     },
-    /// Succeed if every virtual host is up.
+    /// Exit with 0 if every virtual host is running.
     CheckVirtualHosts,
-    /// Succeed if the broker speaks this protocol: amqp, amqps, http, ...
+    /// Exit with 0 if the broker has a listener for a protocol.
     CheckProtocolListener {
-        /// RabbitMQ's name of the protocol.
+        /// Protocol name as in RabbitMQ, such as amqp, amqps or http.
         protocol: String,
     },
-    /// Succeed if no certificate of the broker ends soon.
+    /// Exit with 0 if no TLS certificate expires within a period.
     CheckCertificateExpiration {
-        /// How soon.
+        /// Length of the period, in the unit given by --unit.
         #[arg(long, default_value_t = 4)]
         within: u32,
-        /// days, weeks, months or years.
+        /// Unit of --within: days, weeks, months or years.
         #[arg(long, default_value = "weeks")]
         unit: String,
     },
-    /// The alarms that are on.
+    /// List the active memory and disk alarms of all nodes.
     Alarms,
-    /// What the broker's memory is used for.
+    /// Show the node's memory use by category.
     MemoryBreakdown,
-    /// The version that clients are told.
+    /// Print the RabbitMQ version that is reported to clients.
     #[command(alias = "server_version")]
     Version,
-    /// Wait until the broker answers, as long as --timeout says.
+    /// Wait until the broker responds, up to --timeout.
     AwaitStartup,
-    /// The same. Which process it is need not be said.
+    /// Wait until the broker responds; ignores the PID arguments.
+    ///
+    /// Accepts the arguments of `rabbitmqctl wait`, and waits up to --timeout seconds.
     Wait {
-        /// Accepted for scripts.
+        /// Ignored; accepted for compatibility with rabbitmqctl.
         pidfile: Option<String>,
-        /// Accepted for scripts.
+        /// Ignored; accepted for compatibility with rabbitmqctl.
         #[arg(short = 'P', long)]
         pid: Option<u32>,
     },
-    /// Wait until so many nodes of the cluster run, as long as --timeout says.
+    /// Wait until a number of nodes are running, up to --timeout.
     AwaitOnlineNodes {
-        /// How many.
+        /// Minimum number of running nodes.
         count: usize,
     },
-    /// Wait until no queue and no vote is lost when the broker stops, as long as --timeout says.
+    /// Wait until this node can stop without a loss of quorum.
+    ///
+    /// Waits up to --timeout seconds until neither a queue nor the metadata Raft group depends on
+    /// this node for its majority.
     AwaitOnlineQuorumPlusOne,
-    /// How many logins there were by each protocol.
+    /// List the node's login attempts by protocol.
     ListNodeAuthAttemptStats,
-    /// Forget the counters and rates that the management API has kept of the last minutes.
+    /// Clear the management API's recent counters and rates.
     ResetStatsDb {
-        /// Accepted for scripts: they are those of the whole cluster always.
+        /// Ignored; the statistics of all nodes are always reset.
         #[arg(long)]
         all: bool,
     },
-    /// The addresses where the broker listens.
+    /// List the broker's listen addresses and their protocols.
     Listeners,
-    /// Succeed if RabbitMQ has such a feature flag, or `all`: they are always on.
+    /// Check that a feature flag exists; all are always enabled.
     EnableFeatureFlag {
-        /// Its name.
+        /// Name of a RabbitMQ feature flag, or `all`.
         name: String,
     },
-    /// The password in the form that definitions have it.
+    /// Print the hash of a password, for a definitions file.
     HashPassword {
-        /// In the clear.
+        /// The password in plain text.
         password: String,
     },
 }
@@ -158,7 +163,8 @@ impl NodeVerb {
 }
 
 impl NodeVerb {
-    /// Waits for the broker, if that is what is asked for: nothing is known of it before.
+    /// Waits for the broker to start if this verb does so, because `--node` cannot be checked
+    /// earlier.
     pub(super) async fn await_broker(&self, options: &Options) {
         if matches!(self, Self::AwaitStartup | Self::Wait { .. } | Self::AwaitOnlineNodes { .. }) {
             await_startup(options).await;
@@ -166,7 +172,7 @@ impl NodeVerb {
     }
 }
 
-/// One of the API's health checks.
+/// Runs one of the API's health checks.
 pub(super) async fn check(options: &Options, what: &str) -> anyhow::Result<()> {
     options.target.get(&format!("/api/health/checks/{what}")).await?;
     options.say(&format!("{what}: passed"));
@@ -176,13 +182,14 @@ pub(super) async fn check(options: &Options, what: &str) -> anyhow::Result<()> {
 async fn alarms(options: &Options) -> anyhow::Result<()> {
     let mut lines = alarm_lines(&options.target.get("/api/nodes").await?);
     if lines.is_empty() {
-        lines.push("No alarms, on no node".to_owned());
+        lines.push("No alarms on any node".to_owned());
     }
     print(&format!("{}\n", lines.join("\n")));
     Ok(())
 }
 
-/// One line per alarm, whether its node reports it or a peer whose publishers it blocks.
+/// Returns one line per alarm, whether reported by its node or by a peer whose publishers it
+/// blocks.
 fn alarm_lines(nodes: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     for node in nodes.as_array().into_iter().flatten() {
@@ -232,7 +239,7 @@ async fn check_ports(options: &Options) -> anyhow::Result<()> {
         let port: u16 = port.parse()?;
         TcpStream::connect((host, port))
             .await
-            .with_context(|| format!("nothing takes connections on {host}, port {port}"))?;
+            .with_context(|| format!("cannot connect to {host}, port {port}"))?;
     }
     options.say("Connection to every listener succeeded");
     Ok(())
@@ -259,7 +266,7 @@ async fn await_nodes(options: &Options, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The name of the broker that is asked.
+/// Returns the node name of the target broker.
 pub(super) async fn node_name(options: &Options) -> anyhow::Result<String> {
     Ok(text(&options.target.get("/api/overview?columns=node").await?["node"]))
 }
@@ -394,7 +401,7 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// Bytes in a unit that people read.
+/// Formats a byte count with a decimal unit.
 pub(crate) fn bytes(value: &Value) -> String {
     let n = value.as_f64().unwrap_or(0.0);
     for (unit, size) in [("GB", 1e9), ("MB", 1e6), ("kB", 1e3)] {

@@ -1,24 +1,32 @@
-//! The verbs of RabbitMQ that have no work to do here: what they are for is done in another way, which each of them says.
+//! RabbitMQ verbs that map to a `leveret cluster` command or do not apply to leveret.
+//!
+//! The latter are hidden from `--help` and print a hint about the alternative.
 
 use super::Options;
 use crate::cluster;
 use crate::failure::Failure;
 use clap::Subcommand;
 
-/// The port of a node that `join_cluster` names without one.
+/// The port that `join_cluster` assumes if none is given.
 const CLUSTER_PORT: u16 = 25672;
 
-/// Verbs of rabbitmqctl and rabbitmq-upgrade whose work is done otherwise.
+/// Compatibility verbs from rabbitmqctl and rabbitmq-upgrade.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum Otherwise {
-    /// Become a node of the cluster of another one: `leveret cluster join`.
+    /// Join this broker to the cluster of another node.
+    ///
+    /// Equivalent to `leveret cluster join`. Needs the control socket; does not work with --url.
     JoinCluster {
-        /// Its name as `rabbit@first.example`, or its address for nodes as HOST:PORT.
+        /// Name of any member, such as `rabbit@first.example` (implies port 25672), or its cluster
+        /// address as HOST:PORT.
         node: String,
     },
-    /// Take a node that is down and does not come back out of the cluster: `leveret cluster forget`.
+    /// Remove a permanently failed node from the cluster.
+    ///
+    /// Equivalent to `leveret cluster forget`. Needs the control socket; does not work with --url.
     ForgetClusterNode {
+        /// Name or number of the node, which must be down.
         node: String,
         #[arg(long, hide = true)]
         offline: bool,
@@ -53,7 +61,7 @@ impl Otherwise {
                 cluster::forget(&options.target, node.clone()).await?;
             }
             _ => {
-                // What is said of a broker that is not there would be wrong.
+                // The hints assume a running broker, so fail if there is none.
                 options.target.get("/api/overview").await?;
                 options.say(self.instead().map_err(Failure::unavailable)?);
             }
@@ -61,33 +69,32 @@ impl Otherwise {
         Ok(())
     }
 
-    /// What there is instead: `Ok` where nothing is left to do, `Err` where it has to be done by hand.
+    /// Returns the hint for a verb that does not apply: `Ok` if no action is needed, `Err` if the
+    /// operator must act.
     fn instead(&self) -> Result<&'static str, &'static str> {
         match self {
-            Self::StartApp => Ok("The broker runs"),
+            Self::StartApp => Ok("The broker is already running"),
             Self::Revive | Self::ResumeListeners => {
-                Ok("The broker takes clients, as always while it runs")
+                Ok("The broker is already accepting connections")
             }
             Self::Drain => Ok(
-                "Nothing to do: a broker that is stopped sends its clients away and hands over what it leads first",
+                "Nothing to do: a broker closes its connections and transfers leadership when it stops",
             ),
-            Self::RotateLogs => {
-                Ok("Nothing to do: the log is what the broker writes to its standard output")
-            }
+            Self::RotateLogs => Ok("Nothing to do: the broker logs to standard output"),
             Self::SuspendListeners => Err(
-                "listeners are open as long as the broker runs: `leveret ctl stop` sends its clients to other nodes",
+                "listeners cannot be suspended; use `leveret ctl stop` to make clients reconnect to other nodes",
             ),
             Self::StopApp => Err(
-                "the broker and its process are one: `leveret ctl stop` ends both; `leveret cluster join` and `leave` need no stop",
+                "the broker cannot be stopped apart from its process; use `leveret ctl stop`. `leveret cluster join` and `leave` work on a running broker",
             ),
             _ => Err(
-                "a running broker is not emptied: stop it and move its data directory away; `leveret cluster leave` takes a node out of its cluster, and it begins anew",
+                "a running broker cannot be reset; stop it and move its data directory away, or use `leveret cluster leave` to remove a node from its cluster and restart it empty",
             ),
         }
     }
 }
 
-/// Where a node is that goes by its name.
+/// Derives a cluster address from a node name or address.
 fn address(node: &str) -> String {
     let host = node.rsplit_once('@').map_or(node, |(_, host)| host);
     if host.contains(':') { host.to_owned() } else { format!("{host}:{CLUSTER_PORT}") }

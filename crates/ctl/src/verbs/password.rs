@@ -1,10 +1,12 @@
-//! Passwords that are not on the command line, where others on the machine could read them.
+//! Reads a password from standard input, which other users of the machine cannot see, unlike the
+//! command line.
 
 use anyhow::{Context as _, bail};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, Write as _};
 
-/// The password that was given, or else the next line of standard input; a person is asked for it and does not see it.
+/// Returns `given`, or else the next line of standard input. On a terminal, prompts with echo
+/// disabled.
 pub(super) fn given_or_read(given: Option<&str>) -> anyhow::Result<String> {
     if let Some(password) = given {
         return Ok(password.to_owned());
@@ -14,7 +16,7 @@ pub(super) fn given_or_read(given: Option<&str>) -> anyhow::Result<String> {
         let mut hidden = before.clone();
         hidden.local_modes.remove(LocalModes::ECHO);
         tcsetattr(io::stdin(), OptionalActions::Now, &hidden)?;
-        // A closed terminal hears nothing.
+        // A closed terminal is not an error.
         let _unheard = io::stderr().write_all(b"Password: ");
     }
     let mut line = String::new();
@@ -23,10 +25,10 @@ pub(super) fn given_or_read(given: Option<&str>) -> anyhow::Result<String> {
         tcsetattr(io::stdin(), OptionalActions::Now, before)?;
         let _unheard = io::stderr().write_all(b"\n");
     }
-    read.context("the password cannot be read from standard input")?;
+    read.context("cannot read the password from standard input")?;
     let password = line.trim_end_matches(['\r', '\n']);
     if password.is_empty() {
-        bail!("there is no password: write it behind the user, or into standard input");
+        bail!("no password given; pass it after the user name or on standard input");
     }
     Ok(password.to_owned())
 }

@@ -1,5 +1,7 @@
-//! Moving messages between queues: dead letters back to where they died, or all of a queue elsewhere. The broker does the
-//! work; here it is begun, watched and cancelled.
+//! Verbs that move messages between queues: dead letters back to their original queue, or a whole
+//! queue to another.
+//!
+//! The broker runs the redrive; these verbs start, monitor and cancel it.
 
 use super::table::{Format, Table};
 use super::{Options, print};
@@ -11,55 +13,60 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
-/// How often the broker is asked how far it is.
+/// Interval between progress requests.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
-/// Failures that are printed; all that the broker keeps are in `list_redrives --formatter json`.
+/// Maximum number of failures printed. `list_redrives --formatter json` shows all that the broker
+/// retains.
 const FAILURES_SHOWN: usize = 20;
 
 const PATH: &str = "/api/leveret/redrives";
 
-/// Moves.
+/// Verbs for redrives.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum RedriveVerb {
-    /// Send dead letters back to the queues that they died in first, with their first address.
+    /// Move dead letters back to their original queues.
     ///
-    /// A message is removed only when its queue has it; one that cannot be moved stays and is named. Ctrl-C ends the
-    /// work in order: what was moved stays moved.
+    /// Each message returns to the queue that first dead-lettered it, with its original exchange
+    /// and routing key. It is removed only after that queue has accepted it; a message that cannot
+    /// be moved stays and is reported. Ctrl-C cancels the redrive; messages already moved stay
+    /// moved.
     Redrive {
-        /// The queue with the dead letters.
+        /// Name of the queue that holds the dead letters.
         queue: String,
-        /// Move everything here instead, dead letter or not; messages keep their address.
+        /// Move messages to this queue instead, including those that are not dead letters; they
+        /// keep their exchange and routing key.
         #[arg(long, value_name = "QUEUE")]
         to: Option<String>,
-        /// Only what died in this queue.
+        /// Move only messages that were dead-lettered from this queue [default: any queue].
         #[arg(long = "died-in", value_name = "QUEUE")]
         died_in: Option<String>,
-        /// Only what died for this reason: rejected, expired, maxlen or delivery_limit.
+        /// Move only messages dead-lettered for this reason: `rejected`, `expired`, `maxlen` or
+        /// `delivery_limit` [default: any reason].
         #[arg(long)]
         reason: Option<String>,
-        /// Only what died at least this long ago.
+        /// Move only messages dead-lettered at least this many seconds ago [default: any age].
         #[arg(long = "older-than", value_name = "SECONDS")]
         older_than: Option<u64>,
-        /// Messages in a second, at most.
+        /// Maximum rate in messages per second [default: unlimited].
         #[arg(long, value_name = "N")]
         rate: Option<u64>,
-        /// Messages to look at, at most.
+        /// Maximum number of messages to examine [default: unlimited].
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
-        /// Move nothing; say what would be moved.
+        /// Report the result without moving any message.
         #[arg(long = "dry-run")]
         dry_run: bool,
-        /// Begin and return at once; `list_redrives` tells how far it is.
+        /// Print the redrive's id and exit at once; `list_redrives` shows its progress.
         #[arg(long)]
         detach: bool,
     },
-    /// Redrives that are under way, and the last ones that ended.
+    /// List the running and recently finished redrives.
     ListRedrives,
-    /// End a redrive. What was moved stays moved.
+    /// Cancel a redrive; messages already moved stay moved.
     CancelRedrive {
-        /// Its number.
+        /// Id of the redrive, as shown by `list_redrives`.
         id: u64,
     },
 }
@@ -70,7 +77,9 @@ impl RedriveVerb {
             Self::Redrive { detach, .. } => {
                 let begun =
                     options.target.call(Method::POST, PATH, Some(&self.body(options))).await?;
-                let Some(id) = begun["id"].as_u64() else { bail!("the broker began nothing") };
+                let Some(id) = begun["id"].as_u64() else {
+                    bail!("the broker returned no redrive id")
+                };
                 if *detach {
                     print(&format!("{id}\n"));
                     return Ok(());
@@ -124,7 +133,7 @@ impl RedriveVerb {
     }
 }
 
-/// Waits for the end, showing how far it is where a person looks; Ctrl-C cancels.
+/// Waits for a redrive to finish, showing progress on a terminal. Ctrl-C cancels the redrive.
 async fn watch(options: &Options, id: u64) -> anyhow::Result<Value> {
     let path = format!("{PATH}/{id}");
     let live = std::io::stderr().is_terminal() && !options.quiet && !options.silent;
@@ -132,8 +141,8 @@ async fn watch(options: &Options, id: u64) -> anyhow::Result<Value> {
     loop {
         let view = options.target.get(&path).await?;
         if live {
-            let line = format!("\r{} of {} looked at ", view["looked"], view["total"]);
-            // Nobody may be looking.
+            let line = format!("\r{} of {} examined ", view["looked"], view["total"]);
+            // A closed terminal is not an error.
             let _unseen = std::io::stderr().write_all(line.as_bytes());
         }
         if view["state"] != "running" {
@@ -159,7 +168,7 @@ fn finish(options: &Options, view: Value) -> anyhow::Result<()> {
         print(&summary(&view));
     }
     match view["state"].as_str() {
-        Some("failed") => bail!("{}", view["error"].as_str().unwrap_or("it failed")),
+        Some("failed") => bail!("{}", view["error"].as_str().unwrap_or("the redrive failed")),
         _ if view["failed"] != 0 => bail!("{} messages could not be moved", view["failed"]),
         _ => Ok(()),
     }
@@ -168,7 +177,7 @@ fn finish(options: &Options, view: Value) -> anyhow::Result<()> {
 fn summary(view: &Value) -> String {
     let verb = if view["dry_run"] == true { "would be moved" } else { "moved" };
     let mut text = format!(
-        "{}: {} of {} looked at, {} {verb}, {} do not fit, {} failed\n",
+        "{}: {} of {} examined, {} {verb}, {} skipped, {} failed\n",
         view["state"].as_str().unwrap_or_default(),
         view["looked"],
         view["total"],
@@ -201,7 +210,7 @@ mod tests {
         });
         assert_eq!(
             summary(&view),
-            "done: 3 of 3 looked at, 1 moved, 1 do not fit, 1 failed\n  to jobs: 1\n  message 2 (m): no queue\n"
+            "done: 3 of 3 examined, 1 moved, 1 skipped, 1 failed\n  to jobs: 1\n  message 2 (m): no queue\n"
         );
     }
 }

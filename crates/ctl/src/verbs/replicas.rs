@@ -1,4 +1,4 @@
-//! The verbs about the cluster and the copies of queues, of rabbitmqctl and rabbitmq-queues.
+//! Verbs for cluster status and queue replicas, from rabbitmqctl and rabbitmq-queues.
 
 use super::request::{Request, carry_out, delete_with, post};
 use super::table::{Format, Table};
@@ -10,73 +10,122 @@ use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// How often a queue is looked at whose mirrors are waited for.
+/// Interval between polls while mirrors synchronise.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// The cluster, and where queues have their copies.
+/// Verbs for the cluster and queue replicas.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum Replicas {
-    /// The nodes of the cluster, and how they are.
+    /// Show the cluster's nodes, alarms and network partitions.
     ClusterStatus,
-    /// Copy to a queue's mirrors what they lack. In a terminal it shows how far that is, and Ctrl-C stops it.
-    SyncQueue { queue: String },
-    /// Stop that: they are in sync when what they lack has been consumed.
-    CancelSyncQueue { queue: String },
-    /// Where the copies of a quorum queue are, and which one leads.
-    QuorumStatus { queue: String },
-    /// Where the copies of a stream are, and which one is written to.
-    StreamStatus { queue: String },
-    /// Give a node a copy of a quorum queue or a stream.
+    /// Synchronise the mirrors of a mirrored queue.
+    ///
+    /// On a terminal the command shows progress until all mirrors are in sync, and Ctrl-C cancels
+    /// the synchronisation.
+    SyncQueue {
+        /// Name of the mirrored queue.
+        queue: String,
+    },
+    /// Cancel the synchronisation of a mirrored queue.
+    ///
+    /// Its mirrors become in sync once the messages that they lack have been consumed.
+    CancelSyncQueue {
+        /// Name of the mirrored queue.
+        queue: String,
+    },
+    /// Show the leader and followers of a quorum queue.
+    QuorumStatus {
+        /// Name of the quorum queue.
+        queue: String,
+    },
+    /// Show the writer and replicas of a stream.
+    StreamStatus {
+        /// Name of the stream.
+        queue: String,
+    },
+    /// Add a replica to a quorum queue or stream.
     #[command(visible_alias = "add_replica")]
-    AddMember { queue: String, node: String },
-    /// Take the copy of a quorum queue or a stream from a node.
-    #[command(visible_alias = "delete_replica")]
-    DeleteMember { queue: String, node: String },
-    /// Give a node a copy of each quorum queue.
-    Grow {
+    AddMember {
+        /// Name of the quorum queue or stream.
+        queue: String,
+        /// Name of the node that gets the replica.
         node: String,
+    },
+    /// Remove a replica from a quorum queue or stream.
+    #[command(visible_alias = "delete_replica")]
+    DeleteMember {
+        /// Name of the quorum queue or stream.
+        queue: String,
+        /// Name of the node that holds the replica.
+        node: String,
+    },
+    /// Add a replica on one node to all matching quorum queues.
+    Grow {
+        /// Name of the node that gets the replicas.
+        node: String,
+        /// Which of the matching queues get a replica.
         #[arg(value_enum)]
         strategy: Strategy,
-        /// Only in vhosts that fit this regular expression.
+        /// Regular expression that the virtual host's name must match.
         #[arg(long, default_value = ".*")]
         vhost_pattern: String,
-        /// Only queues that fit this one.
+        /// Regular expression that the queue's name must match.
         #[arg(long, default_value = ".*")]
         queue_pattern: String,
     },
-    /// Take the copies of quorum queues from a node.
-    Shrink { node: String },
-    /// Spread the leaders of queues over the nodes.
+    /// Remove all quorum queue replicas from a node.
+    Shrink {
+        /// Name of the node.
+        node: String,
+    },
+    /// Spread the queue leaders evenly over the nodes.
     Rebalance {
-        /// Accepted as rabbitmq-queues has it: queues of every kind are moved.
+        /// Ignored; accepted for compatibility with rabbitmq-queues. All queue types are
+        /// rebalanced.
         #[arg(default_value = "all")]
         kind: String,
     },
-    /// Let the copy of a queue on another node lead.
-    TransferQueueLeader { queue: String, node: String },
-    /// Let a copy that is not in sync lead, when none that is in sync will come back: what only the lost ones had is
-    /// given up.
-    PromoteQueue { queue: String, node: String },
-    /// Succeed if no queue and no vote is lost when the broker stops.
+    /// Transfer a queue's leadership to another replica.
+    TransferQueueLeader {
+        /// Name of the queue.
+        queue: String,
+        /// Name of the node whose replica becomes the leader.
+        node: String,
+    },
+    /// Force an out-of-sync replica to lead; can lose messages.
+    ///
+    /// Use this only when no in-sync replica will come back. Messages that only those replicas held
+    /// are lost.
+    PromoteQueue {
+        /// Name of the queue.
+        queue: String,
+        /// Name of the node whose replica becomes the leader.
+        node: String,
+    },
+    /// Exit with 0 if this node can stop without a loss of quorum.
+    ///
+    /// Fails if a queue or the metadata Raft group depends on this node for its majority.
     CheckIfNodeIsQuorumCritical,
-    /// Succeed if every mirrored queue that it leads has a mirror in sync.
+    /// Exit with 0 if mirrored queues led here can fail over.
+    ///
+    /// Fails if this node leads a mirrored queue that has no in-sync mirror.
     CheckIfNodeIsMirrorSyncCritical,
 }
 
-/// Which queues get one more copy.
+/// Selects the queues to which `grow` adds a replica.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum Strategy {
-    /// All.
+    /// Every matching queue.
     All,
-    /// Those with an even number of copies.
+    /// Only queues with an even number of replicas.
     Even,
 }
 
-/// What a kind of queue is called, and its copies.
+/// The terms that the status table of a queue type uses.
 struct Kind {
     name: &'static str,
-    /// The node's column, and that of what it does.
+    /// Headers of the node and role columns.
     columns: [&'static str; 2],
     leader: &'static str,
     follower: &'static str,
@@ -95,7 +144,7 @@ const STREAM: Kind =
     Kind { name: "stream", columns: ["node", "role"], leader: "writer", follower: "replica" };
 
 impl Replicas {
-    /// Whether another node of the cluster would answer otherwise.
+    /// Returns whether the result depends on which node of the cluster handles the verb.
     pub(super) fn is_about_one_node(&self) -> bool {
         matches!(self, Self::CheckIfNodeIsQuorumCritical | Self::CheckIfNodeIsMirrorSyncCritical)
     }
@@ -163,7 +212,9 @@ impl Replicas {
                 lead(queue, "leader", node),
             ),
             Self::PromoteQueue { queue, node } => (
-                format!("Promoting the copy of queue '{queue}' in vhost '{vhost}' on {node} ..."),
+                format!(
+                    "Promoting the replica of queue '{queue}' in vhost '{vhost}' on {node} ..."
+                ),
                 lead(queue, "promote", node),
             ),
             Self::CheckIfNodeIsQuorumCritical => {
@@ -177,16 +228,16 @@ impl Replicas {
     }
 }
 
-/// Lists the copies of a queue of this kind.
+/// Prints the replicas of a queue. Fails if the queue has another type.
 async fn copies_of(options: &Options, name: &str, kind: &Kind) -> anyhow::Result<()> {
     let path = format!("/api/queues/{}/{}", segment(&options.vhost), segment(name));
     let queue = options.target.get(&path).await?;
     if queue["type"] != kind.name {
-        let text = format!("'{name}' is no {} queue: its type is {}", kind.name, queue["type"]);
+        let text = format!("'{name}' is not a {} queue: its type is {}", kind.name, queue["type"]);
         return Err(Failure::usage(text).into());
     }
     options.say(&format!("Status of queue {name} ..."));
-    // rabbitmq: these two are drawn unless something else is asked for
+    // rabbitmq: quorum_status and stream_status default to pretty_table
     let formatter = match options.formatter {
         Format::Table => Format::PrettyTable,
         other => other,
@@ -211,7 +262,7 @@ fn copies(queue: &Value, kind: &Kind) -> Table {
     }
 }
 
-/// Waits until all mirrors are in sync, or somebody presses Ctrl-C.
+/// Waits until all mirrors are in sync. Ctrl-C sends `cancel`.
 async fn watch_sync(options: &Options, queue: &str, cancel: Request) -> anyhow::Result<()> {
     let path = format!("/api/queues/{}/{}", segment(&options.vhost), segment(queue));
     loop {
@@ -233,7 +284,7 @@ async fn watch_sync(options: &Options, queue: &str, cancel: Request) -> anyhow::
     }
 }
 
-/// Makes a request whose answer says what came of each queue.
+/// Sends a request and prints the per-queue results in its response.
 async fn each(options: &Options, request: Request) -> anyhow::Result<()> {
     let done = request.make(options).await?;
     let columns = ["vhost", "name", "result", "reason"];
@@ -309,15 +360,15 @@ fn status_text(nodes: &Value, name: &Value) -> String {
     let described = |node: &Value| {
         let own = &node["leveret_cluster"];
         if own.is_null() {
-            return format!("{}  alone", text(&node["name"]));
+            return format!("{}  standalone", text(&node["name"]));
         }
         let votes = match (own["votes"] == true, own["leads_agreement"] == true) {
-            (_, true) => "leads the agreement",
-            (true, _) => "votes",
-            _ => "does not vote",
+            (_, true) => "Raft leader",
+            (true, _) => "voter",
+            _ => "non-voter",
         };
         format!(
-            "{}  {}, {}, {votes}, leads {} queues, has {} copies",
+            "{}  {}, {}, {votes}, leads {} queues, has {} replicas",
             text(&node["name"]),
             text(&own["state"]),
             text(&own["role"]),
@@ -336,7 +387,7 @@ fn status_text(nodes: &Value, name: &Value) -> String {
     let cut = |node: &Value| {
         let cut: Vec<_> = node["partitions"].as_array().into_iter().flatten().map(text).collect();
         (!cut.is_empty())
-            .then(|| format!("{} does not reach {}", text(&node["name"]), cut.join(", ")))
+            .then(|| format!("{} cannot reach {}", text(&node["name"]), cut.join(", ")))
     };
     section("Network Partitions", all().filter_map(cut).collect());
     out
@@ -367,10 +418,10 @@ mod tests {
         let text = status_text(&nodes, &name);
         for line in [
             "Cluster name: hares",
-            "rabbit@a  up, data, leads the agreement, leads 2 queues, has 5 copies",
-            "rabbit@c  down, witness, votes, leads 0 queues, has 0 copies",
+            "rabbit@a  up, data, Raft leader, leads 2 queues, has 5 replicas",
+            "rabbit@c  down, witness, voter, leads 0 queues, has 0 replicas",
             "rabbit@a: memory",
-            "rabbit@a does not reach rabbit@b",
+            "rabbit@a cannot reach rabbit@b",
         ] {
             assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
         }

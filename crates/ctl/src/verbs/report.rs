@@ -1,4 +1,4 @@
-//! `leveret ctl report`: what says how a broker is, one after the other, to be sent to whoever is asked for help.
+//! `leveret ctl report`: runs the status and list verbs in sequence to produce a diagnostic report.
 
 use super::list::{Look, Which};
 use super::machine::MachineVerb;
@@ -6,7 +6,8 @@ use super::node::NodeVerb;
 use super::replicas::Replicas;
 use super::{Options, print};
 
-/// Goes on where something cannot be told: a vhost may be gone meanwhile, and what only the machine is told, others miss.
+/// Prints the report. A failed section prints its error and does not stop the rest: a vhost may
+/// have been deleted meanwhile, and the configuration is unavailable over `--url`.
 // rabbitmq: rabbitmqctl report, in its order
 pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     let all = Vec::new;

@@ -1,16 +1,16 @@
-//! What the verbs that change something have in common: what they say, and the requests that they make.
+//! Request builders shared by the verbs that change the broker's state.
 
 use super::Options;
 use anyhow::Context as _;
 use hyper::Method;
 use serde_json::Value;
 
-/// One request.
+/// A management API request.
 pub(super) struct Request {
     method: Method,
     path: String,
     body: Option<Value>,
-    /// Nothing may be there.
+    /// Whether a 404 response counts as success.
     optional: bool,
 }
 
@@ -27,7 +27,7 @@ pub(super) fn delete_with(path: String, body: Value) -> Request {
 }
 
 impl Request {
-    /// Makes it, and returns the answer.
+    /// Sends the request and returns the response body.
     pub(super) async fn make(self, options: &Options) -> anyhow::Result<Value> {
         if self.optional {
             return Ok(options.target.find(self.method, &self.path).await?.unwrap_or_default());
@@ -40,12 +40,12 @@ pub(super) fn delete(path: String) -> Request {
     Request { method: Method::DELETE, path, body: None, optional: false }
 }
 
-/// Deletes what may be gone already.
+/// Builds a DELETE request that also succeeds if the object does not exist.
 pub(super) fn delete_if_there(path: String) -> Request {
     Request { optional: true, ..delete(path) }
 }
 
-/// Says what is being done and makes the requests one after the other, up to the first that is refused.
+/// Prints `says`, then sends the requests in order. Stops at the first failure.
 pub(super) async fn carry_out(
     options: &Options,
     says: &str,
@@ -58,7 +58,7 @@ pub(super) async fn carry_out(
     Ok(())
 }
 
-/// JSON that was given as an argument.
+/// Parses a JSON argument. `what` names it in the error.
 pub(super) fn json_of(what: &str, text: &str) -> anyhow::Result<Value> {
-    serde_json::from_str(text).with_context(|| format!("the {what} is no JSON: {text}"))
+    serde_json::from_str(text).with_context(|| format!("invalid JSON in the {what}: {text}"))
 }

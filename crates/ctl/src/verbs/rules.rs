@@ -1,4 +1,4 @@
-//! The verbs about policies, parameters and the limits of vhosts.
+//! Verbs for policies, runtime parameters and vhost limits.
 
 use super::request::{Request, carry_out, delete, json_of, put};
 use super::{Options, segment};
@@ -6,45 +6,80 @@ use anyhow::bail;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-/// Policies, parameters, limits.
+/// Verbs for policies, parameters and limits.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum Rules {
-    /// Limit a vhost: `{"max-connections": 10, "max-queues": 100}`.
-    SetVhostLimits { definition: String },
-    /// Lift the limits of a vhost.
+    /// Set the connection and queue limits of a virtual host.
+    SetVhostLimits {
+        /// Limits as JSON, such as `{"max-connections": 10, "max-queues": 100}`.
+        definition: String,
+    },
+    /// Remove all limits of a virtual host.
     ClearVhostLimits,
-    /// Set a policy.
+    /// Create or replace a policy.
     SetPolicy(Policy),
-    /// Remove a policy.
-    ClearPolicy { name: String },
-    /// Set an operator policy.
+    /// Delete a policy.
+    ClearPolicy {
+        /// Name of the policy.
+        name: String,
+    },
+    /// Create or replace an operator policy.
     SetOperatorPolicy(Policy),
-    /// Remove an operator policy.
-    ClearOperatorPolicy { name: String },
-    /// Set a runtime parameter of a vhost.
-    SetParameter { component: String, name: String, value: String },
-    /// Remove a runtime parameter.
-    ClearParameter { component: String, name: String },
-    /// Set a runtime parameter of the whole broker.
-    SetGlobalParameter { name: String, value: String },
-    /// Remove a runtime parameter of the whole broker.
-    ClearGlobalParameter { name: String },
-    /// Name the cluster.
-    SetClusterName { name: String },
+    /// Delete an operator policy.
+    ClearOperatorPolicy {
+        /// Name of the operator policy.
+        name: String,
+    },
+    /// Set a runtime parameter of a virtual host.
+    SetParameter {
+        /// Component that the parameter belongs to, such as vhost-limits.
+        component: String,
+        /// Name of the parameter.
+        name: String,
+        /// Value as JSON.
+        value: String,
+    },
+    /// Delete a runtime parameter of a virtual host.
+    ClearParameter {
+        /// Component that the parameter belongs to, such as vhost-limits.
+        component: String,
+        /// Name of the parameter.
+        name: String,
+    },
+    /// Set a global runtime parameter.
+    SetGlobalParameter {
+        /// Name of the parameter.
+        name: String,
+        /// Value as JSON.
+        value: String,
+    },
+    /// Delete a global runtime parameter.
+    ClearGlobalParameter {
+        /// Name of the parameter.
+        name: String,
+    },
+    /// Set the cluster name that is reported to clients.
+    SetClusterName {
+        /// The new cluster name.
+        name: String,
+    },
 }
 
-/// A policy.
+/// The arguments of `set_policy` and `set_operator_policy`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Policy {
+    /// Name of the policy.
     name: String,
+    /// Regular expression that selects queues or exchanges by name.
     pattern: String,
-    /// JSON, such as `{"max-length": 1000}`.
+    /// Policy keys as JSON, such as `{"max-length": 1000}`.
     definition: String,
-    /// The highest wins.
+    /// Priority of the policy; of several matching policies, the highest applies.
     #[arg(long, default_value_t = 0)]
     priority: i64,
-    /// queues, exchanges or all.
+    /// Kind of object to match: `queues`, `classic_queues`, `quorum_queues`, `streams`, `exchanges`
+    /// or `all` [default: all for a policy, queues for an operator policy].
     #[arg(long, value_name = "KIND")]
     apply_to: Option<String>,
 }
@@ -135,11 +170,11 @@ impl Policy {
     }
 }
 
-/// One request for each limit of a definition.
+/// Builds one request per limit in a JSON definition.
 pub(super) fn limits(definition: &str, of: &str) -> anyhow::Result<Vec<Request>> {
     let definition = json_of("definition", definition)?;
     let Some(limits) = definition.as_object() else {
-        bail!("limits are an object such as {{\"max-connections\": 10}}");
+        bail!("limits must be a JSON object such as {{\"max-connections\": 10}}");
     };
     let request = |(name, value): (&String, &Value)| {
         put(format!("{of}/{}", segment(name)), json!({"value": value}))

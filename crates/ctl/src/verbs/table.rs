@@ -1,35 +1,35 @@
-//! How lists are printed: as rabbitmqctl does, tabs between columns, so that scripts read them; or as JSON, CSV, a drawn
-//! table or terms of Erlang.
+//! Output formats for listings: rabbitmqctl's tab-separated table, JSON, CSV, a bordered table and
+//! Erlang terms.
 
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 
-/// The forms of a list.
+/// The values of `--formatter`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Format {
-    /// Columns with tabs between them, for people and scripts.
+    /// Tab-separated columns.
     #[default]
     Table,
-    /// An array of objects.
+    /// A JSON array of objects.
     Json,
-    /// Comma-separated values with a line of names.
+    /// Comma-separated values with a header line.
     Csv,
-    /// Columns with lines around them, for people.
+    /// A table with borders.
     PrettyTable,
-    /// A list of lists of pairs.
+    /// A list of Erlang property lists.
     Erlang,
 }
 
-/// A list: what its columns are called, and for each line their values.
+/// A listing: column names and rows of values.
 pub(crate) struct Table {
     pub(crate) columns: Vec<String>,
     pub(crate) rows: Vec<Vec<Value>>,
 }
 
 impl Table {
-    /// Lines of the objects in a JSON array. A column is a name, or `shown=key` where the API calls it otherwise; a key
-    /// may lead into objects: `a.b`.
+    /// Builds one row per object of a JSON array. A column is a key, or `header=key` if the two
+    /// differ. A key may be a dotted path, `a.b`.
     pub(crate) fn of(list: &Value, columns: &[&str]) -> Self {
         let split: Vec<(&str, &str)> =
             columns.iter().map(|c| c.split_once('=').unwrap_or((c, c))).collect();
@@ -41,7 +41,7 @@ impl Table {
         }
     }
 
-    /// The text to print.
+    /// Renders the table in the given format.
     pub(crate) fn show(&self, format: Format, headers: bool) -> String {
         match format {
             Format::Json => {
@@ -67,7 +67,7 @@ impl Table {
         }
     }
 
-    /// Lines around and between all cells.
+    /// Renders the table with borders around all cells.
     // rabbitmq: rabbitmqctl --formatter pretty_table
     fn drawn(&self, headers: bool) -> String {
         let mut rows: Vec<Vec<String>> =
@@ -111,7 +111,8 @@ fn at(object: &Value, key: &str) -> Value {
     key.split('.').fold(object, |value, part| &value[part]).clone()
 }
 
-/// A value as rabbitmqctl prints it: text as it is, nothing for null, lists and tables as Erlang has them.
+/// Formats a value as rabbitmqctl does: strings unquoted, null as empty, arrays and objects in
+/// Erlang notation.
 // rabbitmq: rabbitmqctl's table formatter
 fn plain(value: &Value) -> String {
     match value {
@@ -131,7 +132,7 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// Text that stays in its line and column.
+/// Escapes control characters, so that the text stays in its row and column.
 fn escaped(text: &str) -> String {
     if text.chars().any(char::is_control) {
         text.escape_debug().to_string()
@@ -140,7 +141,7 @@ fn escaped(text: &str) -> String {
     }
 }
 
-/// A value as Erlang writes it.
+/// Formats a value as an Erlang term.
 fn term(value: &Value) -> String {
     match value {
         Value::Null => "undefined".to_owned(),

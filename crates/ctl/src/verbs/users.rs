@@ -1,4 +1,4 @@
-//! The verbs about users and what they may do.
+//! Verbs for users, permissions and user limits.
 
 use super::password::given_or_read;
 use super::request::{carry_out, delete, delete_if_there, put};
@@ -9,42 +9,111 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
-/// Users, permissions and the limits of users.
+/// Verbs for users and their permissions.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 pub(super) enum Users {
-    /// Create a user. Without a password it is read from standard input.
+    /// Create a user without tags or permissions.
     AddUser {
+        /// Name of the user.
         user: String,
+        /// The password [default: read from standard input].
         password: Option<String>,
-        /// The password is a hash, as `hash_password` and definitions have it.
+        /// Treat the password as a hash from `hash_password` or a definitions file.
         #[arg(long = "pre-hashed-password")]
         hashed: bool,
     },
-    /// Delete a user; its connections are closed.
-    DeleteUser { user: String },
-    /// Give a user another password, which is read from standard input if it is not here.
-    ChangePassword { user: String, password: Option<String> },
-    /// Succeed if a user has this password.
-    AuthenticateUser { user: String, password: Option<String> },
-    /// Take a user's password away: it cannot log in with one any more.
-    ClearPassword { user: String },
-    /// Say what a user may do in the management API.
-    SetUserTags { user: String, tags: Vec<String> },
-    /// Say what a user may do in a vhost, with three regular expressions.
-    SetPermissions { user: String, configure: String, write: String, read: String },
-    /// Say the same for every vhost that there is now.
-    SetPermissionsGlobally { user: String, configure: String, write: String, read: String },
-    /// Take a user's access to a vhost away.
-    ClearPermissions { user: String },
-    /// Say which routing keys of an exchange a user may use.
-    SetTopicPermissions { user: String, exchange: String, write: String, read: String },
-    /// Take a user's topic permissions in a vhost away.
-    ClearTopicPermissions { user: String, exchange: Option<String> },
-    /// Limit a user: `{"max-connections": 10, "max-channels": 100}`.
-    SetUserLimits { user: String, definition: String },
-    /// Lift a limit of a user, or `all`.
-    ClearUserLimits { user: String, limit: String },
+    /// Delete a user and close the user's connections.
+    DeleteUser {
+        /// Name of the user.
+        user: String,
+    },
+    /// Change a user's password.
+    ChangePassword {
+        /// Name of the user.
+        user: String,
+        /// The new password [default: read from standard input].
+        password: Option<String>,
+    },
+    /// Exit with 0 if a user name and password are valid.
+    AuthenticateUser {
+        /// Name of the user.
+        user: String,
+        /// The password to check [default: read from standard input].
+        password: Option<String>,
+    },
+    /// Remove a user's password, which disables password login.
+    ClearPassword {
+        /// Name of the user.
+        user: String,
+    },
+    /// Replace a user's tags, which grant management access.
+    SetUserTags {
+        /// Name of the user.
+        user: String,
+        /// The new tags, such as administrator, monitoring, policymaker or management; give none to
+        /// remove all tags.
+        tags: Vec<String>,
+    },
+    /// Set a user's permissions in a virtual host.
+    SetPermissions {
+        /// Name of the user.
+        user: String,
+        /// Regular expression for the queues and exchanges that the user may declare and delete.
+        configure: String,
+        /// Regular expression for the resources that the user may write to, as by publishing.
+        write: String,
+        /// Regular expression for the resources that the user may read from, as by consuming.
+        read: String,
+    },
+    /// Set a user's permissions in every existing virtual host.
+    SetPermissionsGlobally {
+        /// Name of the user.
+        user: String,
+        /// Regular expression for the queues and exchanges that the user may declare and delete.
+        configure: String,
+        /// Regular expression for the resources that the user may write to, as by publishing.
+        write: String,
+        /// Regular expression for the resources that the user may read from, as by consuming.
+        read: String,
+    },
+    /// Revoke a user's access to a virtual host.
+    ClearPermissions {
+        /// Name of the user.
+        user: String,
+    },
+    /// Restrict the routing keys a user may use on a topic exchange.
+    SetTopicPermissions {
+        /// Name of the user.
+        user: String,
+        /// Name of the topic exchange.
+        exchange: String,
+        /// Regular expression for the routing keys that the user may publish with.
+        write: String,
+        /// Regular expression for the routing keys that the user may bind with.
+        read: String,
+    },
+    /// Remove a user's topic permissions in a virtual host.
+    ClearTopicPermissions {
+        /// Name of the user.
+        user: String,
+        /// Name of the topic exchange [default: all exchanges].
+        exchange: Option<String>,
+    },
+    /// Set the connection and channel limits of a user.
+    SetUserLimits {
+        /// Name of the user.
+        user: String,
+        /// Limits as JSON, such as `{"max-connections": 10, "max-channels": 100}`.
+        definition: String,
+    },
+    /// Remove one or all limits of a user.
+    ClearUserLimits {
+        /// Name of the user.
+        user: String,
+        /// The limit to remove: max-connections, max-channels or all.
+        limit: String,
+    },
 }
 
 impl Users {
@@ -54,7 +123,7 @@ impl Users {
             Self::AddUser { user, password, hashed } => {
                 return add(options, user, password.as_deref(), *hashed).await;
             }
-            // rabbitmq: a user who is not there has been deleted
+            // rabbitmq: deleting a user that does not exist succeeds
             Self::DeleteUser { user } => (
                 format!("Deleting user \"{user}\" ..."),
                 vec![delete_if_there(path("users", user))],
@@ -115,7 +184,7 @@ impl Users {
                 let of = path("user-limits", user);
                 let those: Vec<_> = those.map(|name| delete(format!("{of}/{name}"))).collect();
                 if those.is_empty() {
-                    bail!("there is no limit {limit}; there are {} and all", all.join(", "));
+                    bail!("unknown limit {limit}; expected {} or all", all.join(", "));
                 }
                 (format!("Clearing \"{limit}\" limits for user \"{user}\" ..."), those)
             }
@@ -123,7 +192,7 @@ impl Users {
         carry_out(options, &says, requests).await
     }
 
-    /// Changes one thing of a user and leaves the rest.
+    /// Updates one attribute of a user and preserves the others.
     async fn change(&self, options: &Options) -> anyhow::Result<()> {
         let (says, user, changed) = match self {
             Self::ChangePassword { user, password } => (
@@ -146,13 +215,13 @@ impl Users {
         options.say(&says);
         let path = path("users", user);
         let shown = options.target.get(&path).await?;
-        let fields = shown.as_object().context("the broker shows no user")?;
+        let fields = shown.as_object().context("the broker's response is not a user object")?;
         let body = Value::Object(changed_user(fields, changed));
         options.target.call(Method::PUT, &path, Some(&body)).await.map(drop)
     }
 }
 
-/// Creates a user; one who is there already stays as they are.
+/// Creates a user. Fails without changing a user that already exists.
 async fn add(
     options: &Options,
     user: &str,
@@ -182,7 +251,7 @@ async fn authenticate(options: &Options, user: &str, password: &str) -> anyhow::
     Ok(())
 }
 
-/// What to put for a user that is shown with these fields.
+/// Builds the PUT body that changes one of a user's current fields.
 fn changed_user(shown: &Map<String, Value>, (key, value): (&str, Value)) -> Map<String, Value> {
     let mut fields = shown.clone();
     fields.retain(|name, _| matches!(&**name, "password_hash" | "hashing_algorithm" | "tags"));
