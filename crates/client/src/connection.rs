@@ -1,5 +1,6 @@
-//! A blocking AMQP connection: handshake, then one method and its answer at a time. Used for
-//! setting up and tearing down; the hot loops take the socket over with [`Client::into_parts`].
+//! A blocking AMQP connection: the handshake, then one synchronous method call at a time.
+//!
+//! It serves for setup and teardown. Hot loops take over the socket with [`Client::into_parts`].
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -15,28 +16,30 @@ use crate::socket;
 use crate::uri::Uri;
 use crate::wire::{self, ReadBuffer, timed_out};
 
-/// How long the broker may take for one answer, and the TCP connect.
+/// Timeout for the TCP connect, for a write and for each response from the broker.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// The frame size we ask for when the broker has no limit: what RabbitMQ uses.
+/// The frame size requested when the broker sets no limit; RabbitMQ's default.
 const FRAME_MAX_DEFAULT: u32 = 131_072;
-/// Reads and writes return at least this often, so that a thread sees that the run is over.
+/// The socket read timeout. Blocking calls return at least this often, so that a thread can check
+/// whether it should stop.
 pub const SOCKET_TICK: Duration = Duration::from_millis(100);
 
-/// An open connection.
+/// An open AMQP connection over the stream `S`.
 pub struct Client<S = TcpStream> {
     stream: S,
     input: ReadBuffer,
     output: BytesMut,
-    /// Negotiated; the largest frame with head and end.
+    /// The negotiated maximum frame size in bytes, including the frame header and end octet.
     pub frame_max: u32,
-    /// Negotiated, in seconds; 0 = none.
+    /// The negotiated heartbeat interval in seconds; 0 disables heartbeats. The caller sends them.
     pub heartbeat: u16,
-    /// Product and version, as the broker calls itself.
+    /// The product name and version that the broker reports.
     pub broker: String,
 }
 
 impl Client {
-    /// Connects, logs in and opens the vhost, without TLS: the hot loops have none.
+    /// Connects over plain TCP, authenticates and opens the vhost. For the arguments, and for TLS,
+    /// see [`Client::over`].
     pub fn connect(
         uri: &Uri,
         name: &str,
@@ -44,13 +47,13 @@ impl Client {
         buffer: usize,
     ) -> Result<Self, ClientError> {
         if uri.secure {
-            let why = "--uri: TLS is not supported here: use amqp:// and a plain listener";
+            let why = "this command does not support TLS; use amqp:// and a plain listener";
             return Err(ClientError::Uri(why.into()));
         }
         Self::over(tcp_connect(uri)?, uri, name, heartbeat, buffer)
     }
 
-    /// The socket and what was read from it already. Reads and writes on the socket return after
+    /// Returns the socket and the bytes already read from it. Reads on the socket time out after
     /// [`SOCKET_TICK`].
     pub fn into_parts(self) -> (TcpStream, ReadBuffer) {
         (self.stream, self.input)
@@ -58,7 +61,10 @@ impl Client {
 }
 
 impl<S: Read + Write> Client<S> {
-    /// Logs in and opens the vhost. `heartbeat` is the longest interval we accept in seconds, 0 = none.
+    /// Authenticates and opens the vhost on a connected stream.
+    ///
+    /// `name` is the connection name, `heartbeat` the longest acceptable interval in seconds (0
+    /// disables heartbeats), and `buffer` the initial size of the read buffer in bytes.
     pub fn over(
         stream: S,
         uri: &Uri,
@@ -120,7 +126,7 @@ impl<S: Read + Write> Client<S> {
         })
     }
 
-    /// Turns publisher confirms on.
+    /// Enables publisher confirms on a channel.
     pub fn select_confirms(&mut self, number: u16) -> Result<(), ClientError> {
         let select =
             AMQPClass::Confirm(confirm::AMQPMethod::Select(confirm::Select { nowait: false }));
@@ -129,7 +135,7 @@ impl<S: Read + Write> Client<S> {
         })
     }
 
-    /// Sets the prefetch of consumers that follow on this channel.
+    /// Sets the prefetch count for consumers subsequently started on a channel.
     pub fn set_prefetch(&mut self, number: u16, prefetch: u16) -> Result<(), ClientError> {
         let qos = AMQPClass::Basic(basic::AMQPMethod::Qos(basic::Qos {
             prefetch_count: prefetch,
@@ -140,8 +146,8 @@ impl<S: Read + Write> Client<S> {
         })
     }
 
-    /// Sends a method and waits for its answer: the first method on that channel that `accept`
-    /// takes.
+    /// Sends a method and returns the response: the first method on that channel for which `accept`
+    /// returns `Some`. `what` names the request in a timeout error.
     pub fn call<T>(
         &mut self,
         number: u16,
@@ -153,33 +159,34 @@ impl<S: Read + Write> Client<S> {
         self.answer(number, what, accept)
     }
 
-    /// Appends a method to what the next `call` or `send` writes.
+    /// Buffers a method until the next [`Client::call`] or [`Client::flush`].
     pub fn queue_method(&mut self, number: u16, method: &AMQPClass) {
         put_method(&mut self.output, number, method);
     }
 
-    /// Appends the frames that `put` makes, given the largest frame size, to what the next `flush` writes.
+    /// Buffers the frames that `put` appends until the next [`Client::flush`]. `put` receives the
+    /// maximum frame size.
     pub fn queue_frames(&mut self, put: impl FnOnce(&mut BytesMut, u32)) {
         put(&mut self.output, self.frame_max);
     }
 
-    /// Writes a method, after those that are queued.
+    /// Writes the buffered frames, followed by a method.
     pub fn send(&mut self, number: u16, method: &AMQPClass) -> Result<(), ClientError> {
         put_method(&mut self.output, number, method);
         self.flush()
     }
 
-    /// Writes what is queued.
+    /// Writes the buffered frames.
     pub fn flush(&mut self) -> Result<(), ClientError> {
         let result = self.stream.write_all(&self.output);
         self.output.clear();
         match result {
-            Err(error) if timed_out(&error) => Err(no_answer("what we sent")),
+            Err(error) if timed_out(&error) => Err(no_answer("a write")),
             other => Ok(other?),
         }
     }
 
-    /// Waits for a method on a channel. The broker closing it, or the connection, is an error.
+    /// Waits for a method on a channel. Fails if the broker closes a channel or the connection.
     pub fn answer<T>(
         &mut self,
         number: u16,
@@ -207,7 +214,8 @@ impl<S: Read + Write> Client<S> {
         }
     }
 
-    /// Hands the next frame to `look`; `None` if no byte arrives for [`SOCKET_TICK`]. A close is an error.
+    /// Passes the next frame to `look`. Returns `None` if no data arrives for [`SOCKET_TICK`], and
+    /// fails if the broker closes a channel or the connection.
     pub fn poll<T>(
         &mut self,
         mut look: impl FnMut(&Frame<'_>) -> Result<T, ClientError>,
@@ -228,7 +236,7 @@ impl<S: Read + Write> Client<S> {
         }
     }
 
-    /// Reads what has come, and gives up at the deadline.
+    /// Reads once from the socket. Fails if the deadline has passed.
     fn fill(&mut self, deadline: Instant, what: &'static str) -> Result<(), ClientError> {
         if Instant::now() >= deadline {
             return Err(no_answer(what));
@@ -242,13 +250,13 @@ impl<S: Read + Write> Client<S> {
         }
     }
 
-    /// Answers a close. The socket may be gone already, which changes nothing.
+    /// Sends `close-ok`. Ignores errors, since the socket may already be closed.
     fn acknowledge_close(&mut self, number: u16, closed: &ClientError) {
         let _ = self.send(number, &close_ok(closed));
     }
 
-    /// Closes the connection and waits for the broker's word, which comes after all that we sent
-    /// before.
+    /// Closes the connection and waits for `close-ok`, which proves that the broker has processed
+    /// all earlier frames.
     pub fn close(mut self) -> Result<(), ClientError> {
         self.call(0, &close_method(), "connection.close", |method| {
             matches!(method, AMQPClass::Connection(connection::AMQPMethod::CloseOk(_)))
@@ -257,7 +265,7 @@ impl<S: Read + Write> Client<S> {
     }
 }
 
-/// A method that is not one of the hot ones.
+/// Decodes a method frame, unless it is a hot-path method such as a publish or an ack.
 fn other_method(frame: &Frame<'_>) -> Result<Option<AMQPClass>, ClientError> {
     if frame.kind != FrameKind::METHOD {
         return Ok(None);
@@ -268,17 +276,17 @@ fn other_method(frame: &Frame<'_>) -> Result<Option<AMQPClass>, ClientError> {
     }
 }
 
-/// A socket on which reads return after [`SOCKET_TICK`].
+/// Opens a TCP socket whose reads time out after [`SOCKET_TICK`].
 pub fn tcp_connect(uri: &Uri) -> Result<TcpStream, ClientError> {
     let address = uri.address();
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::ConnectionRefused => ClientError::NothingListens { address: uri.address() },
         _ if source.raw_os_error() == Some(EMFILE) => {
-            ClientError::Resources { what: "cannot open one more connection".into(), source }
+            ClientError::Resources { what: "cannot open another connection".into(), source }
         }
         _ => ClientError::Connect { address: uri.address(), source },
     };
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     for candidate in address.to_socket_addrs().map_err(failed)? {
         match TcpStream::connect_timeout(&candidate, ANSWER_WAIT) {
             Ok(stream) => {
@@ -293,7 +301,7 @@ pub fn tcp_connect(uri: &Uri) -> Result<TcpStream, ClientError> {
     Err(failed(last))
 }
 
-/// Linux: too many open files in this process.
+/// The Linux error number for "too many open files".
 const EMFILE: i32 = 24;
 
 fn start_ok(uri: &Uri, name: &str) -> AMQPClass {
@@ -331,7 +339,8 @@ fn no_answer(what: &'static str) -> ClientError {
     ClientError::NoAnswer { what, seconds: ANSWER_WAIT.as_secs() }
 }
 
-/// A refused login is connection.close 403, or a closed socket before connection.tune.
+/// Converts the two signs of a refused login into [`ClientError::Login`]: `connection.close` with
+/// code 403, or a closed socket before `connection.tune`.
 // rabbitmq: access-control/authentication failure
 fn login_error(error: ClientError, user: &str) -> ClientError {
     let text = match error {
@@ -353,7 +362,7 @@ fn product(properties: &FieldTable) -> String {
     if name.is_empty() { "unnamed broker".to_owned() } else { name }
 }
 
-/// connection.close with reply code 200.
+/// Returns a `connection.close` with reply code 200.
 pub fn close_method() -> AMQPClass {
     class(connection::AMQPMethod::Close(connection::Close {
         reply_code: 200,
@@ -363,7 +372,8 @@ pub fn close_method() -> AMQPClass {
     }))
 }
 
-/// The error in a connection.close or channel.close.
+/// Returns the error carried by a `connection.close` or `channel.close`, or `None` for any other
+/// method.
 pub fn closed(method: &AMQPClass) -> Option<ClientError> {
     match method {
         AMQPClass::Connection(connection::AMQPMethod::Close(close)) => {
@@ -378,7 +388,7 @@ pub fn closed(method: &AMQPClass) -> Option<ClientError> {
     }
 }
 
-/// The answer to the close that `closed` came from.
+/// Returns the `close-ok` that matches the close behind `error`.
 pub fn close_ok(closed: &ClientError) -> AMQPClass {
     match closed {
         ClientError::ChannelClosed { .. } => {

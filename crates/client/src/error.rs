@@ -1,4 +1,4 @@
-//! The errors of the client.
+//! The client's error type.
 
 use std::io;
 
@@ -11,9 +11,9 @@ pub enum ClientError {
     /// The URI is invalid or unsupported.
     #[error("{0}")]
     Uri(String),
-    /// There is no broker.
+    /// The TCP connection was refused.
     #[error(
-        "nothing listens at {address}; start a broker there (`leveret serve`) or give another --uri"
+        "no broker is listening at {address}; start one with `leveret serve` or check the URI"
     )]
     NothingListens {
         /// `host:port`.
@@ -24,26 +24,26 @@ pub enum ClientError {
     Connect {
         /// `host:port`.
         address: String,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
-    /// This process may not open that many sockets or threads.
-    #[error("{what}: {source}; raise the limit with `ulimit -n` or ask for fewer connections")]
+    /// The process reached its limit on sockets or threads.
+    #[error("{what}: {source}; raise the limit with `ulimit -n` or use fewer connections")]
     Resources {
-        /// What could not be made.
+        /// The operation that failed.
         what: String,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
     /// The broker refused the login.
     #[error("the broker refused the login of user '{user}': {text}")]
     Login {
-        /// The user of --uri.
+        /// The user name in the URI.
         user: String,
-        /// The broker's words, or ours when it just closed the socket.
+        /// The broker's reply code and text, or a note that it closed the socket.
         text: String,
     },
-    /// The broker sent connection.close.
+    /// The broker sent `connection.close`.
     #[error("the broker closed the connection: {code} {text}")]
     ConnectionClosed {
         /// Reply code.
@@ -51,7 +51,7 @@ pub enum ClientError {
         /// Reply text.
         text: String,
     },
-    /// The broker sent channel.close.
+    /// The broker sent `channel.close`.
     #[error("the broker closed the channel: {code} {text}")]
     ChannelClosed {
         /// Reply code.
@@ -59,22 +59,22 @@ pub enum ClientError {
         /// Reply text.
         text: String,
     },
-    /// The socket broke.
-    #[error("the connection to the broker broke: {0}")]
+    /// A socket read or write failed.
+    #[error("the connection to the broker failed: {0}")]
     Socket(#[from] io::Error),
-    /// The broker closed the socket without connection.close.
-    #[error("the broker closed the socket without a word")]
+    /// The broker closed the socket without sending `connection.close`.
+    #[error("the broker closed the socket unexpectedly")]
     Eof,
-    /// The broker does not answer.
-    #[error("the broker did not answer {what} within {seconds} s")]
+    /// The broker did not respond in time.
+    #[error("the broker did not respond to {what} within {seconds} s")]
     NoAnswer {
-        /// The method we wait for.
+        /// The request that timed out.
         what: &'static str,
-        /// How long we waited.
+        /// The timeout in seconds.
         seconds: u64,
     },
-    /// The broker sent something that is not AMQP.
-    #[error("the broker sent what is not AMQP 0-9-1: {0}")]
+    /// The peer violated AMQP 0-9-1.
+    #[error("AMQP 0-9-1 protocol violation: {0}")]
     Protocol(String),
 }
 

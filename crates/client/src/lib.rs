@@ -1,4 +1,11 @@
-//! An outgoing AMQP 0-9-1 client.
+//! A small blocking AMQP 0-9-1 client, used by `leveret perf` and `leveret migrate`.
+//!
+//! Start with [`Client`], which connects to a [`Uri`], performs the handshake and calls synchronous
+//! methods. It has no publish or consume API and sends no heartbeats. Callers encode frames with
+//! `leveret-codec`, and either exchange them through [`Client::queue_frames`] and [`Client::poll`]
+//! or take over the socket with [`Client::into_parts`].
+//!
+//! [`socket`] and [`tls`] hold the socket options and TLS helpers that the broker also uses.
 
 #![forbid(unsafe_code)]
 

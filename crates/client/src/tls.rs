@@ -9,33 +9,35 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
-/// Why TLS cannot be offered.
+/// An error in loading a TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A PEM file cannot be read or has nothing of the kind in it.
+    /// A PEM file is unreadable or lacks the expected item.
     #[error("{key}: cannot read {what} from {}: {reason}", path.display())]
     Pem {
         /// The configuration key.
         key: &'static str,
-        /// What was looked for.
+        /// The expected item, such as "certificates".
         what: &'static str,
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What went wrong.
+        /// The cause.
         reason: String,
     },
-    /// A key that the configuration needs is not set.
+    /// A required configuration key is not set.
     #[error("{0} is not set")]
     Unset(&'static str),
-    /// The parts do not go together, for example a key of another certificate.
+    /// rustls rejected the configuration, for example because the key does not match the
+    /// certificate.
     #[error("the certificate and key cannot be used: {0}")]
     Rejected(#[from] tokio_rustls::rustls::Error),
-    /// The authorities cannot be used to verify clients.
-    #[error("the authorities cannot be used: {0}")]
+    /// The CA certificates cannot be used to verify clients.
+    #[error("the CA certificates cannot be used: {0}")]
     Verifier(String),
 }
 
-/// Makes what connects to servers whose certificates an authority in `file` has signed.
+/// Builds a connector that trusts the CA certificates in `file`. `key` names the setting or flag in
+/// errors.
 pub fn connector(file: &Path, key: &'static str) -> Result<TlsConnector, TlsError> {
     let mut roots = RootCertStore::empty();
     let (good, _) = roots.add_parsable_certificates(certificates(key, file)?);
@@ -60,7 +62,7 @@ pub fn certificates(
         .and_then(Iterator::collect)
         .map_err(|error| pem_error(key, what, path, &error))?;
     if found.is_empty() {
-        let reason = "there is none in it".to_owned();
+        let reason = "the file contains none".to_owned();
         return Err(TlsError::Pem { key, what, path: path.to_owned(), reason });
     }
     Ok(found)

@@ -1,4 +1,5 @@
-//! `amqp://user:password@host:port/vhost`, as RabbitMQ's clients read it, and `amqps://` with TLS. No query parameters.
+//! Parses `amqp://user:password@host:port/vhost` and `amqps://` URIs as RabbitMQ's clients do.
+//! Query parameters are not supported.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,10 +9,10 @@ use percent_encoding::percent_decode_str;
 
 use crate::error::ClientError;
 
-/// Where the broker is and who we are there.
+/// A broker address with credentials and a virtual host. `Debug` hides the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Uri {
-    /// Whether it speaks TLS.
+    /// Whether the scheme is `amqps`.
     pub secure: bool,
     /// Host name or IP address.
     pub host: String,
@@ -26,7 +27,7 @@ pub struct Uri {
 }
 
 impl Uri {
-    /// The same broker and user in another vhost.
+    /// Returns this URI with another virtual host.
     pub fn in_vhost(&self, vhost: &str) -> Self {
         Self { vhost: vhost.to_owned(), ..self.clone() }
     }
@@ -36,7 +37,7 @@ impl Uri {
         &self.vhost
     }
 
-    /// `host:port`, for messages to people and for resolving.
+    /// Returns `host:port`, for display and name resolution.
     pub fn address(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -109,7 +110,7 @@ fn decode(text: &str) -> Result<String, ClientError> {
 }
 
 fn bad(why: &str) -> ClientError {
-    ClientError::Uri(format!("--uri: {why}"))
+    ClientError::Uri(format!("invalid AMQP URI: {why}"))
 }
 
 #[cfg(test)]

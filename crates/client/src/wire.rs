@@ -1,4 +1,4 @@
-//! Between a blocking socket and the codec: the read buffer, and what a timeout looks like.
+//! Helpers between a blocking socket and the codec: the read buffer and timeout detection.
 
 use std::io::{self, Read};
 
@@ -6,7 +6,7 @@ use leveret_codec::{DecodeError, Frame, Method, Splitter, decode_method};
 
 use crate::error::ClientError;
 
-/// The bytes read from a socket and not looked at yet.
+/// Bytes read from a socket and not yet consumed.
 #[derive(Debug)]
 pub struct ReadBuffer {
     bytes: Vec<u8>,
@@ -15,26 +15,26 @@ pub struct ReadBuffer {
 }
 
 impl ReadBuffer {
-    /// A buffer that reads up to `capacity` bytes at once.
+    /// Creates a buffer that reads up to `capacity` bytes at once.
     pub fn new(capacity: usize) -> Self {
         Self { bytes: vec![0; capacity], start: 0, end: 0 }
     }
 
-    /// What is there.
+    /// Returns the unconsumed bytes.
     #[inline]
     pub fn unread(&self) -> &[u8] {
         &self.bytes[self.start..self.end]
     }
 
-    /// Forgets the first `n` unread bytes.
+    /// Discards the first `n` unread bytes.
     #[inline]
     pub fn consume(&mut self, n: usize) {
         self.start += n;
         debug_assert!(self.start <= self.end);
     }
 
-    /// One read. `Ok(0)` is the end of the stream. What is unread moves to the front first; a frame
-    /// that is larger than the buffer makes it grow.
+    /// Reads once from `from`; `Ok(0)` means end of stream. Unread bytes first move to the front,
+    /// and the buffer grows if a frame does not fit.
     pub fn fill(&mut self, from: &mut impl Read) -> io::Result<usize> {
         self.bytes.copy_within(self.start..self.end, 0);
         self.end -= self.start;
@@ -47,7 +47,7 @@ impl ReadBuffer {
         Ok(n)
     }
 
-    /// Takes the first frame out, when it is whole, and hands it to `f`.
+    /// Passes the first frame to `f` and consumes it. Returns `None` if the frame is incomplete.
     pub fn take_frame<T, E: From<DecodeError>>(
         &mut self,
         splitter: Splitter,
@@ -60,13 +60,13 @@ impl ReadBuffer {
     }
 }
 
-/// The method in a method frame.
+/// Decodes the payload of a method frame.
 #[inline]
 pub fn method<'a>(frame: &Frame<'a>) -> Result<Method<'a>, ClientError> {
     Ok(decode_method(frame.payload)?)
 }
 
-/// Whether a blocking read or write only ran into its timeout.
+/// Returns whether a read or write merely timed out or was interrupted, and can be retried.
 #[inline]
 pub fn timed_out(error: &io::Error) -> bool {
     matches!(

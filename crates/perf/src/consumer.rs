@@ -1,5 +1,5 @@
-//! Hot path. One consumer: a connection, a channel, and a thread that reads as much as there is and
-//! acknowledges with one write per read.
+//! Hot path. One consumer: a connection, a channel and a thread. It reads all available data, and
+//! sends the resulting acks in one write per read.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -23,7 +23,7 @@ use leveret_client::wire::{self, ReadBuffer, timed_out};
 
 const CHANNEL: u16 = 1;
 
-/// Runs consumer `index` until the run stops it, it has its `--messages`, or the broker ends it.
+/// Runs consumer `index` until the run stops, `--messages` is reached, or the broker cancels it.
 pub(super) fn run(
     run: &Run,
     index: usize,
@@ -68,7 +68,7 @@ pub(super) fn run(
     }
 }
 
-/// The tag of a consumer's queue `i`; short, since it is repeated in every delivery.
+/// Returns the consumer tag for queue `i`. It is short because every delivery repeats it.
 fn consumer_tag(i: usize) -> String {
     format!("c{i}")
 }
@@ -95,7 +95,7 @@ struct Consumer<'r> {
 }
 
 impl Consumer<'_> {
-    /// Reads until the broker has answered every basic.consume. Deliveries may come in between.
+    /// Reads until every `basic.consume-ok` has arrived. Deliveries may be interleaved.
     fn wait_until_ready(&mut self, queues: usize) -> Result<(), PerfError> {
         let deadline = Instant::now() + ANSWER_WAIT;
         self.scan()?;
@@ -123,8 +123,8 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    /// One read and what follows from it. A timeout sends the acks that are not a full
-    /// `--ack-every` yet.
+    /// Reads once and processes the data. On a timeout, acknowledges the deliveries that do not yet
+    /// fill an `--ack-every` batch.
     fn read(&mut self) -> Result<(), PerfError> {
         match self.input.fill(&mut self.stream) {
             Ok(0) => return Err(ClientError::Eof.into()),
@@ -151,8 +151,7 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    /// Says goodbye, so that the broker gets the last acks. The run is over: what goes wrong now
-    /// changes nothing.
+    /// Sends the last acks and closes the connection. The run is over, so errors are ignored.
     fn close(&mut self) {
         self.tally.ack_rest();
         put_method(&mut self.tally.acks, 0, &close_method());
@@ -164,7 +163,7 @@ impl Consumer<'_> {
     }
 }
 
-/// Counts what the scanner finds and collects the acks for it.
+/// Counts the scanned deliveries and buffers their acks.
 struct Tally<'r> {
     clock: Clock,
     run_id: u16,
@@ -175,12 +174,12 @@ struct Tally<'r> {
     unacked: u64,
     last_tag: u64,
     acks: BytesMut,
-    /// basic.consume-ok seen.
+    /// Number of `basic.consume-ok` received.
     ready: usize,
-    /// connection.close-ok seen.
+    /// Whether `connection.close-ok` was received.
     closed: bool,
     order: Option<Order>,
-    /// Of this read: when it was, from when on messages are measured, and where latency goes.
+    /// State of the current read: its time, the start of the measurement and the locked histogram.
     now_ns: u64,
     measure_from_ns: u64,
     latency: Option<MutexGuard<'r, Latency>>,
@@ -199,7 +198,7 @@ impl<'r> Tally<'r> {
             acks: BytesMut::new(),
             ready: 0,
             closed: false,
-            // Several queues have no order between them.
+            // Ordering is only defined within one queue.
             order: (queues.len() == 1).then(Order::default),
             now_ns: 0,
             measure_from_ns: 0,
@@ -207,7 +206,7 @@ impl<'r> Tally<'r> {
         }
     }
 
-    /// Before the frames of one read.
+    /// Prepares for the frames of one read.
     fn begin(&mut self, run: &Run, state: &'r ConsumerState) {
         if self.stamped {
             self.now_ns = self.clock.now_ns();
@@ -216,7 +215,7 @@ impl<'r> Tally<'r> {
         }
     }
 
-    /// After the frames of one read.
+    /// Publishes the counters after the frames of one read.
     fn end(&mut self, state: &ConsumerState) {
         self.latency = None;
         state.received.store(self.received, Relaxed);
@@ -246,7 +245,8 @@ impl<'r> Tally<'r> {
         }
     }
 
-    /// Acknowledges every full `ack_every` among `n` deliveries whose tags `tag` gives.
+    /// Counts `n` deliveries and acknowledges each full batch of `ack_every`. `tag(i)` is the tag
+    /// of delivery `i`.
     #[inline]
     fn ack(&mut self, n: usize, tag: impl Fn(usize) -> u64) {
         if self.ack_every == 0 || n == 0 {
@@ -262,7 +262,7 @@ impl<'r> Tally<'r> {
         self.last_tag = tag(n - 1);
     }
 
-    /// Acknowledges what is left.
+    /// Acknowledges all remaining deliveries.
     fn ack_rest(&mut self) {
         if self.unacked > 0 {
             put_ack(&mut self.acks, CHANNEL, self.last_tag, true);

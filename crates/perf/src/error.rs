@@ -1,4 +1,4 @@
-//! What can end a run early, in words that say what to do about it.
+//! The errors that end a run.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,48 +8,48 @@ use leveret_codec::DecodeError;
 use leveret_store::StoreError;
 use thiserror::Error;
 
-/// Why a run failed.
+/// The reason why a run failed.
 #[derive(Debug, Error)]
 pub enum PerfError {
     /// The connection to the broker failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// An option makes no sense.
+    /// An option is invalid or conflicts with another.
     #[error("{0}")]
     Options(String),
-    /// The null relay's address is taken or not ours.
+    /// The null relay cannot bind its address.
     #[error("cannot listen at {address}: {source}")]
     Listen {
         /// `host:port`.
         address: String,
-        /// What the system said.
+        /// The operating system error.
         source: io::Error,
     },
     /// The raw log cannot be written.
     #[error("cannot measure the disk in {}: {error}", dir.display())]
     RawLog {
-        /// The directory.
+        /// The `--raw-log` directory.
         dir: PathBuf,
-        /// What the store said.
+        /// The store's error.
         error: StoreError,
     },
-    /// The broker cancelled a consumer, for example since its queue was deleted.
+    /// The broker cancelled a consumer, for example because its queue was deleted.
     #[error("the broker cancelled the consumer of {queue}: was the queue deleted?")]
     Cancelled {
-        /// The queue, or the consumer's tag.
+        /// The queue name, or the consumer tag if the queue is unknown.
         queue: String,
     },
-    /// Ctrl-C before the run began.
-    #[error("interrupted before the run began")]
+    /// Ctrl-C was pressed before the run started.
+    #[error("interrupted before the run started")]
     Interrupted,
-    /// One of our threads panicked.
-    #[error("a thread of the load generator failed; this is a defect of leveret perf")]
+    /// A worker thread panicked.
+    #[error("a worker thread panicked; this is a bug in leveret perf")]
     Thread,
 }
 
 impl PerfError {
-    /// The broker said nothing, as opposed to something that is wrong: expected from one that is
-    /// blocked or overloaded when a run ends.
+    /// Returns whether the broker failed to respond in time, which is expected from a blocked or
+    /// overloaded broker at the end of a run.
     pub(super) fn is_silence(&self) -> bool {
         matches!(self, Self::Client(ClientError::NoAnswer { .. }))
     }

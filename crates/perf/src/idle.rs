@@ -1,5 +1,5 @@
-//! Connections that do nothing but keep their heartbeats going, to measure what a broker spends on
-//! one. One thread serves all of them.
+//! Idle connections that only send heartbeats, to measure a broker's cost per connection. One
+//! thread serves them all.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -16,13 +16,13 @@ use leveret_client::ClientError;
 use leveret_client::connection::{Client, close_method, closed};
 use leveret_client::wire::{self, timed_out};
 
-/// The heartbeat interval that we ask for, in seconds: what RabbitMQ suggests.
+/// The requested heartbeat interval in seconds; RabbitMQ's default.
 const HEARTBEAT: u16 = 60;
-/// Threads that open connections; a handshake is mostly waiting.
+/// Number of threads that open connections in parallel; a handshake mostly waits.
 const OPENERS: usize = 8;
-/// How often every connection is looked at.
+/// Interval between polls of each connection.
 const SWEEP: Duration = Duration::from_millis(500);
-/// How long the broker may take at the end to answer every connection.close.
+/// Time allowed for the broker to respond to all `connection.close` methods.
 const GOODBYE: Duration = Duration::from_secs(1);
 
 struct Idle {
@@ -48,16 +48,15 @@ pub(super) fn run(run: &Run, events: &SyncSender<Event>) -> Result<(), PerfError
     Ok(())
 }
 
-/// Says goodbye on every connection and gives the broker [`GOODBYE`] to answer: by then it has read
-/// it, in all likelihood.
+/// Sends `connection.close` on every connection and waits up to [`GOODBYE`] for the responses.
 fn close_all(mut connections: Vec<Idle>) {
     let mut close = BytesMut::new();
     put_method(&mut close, 0, &close_method());
     connections.retain_mut(|connection| connection.stream.write_all(&close).is_ok());
     let deadline = Instant::now() + GOODBYE;
     while !connections.is_empty() && Instant::now() < deadline {
-        // What comes is the answer, whatever it is; a heartbeat before it costs a clean end and
-        // nothing else.
+        // Any data counts as the response. Mistaking a heartbeat for it only makes that one close
+        // unclean.
         connections.retain_mut(|connection| {
             matches!(connection.stream.read(&mut [0; 512]), Err(error) if timed_out(&error))
         });
@@ -96,7 +95,7 @@ fn open(run: &Run, i: usize) -> Result<Idle, PerfError> {
 }
 
 impl Idle {
-    /// Reads what is there and sends a heartbeat when half the interval is over.
+    /// Reads pending data, and sends a heartbeat once half the interval has elapsed.
     // spec: 4.2.7 heartbeats
     fn look(&mut self) -> Result<(), PerfError> {
         let mut bytes = [0; 512];
@@ -118,7 +117,7 @@ impl Idle {
     }
 }
 
-/// An idle connection receives heartbeats, and at most a goodbye.
+/// Fails if `bytes` contains a close method. An idle connection otherwise receives only heartbeats.
 fn look_for_close(bytes: &[u8]) -> Result<(), PerfError> {
     let mut rest = bytes;
     while let Some((frame, len)) = Splitter::new(0).split(rest)? {

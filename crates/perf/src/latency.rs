@@ -1,9 +1,11 @@
-//! Stamps in message bodies, and the histograms made of them.
+//! Timestamps in message bodies, and the latency histograms built from them.
 //!
-//! A stamp is the first 16 bytes of a body: when the message was due to be sent (nanoseconds since
-//! the Unix epoch, big endian; 0 = not timed), and its identity (16 bits of run, 16 bits of
-//! producer, 32 bits of sequence, which wraps). Due time, not send time: a generator or broker that
-//! falls behind makes latency larger, instead of hiding it (coordinated omission).
+//! A stamp is the first 16 bytes of a body, big endian: the time the message was due to be sent
+//! (nanoseconds since the Unix epoch; 0 means not timed), a 16-bit run id, a 16-bit producer index
+//! and a wrapping 32-bit sequence number.
+//!
+//! Using the due time instead of the send time avoids coordinated omission: a generator or broker
+//! that falls behind increases the measured latency.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -12,19 +14,19 @@ use serde::Serialize;
 
 use super::options::STAMP_BYTES;
 
-/// Shorter latencies count as this many nanoseconds.
+/// Lower bound of the histograms, in nanoseconds.
 const SHORTEST_NS: u64 = 100;
-/// Longer latencies count as this many nanoseconds: an hour.
+/// Upper bound of the histograms, in nanoseconds: one hour. Longer latencies are clamped.
 const LONGEST_NS: u64 = 3_600_000_000_000;
-/// Decimal digits that a histogram keeps, which takes 200 KiB.
+/// Significant decimal digits of a histogram; uses 200 KiB.
 const DIGITS: u8 = 3;
-/// Decimal digits where there are many histograms, which takes 30 KiB each.
+/// Significant digits when there are more than [`MANY`] histograms; uses 30 KiB each.
 const DIGITS_OF_MANY: u8 = 2;
-/// So many threads may have a histogram of full size.
+/// Maximum number of threads that get a full-precision histogram.
 const MANY: usize = 100;
 
-/// Nanoseconds since the Unix epoch that never go backwards: stamps of several processes on one
-/// machine compare.
+/// A monotonic clock in nanoseconds since the Unix epoch, so that stamps are comparable across
+/// processes on one machine.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {
     base: Instant,
@@ -42,7 +44,7 @@ impl Clock {
     }
 }
 
-/// The head of a timed body.
+/// The prefix of a timed message body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) due_ns: u64,
@@ -61,7 +63,7 @@ impl Stamp {
         bytes
     }
 
-    /// The stamp of a body; `None` where the body is not timed.
+    /// Reads the stamp of a body. Returns `None` if the message is not timed.
     #[inline]
     pub(super) fn read(body: &[u8]) -> Option<Self> {
         let bytes = body.first_chunk::<STAMP_BYTES>()?;
@@ -80,7 +82,7 @@ impl Stamp {
     }
 }
 
-/// A histogram of nanoseconds.
+/// A histogram of latencies in nanoseconds.
 #[derive(Debug, Clone)]
 pub(super) struct Latency(Histogram<u64>);
 
@@ -89,21 +91,21 @@ impl Latency {
         Self(new_histogram(DIGITS))
     }
 
-    /// One of several, a part of a total.
+    /// Creates the histogram for one of `several` threads, with lower precision if there are many.
     pub(super) fn one_of(several: usize) -> Self {
         Self(new_histogram(if several > MANY { DIGITS_OF_MANY } else { DIGITS }))
     }
 
-    /// Counts `n` events that took from `due_ns` until `now_ns`.
+    /// Records `n` samples of the time from `due_ns` to `now_ns`.
     #[inline]
     pub(super) fn record(&mut self, due_ns: u64, now_ns: u64, n: u64) {
         self.0.saturating_record_n(now_ns.saturating_sub(due_ns), n);
     }
 
-    /// Moves everything from `other` to here.
+    /// Moves all samples from `other` into this histogram.
     pub(super) fn take_from(&mut self, other: &mut Self) {
         if !other.0.is_empty() {
-            // Both have the bounds of `new_histogram`, so that adding cannot fail.
+            // Adding cannot fail: both have the bounds set by `new_histogram`.
             let _ = self.0.add(&other.0);
             other.0.reset();
         }
@@ -113,7 +115,7 @@ impl Latency {
         self.0.reset();
     }
 
-    /// `None` when nothing was recorded.
+    /// Returns the percentiles, or `None` if there are no samples.
     pub(super) fn percentiles(&self) -> Option<Percentiles> {
         if self.0.is_empty() {
             return None;
@@ -132,12 +134,12 @@ impl Latency {
     }
 }
 
-#[expect(clippy::expect_used, reason = "the bounds are constants that the crate accepts")]
+#[expect(clippy::expect_used, reason = "the bounds are valid constants")]
 fn new_histogram(digits: u8) -> Histogram<u64> {
     Histogram::new_with_bounds(SHORTEST_NS, LONGEST_NS, digits).expect("valid histogram bounds")
 }
 
-/// Latency in microseconds.
+/// Latency percentiles in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(super) struct Percentiles {
     pub(super) count: u64,

@@ -1,8 +1,11 @@
-//! `leveret perf`: a load generator for any AMQP 0-9-1 broker, and the null relay that is its
-//! ceiling. It shares nothing with the broker but the codec.
+//! `leveret perf`: a load generator for any AMQP 0-9-1 broker, and two baselines to compare its
+//! results with.
 //!
-//! Read `session` first: it starts the threads of `producer` and `consumer` and puts their counters
-//! together.
+//! [`run`] executes the command described by [`PerfArgs`]. Start reading at `session`, which spawns
+//! the `producer` and `consumer` threads and aggregates their counters. `relay` (a server without
+//! queues) is the baseline for the network, and `raw_log` for the disk.
+//!
+//! The load generator shares only the codec and the socket options with the broker.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::disallowed_methods, reason = "a load generator measures real time")]
@@ -36,10 +39,11 @@ pub use self::error::PerfError;
 pub use self::options::PerfArgs;
 use self::options::Plan;
 
-/// Runs a load, or the null relay, and prints the figures.
+/// Runs the load test, the null relay or the disk test, and prints the results.
 ///
 /// # Errors
-/// Anything that keeps the run from giving figures; the text says what to do.
+/// Fails if the options are invalid, the broker is unreachable or closes a connection, or the
+/// listen address or the directory is unusable.
 pub fn run(args: &PerfArgs) -> Result<(), PerfError> {
     if let Some(address) = args.null_relay {
         return relay::serve(address, args.duration);
@@ -54,7 +58,7 @@ pub fn run(args: &PerfArgs) -> Result<(), PerfError> {
     end_on_ctrl_c(&interrupt);
     let summary = session::run(plan, &interrupt, &mut io::stderr())?;
     let mut out = io::stdout().lock();
-    // A closed pipe ends the output, not the run.
+    // A closed pipe is not an error.
     let _ = if json {
         serde_json::to_writer(&mut out, &summary)
             .map_err(io::Error::from)
@@ -65,13 +69,14 @@ pub fn run(args: &PerfArgs) -> Result<(), PerfError> {
     Ok(())
 }
 
-/// Asks Linux to wake sleeping threads when they asked for it, instead of up to 50 µs later.
-/// Threads inherit it. Where it fails, the send lag in the summary shows it.
+/// Minimises the Linux timer slack, which otherwise delays wake-ups by up to 50 µs. New threads
+/// inherit the setting. A failure shows up as send lag in the summary.
 fn wake_on_time() {
     let _ = fs::write("/proc/self/timerslack_ns", "1");
 }
 
-/// The first Ctrl-C ends the run in order, so that queues are deleted; the second ends the process.
+/// Installs the Ctrl-C handler. The first signal stops the run gracefully, so that its queues are
+/// deleted; the second exits the process.
 fn end_on_ctrl_c(interrupt: &Arc<AtomicBool>) {
     let interrupt = interrupt.clone();
     thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! From counters to rates: snapshots of all threads' counters, and the histograms put together.
+//! Computes rates from snapshots of the threads' counters, and merges their histograms.
 
 use std::fs;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,10 +8,10 @@ use super::latency::{Latency, Percentiles};
 use super::report::Summary;
 use super::shared::Run;
 
-/// Ticks per second of the CPU times in `/proc`, the same on every Linux.
+/// Clock ticks per second of the CPU times in `/proc`; the same on every Linux.
 const CPU_TICKS: f64 = 100.0;
 
-/// All counters at one moment.
+/// The values of all counters at one instant.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Snapshot {
     at: Instant,
@@ -35,10 +35,10 @@ impl Snapshot {
     }
 }
 
-/// What happened since the last live line.
+/// Rates and latencies since the previous progress line.
 #[derive(Debug)]
 pub(super) struct Tick {
-    /// Since the run, or its measured part, began.
+    /// Time since the run started or the warm-up ended.
     pub(super) elapsed: Duration,
     pub(super) sent: f64,
     pub(super) received: f64,
@@ -48,7 +48,7 @@ pub(super) struct Tick {
     pub(super) n_blocked: usize,
 }
 
-/// Measures one run.
+/// Collects the statistics of one run.
 pub(super) struct Meter<'r> {
     run: &'r Run,
     start: Snapshot,
@@ -75,7 +75,7 @@ impl<'r> Meter<'r> {
         }
     }
 
-    /// Measuring begins now.
+    /// Discards the samples so far and starts the measurement.
     pub(super) fn restart(&mut self) {
         self.run.measure_from_ns.store(self.run.clock.now_ns(), Relaxed);
         self.collect();
@@ -86,7 +86,7 @@ impl<'r> Meter<'r> {
         self.last = self.start;
     }
 
-    /// A second, more or less, is over.
+    /// Returns the statistics since the previous call; called about once per second.
     pub(super) fn tick(&mut self) -> Tick {
         let (last, now) = (self.last, Snapshot::take(self.run));
         self.last = now;
@@ -103,8 +103,8 @@ impl<'r> Meter<'r> {
         }
     }
 
-    /// Moves what the threads have recorded since the last time into the totals, and answers with
-    /// its percentiles (delivery, confirm).
+    /// Moves the threads' new samples into the totals. Returns the delivery and confirm percentiles
+    /// of those samples.
     pub(super) fn collect(&mut self) -> (Option<Percentiles>, Option<Percentiles>) {
         let (mut latency, mut confirm_latency) = (Latency::new(), Latency::new());
         for consumer in &self.run.consumers {
@@ -120,17 +120,17 @@ impl<'r> Meter<'r> {
         percentiles
     }
 
-    /// The measured part of sending is over.
+    /// Marks the end of the measured sending period.
     pub(super) fn end_sending(&mut self) {
         self.sent_end = Snapshot::take(self.run);
     }
 
-    /// The measured part of receiving is over.
+    /// Marks the end of the measured receiving period.
     pub(super) fn end_receiving(&mut self) {
         self.received_end = Snapshot::take(self.run);
     }
 
-    /// Changes whenever a message moves.
+    /// Returns a counter that grows whenever a message is sent, confirmed or received.
     pub(super) fn moved(&self) -> u64 {
         self.run.produced(|producer| &producer.sent)
             + self.run.produced(|producer| &producer.confirmed)
@@ -141,14 +141,14 @@ impl<'r> Meter<'r> {
         self.run.consumed(|consumer| &consumer.received)
     }
 
-    /// How many deliveries the messages sent so far amount to.
+    /// Returns the number of deliveries expected from the messages sent so far.
     pub(super) fn expected(&self) -> u64 {
         let sent = self.run.produced(|producer| &producer.sent);
         let refused = self.run.produced(|producer| &producer.nacked);
         (sent - refused.min(sent)) * self.run.plan.copies()
     }
 
-    /// The figures of the run.
+    /// Builds the summary of the run.
     pub(super) fn summary(
         &self,
         broker: String,
@@ -203,10 +203,10 @@ impl<'r> Meter<'r> {
     }
 }
 
-/// User and system time of this process so far.
+/// Returns the user plus system CPU time of this process.
 fn cpu_seconds() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // The second field is the program's name in parentheses, which may hold anything.
+    // The second field is the program name in parentheses, which may contain any character.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split(' ').skip(11);
     let user: f64 = fields.next()?.parse().ok()?;

@@ -1,5 +1,5 @@
-//! The command line of `leveret perf` and the values behind it. Everything that can be wrong with
-//! the options is found here, before a socket is opened; what comes out is a [`Plan`].
+//! The command line of `leveret perf`. Options are validated into a [`Plan`] before any socket is
+//! opened.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,57 +12,57 @@ use leveret_client::Uri;
 
 /// Bodies smaller than this carry no stamp, so their latency is not measured.
 pub(super) const STAMP_BYTES: usize = 16;
-/// The largest `--size`: RabbitMQ's largest allowed message.
+/// The maximum `--size`: the largest message that RabbitMQ allows.
 const SIZE_MAX: usize = 512 * 1024 * 1024;
-/// The largest `--confirms`: its confirms fit into any socket buffer, so the broker never waits for
-/// us to read them while we wait for it to read messages.
+/// The maximum `--confirms`. That many confirms fit into any socket buffer, so a producer that is
+/// writing cannot deadlock with a broker that is writing confirms.
 const CONFIRMS_MAX: u32 = 65_535;
-/// The largest `--producers`, `--consumers` and `--queues`: one thread or one name each.
+/// The maximum `--producers`, `--consumers` and `--queues`; each needs a thread or a name.
 const ENDS_MAX: u32 = 10_000;
-/// The prefetch that manual acks use when none is given.
+/// The default prefetch count with manual acks.
 const PREFETCH_DEFAULT: u16 = 1_000;
 
 pub(super) const JSON_HELP: &str = "\
-Print the summary as one JSON object on stdout (live lines go to stderr)
+Print the summary as one JSON object on stdout (progress lines go to stderr)
 
-Of the run: broker, address, producers, consumers, queues, size_bytes, rate_per_producer (null = \
+Run settings and status: broker, address, producers, consumers, queues, size_bytes, rate_per_producer (null = \
 unlimited), persistent, durable, confirms_in_flight, prefetch, ack_every (0 = automatic), \
-idle_connections, interrupted, notes (what a person should know).
+idle_connections, interrupted, notes (warnings).
 
-Messages of the whole run: sent, received, confirmed, nacked, out_of_order.
+Message counts, including the warm-up: sent, received, confirmed, nacked, out_of_order.
 
-Of the measured part: measured_seconds, sent_per_second, received_per_second, \
-confirmed_per_second, sent_bytes_per_second, received_bytes_per_second (bodies alone), \
+Measured period: measured_seconds, sent_per_second, received_per_second, \
+confirmed_per_second, sent_bytes_per_second, received_bytes_per_second (bodies only), \
 blocked_seconds, cpu_seconds (of this process); latency_us (due to received), confirm_latency_us \
-(due to confirmed) and send_lag_us (due to sent: what the load generator adds itself), each null \
+(due to confirmed) and send_lag_us (due to sent: the load generator's own delay), each null \
 or {count, mean, p50, p90, p99, p999, max}.";
 
 const EXAMPLES: &str = "\
 Examples:
-  leveret perf                               one producer, queue and consumer, as fast as it goes
+  leveret perf                               one producer, queue and consumer, at full speed
   leveret perf --size 1k --ack-every 100     manual acks
   leveret perf --persistent --durable --confirms 1000
-                                             what a confirm for a stored message costs
+                                             confirmed persistent messages
   leveret perf --rate 5000 --size 64         latency at a fixed rate
-  leveret perf --fanout 8                    every message to eight queues
+  leveret perf --fanout 8                    route every message to eight queues
   leveret perf --idle-connections 1000 --duration 1m
-                                             what a connection costs
-  leveret perf --null-relay 127.0.0.1:5999   the ceiling, for runs with
+                                             the cost of idle connections
+  leveret perf --null-relay 127.0.0.1:5999   serve the baseline for runs with
                                              --uri amqp://127.0.0.1:5999";
 
-/// Measure a broker: any AMQP 0-9-1 broker, not only leveret
+/// Measure the throughput and latency of any AMQP 0-9-1 broker
 ///
-/// Producers and consumers each have a connection and a thread of their own; the frames of many
-/// messages go into one system call, so that the broker is the bottleneck and not the measuring
-/// tool. Latency is measured from the moment a message was due to be sent, which is free of
-/// coordinated omission at a fixed --rate. Without --rate one message of every write is timed.
+/// Each producer and consumer has its own connection and thread, and batches many messages into one
+/// system call, so that the broker is the bottleneck. Latency is measured from the time a message
+/// was due to be sent, which avoids coordinated omission at a fixed --rate. Without --rate, one
+/// message per write is timed.
 ///
-/// Queues that exist already are used as they are and kept; queues that the run declares are
-/// deleted at its end.
+/// Existing queues are used unchanged and kept. Queues that the run declares are deleted when it
+/// ends.
 #[derive(Args, Debug, Clone)]
 #[command(after_help = EXAMPLES)]
 pub struct PerfArgs {
-    /// The broker: amqp://user:password@host:port/vhost
+    /// URI of the broker: amqp://user:password@host:port/vhost (TLS is not supported)
     #[arg(
         long,
         value_name = "URI",
@@ -71,103 +71,106 @@ pub struct PerfArgs {
     )]
     pub(super) uri: String,
 
-    /// Connections that publish [default: 1, or 0 with --idle-connections]
+    /// Number of publishing connections [default: 1, or 0 with --idle-connections]
     #[arg(long, short = 'x', value_name = "N", help_heading = "Load")]
     pub(super) producers: Option<u32>,
 
-    /// Connections that consume [default: 1, or 0 with --idle-connections]
+    /// Number of consuming connections [default: 1, or 0 with --idle-connections]
     #[arg(long, short = 'y', value_name = "N", help_heading = "Load")]
     pub(super) consumers: Option<u32>,
 
-    /// Body size: bytes, or with a unit such as 1k, 16KiB, 1M (1k = 1,024)
+    /// Message body size in bytes, or with a unit: 1k, 16KiB, 1M (1k = 1,024 bytes)
+    ///
+    /// Latency is measured only for bodies of at least 16 bytes.
     #[arg(long, short, value_name = "SIZE", default_value = "16", help_heading = "Load",
           value_parser = parse_size)]
     pub(super) size: usize,
 
-    /// Messages per second of each producer; unlimited when absent
+    /// Messages per second per producer [default: unlimited]
     ///
-    /// Above 10,000 the messages that are due within 100 µs are due together.
+    /// Above 10,000 per second, the messages of each 100 µs interval are sent together.
     #[arg(long, short, value_name = "N", value_parser = parse_rate, help_heading = "Load")]
     pub(super) rate: Option<f64>,
 
-    /// Publish persistent messages (delivery mode 2); a broker stores them only in a --durable
-    /// queue
+    /// Publish persistent messages (delivery mode 2); only --durable queues store them on disk
     #[arg(long, help_heading = "Load")]
     pub(super) persistent: bool,
 
-    /// Publisher confirms: at most N messages of a producer wait for theirs (0 = no confirms)
+    /// Use publisher confirms, with at most N unconfirmed messages per producer (0 = no confirms)
     #[arg(long, short, value_name = "N", default_value_t = 0, help_heading = "Load",
           value_parser = clap::value_parser!(u32).range(0..=i64::from(CONFIRMS_MAX)))]
     pub(super) confirms: u32,
 
-    /// Messages a consumer may hold unacknowledged (0 = unlimited) [default: 1000 with --ack-every]
+    /// Maximum unacknowledged messages per consumer (0 = unlimited); requires --ack-every [default:
+    /// the larger of 1000 and --ack-every]
     #[arg(long, short, value_name = "N", help_heading = "Load")]
     pub(super) prefetch: Option<u16>,
 
-    /// Acknowledge after every N messages, with one multiple ack; 0 = automatic acks
+    /// Send one cumulative ack per N messages (0 = automatic acks)
     #[arg(long, short, value_name = "N", default_value_t = 0, help_heading = "Load")]
     pub(super) ack_every: u32,
 
-    /// Number of queues; producers and consumers are spread over them
+    /// Number of queues; producers and consumers are distributed over them
     #[arg(long, value_name = "N", default_value_t = 1, help_heading = "Queues",
           value_parser = clap::value_parser!(u32).range(1..=i64::from(ENDS_MAX)))]
     pub(super) queues: u32,
 
-    /// Name of the queue, or with several queues the prefix of their names [default: perf-PID]
+    /// Queue name, or the name prefix if there are several queues [default: perf-PID]
     #[arg(long, short = 'u', value_name = "NAME", help_heading = "Queues")]
     pub(super) queue: Option<String>,
 
-    /// Declare durable queues (and exchange)
+    /// Declare the queues and the exchange as durable
     #[arg(long, help_heading = "Queues")]
     pub(super) durable: bool,
 
-    /// Arguments of the queues: 'x-max-priority=5,x-queue-type=quorum' (integers, true/false, else
-    /// strings)
+    /// Queue arguments, such as 'x-max-priority=5,x-queue-type=quorum'; a value is an integer,
+    /// true, false or a string [default: none]
     #[arg(long, value_name = "ARGS", help_heading = "Queues")]
     pub(super) queue_args: Option<String>,
 
-    /// Publish to a fanout exchange that is bound to N queues (shorthand for --exchange-type fanout
-    /// --queues N)
+    /// Publish to a fanout exchange bound to N queues (short for --exchange-type fanout --queues N)
     #[arg(long, value_name = "N", help_heading = "Queues",
           conflicts_with_all = ["queues", "exchange_type"],
           value_parser = clap::value_parser!(u32).range(1..=i64::from(ENDS_MAX)))]
     pub(super) fanout: Option<u32>,
 
-    /// Publish to this exchange instead of the default one [default with --exchange-type: the queue
-    /// name]
+    /// Exchange to publish to [default: the default exchange, or the queue name with
+    /// --exchange-type]
     ///
-    /// It must exist unless --exchange-type is given. Every queue is bound to it.
+    /// The exchange must exist unless --exchange-type is given. Every queue is bound to it.
     #[arg(long, short, value_name = "NAME", help_heading = "Queues")]
     pub(super) exchange: Option<String>,
 
-    /// Declare the exchange with this type: direct, fanout, topic, headers or a plugin's
+    /// Declare the exchange with this type: direct, fanout, topic, headers or a plugin type
+    /// [default: do not declare it]
     #[arg(long, value_name = "TYPE", help_heading = "Queues")]
     pub(super) exchange_type: Option<String>,
 
-    /// Routing key of messages and bindings [default: each queue's name]
+    /// Routing key for messages and bindings [default: each queue's name]
     #[arg(long, value_name = "KEY", help_heading = "Queues")]
     pub(super) routing_key: Option<String>,
 
-    /// Keep the queues and the exchange after the run
+    /// Keep the declared queues and exchange after the run
     #[arg(long, help_heading = "Queues")]
     pub(super) keep: bool,
 
-    /// How long to measure: 10s, 500ms, 2m, 1h [default: 10s; unlimited with --messages]
+    /// Measurement time with a unit: 500ms, 10s, 2m, 1h [default: 10s, or unlimited with
+    /// --messages]
     #[arg(long, short, value_name = "TIME", value_parser = parse_duration, help_heading = "Run")]
     pub(super) duration: Option<Duration>,
 
-    /// Run this long before measuring starts
+    /// Time to run before the measurement starts, with a unit: 500ms, 10s, 2m, 1h
     #[arg(long, value_name = "TIME", default_value = "0s", help_heading = "Run",
           value_parser = parse_duration)]
     pub(super) warmup: Duration,
 
-    /// Stop after N messages per producer (without producers: per consumer)
+    /// Stop after N messages per producer, or per consumer if there are no producers [default:
+    /// unlimited]
     #[arg(long, short, value_name = "N", help_heading = "Run",
           value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) messages: Option<u64>,
 
-    /// Open N more connections that only keep their heartbeats going, and hold them for the
-    /// duration
+    /// Also hold N idle connections that only send heartbeats
     #[arg(long, value_name = "N", default_value_t = 0, help_heading = "Run")]
     pub(super) idle_connections: u32,
 
@@ -175,52 +178,52 @@ pub struct PerfArgs {
           help = "Print the summary as one JSON object on stdout")]
     pub(super) json: bool,
 
-    /// No live lines
+    /// Suppress the progress line that is printed every second
     #[arg(long, help_heading = "Output")]
     pub(super) quiet: bool,
 
-    /// Serve the ceiling instead of measuring: an AMQP relay with no queue in it
+    /// Run an AMQP relay without queues at IP:PORT, as an upper bound for any broker
     ///
-    /// It speaks just enough AMQP to hand the bodies of a publisher to a consumer of that queue at
-    /// once, as complete frames. What is published to a queue without a consumer is dropped, and
-    /// acks are ignored. It stops after --duration or when killed.
-    #[arg(long, value_name = "ADDR", help_heading = "Ceiling")]
+    /// The relay forwards each published message directly to a consumer of its queue. It drops
+    /// messages for queues without a consumer and ignores acks. Measure it from another process
+    /// with --uri. It runs for --duration, or until it is killed.
+    #[arg(long, value_name = "ADDR", help_heading = "Baselines")]
     pub(super) null_relay: Option<SocketAddr>,
 
-    /// Measure the disk instead of a broker: append and fdatasync to a file in this directory
+    /// Measure the disk instead of a broker, by appending to a file in DIR with fdatasync
     ///
-    /// Each append holds as many messages of --size as --confirms says (1000 when it does not): what a
-    /// broker that syncs before it confirms can reach at best. With --rate it appends as many
-    /// messages in a second: a disk that rests in between takes longer for each.
-    #[arg(long, value_name = "DIR", help_heading = "Ceiling")]
+    /// Each append holds --confirms messages (1000 by default) of --size bytes. The result is an
+    /// upper bound for a broker that fsyncs before it confirms. --rate limits the messages per
+    /// second; a disk that idles between appends takes longer for each.
+    #[arg(long, value_name = "DIR", help_heading = "Baselines")]
     pub(super) raw_log: Option<PathBuf>,
 }
 
-/// What one run does: the options, checked and completed.
+/// The validated options of a run, with defaults applied.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) uri: Uri,
     pub(super) producers: u32,
     pub(super) consumers: u32,
     pub(super) size: usize,
-    /// Messages per second of each producer.
+    /// Messages per second per producer; `None` means unlimited.
     pub(super) rate: Option<f64>,
     pub(super) persistent: bool,
-    /// Unconfirmed messages per producer; 0 = no confirms.
+    /// Maximum unconfirmed messages per producer; 0 disables confirms.
     pub(super) confirms: u32,
     pub(super) prefetch: u16,
-    /// 0 = automatic acks.
+    /// Deliveries per ack; 0 means automatic acks.
     pub(super) ack_every: u32,
     pub(super) queues: Vec<String>,
     pub(super) durable: bool,
     pub(super) queue_args: Vec<(String, ArgValue)>,
-    /// Empty = the default exchange.
+    /// Empty for the default exchange.
     pub(super) exchange: String,
-    /// `None`: the exchange is not declared.
+    /// `None` if the exchange is not declared.
     pub(super) exchange_type: Option<String>,
     pub(super) routing_key: Option<String>,
     pub(super) keep: bool,
-    /// `None`: until `messages` are through.
+    /// `None` if the run ends only after `messages`.
     pub(super) duration: Option<Duration>,
     pub(super) warmup: Duration,
     pub(super) messages: Option<u64>,
@@ -238,7 +241,7 @@ pub(super) enum ArgValue {
 }
 
 impl Plan {
-    /// Checks the options against each other.
+    /// Validates the options and applies the defaults.
     pub(super) fn new(args: &PerfArgs) -> Result<Self, PerfError> {
         let alone = if args.idle_connections > 0 { 0 } else { 1 };
         let producers = args.producers.unwrap_or(alone);
@@ -296,24 +299,24 @@ impl Plan {
         })
     }
 
-    /// Whether bodies carry a stamp, so that latency is measured.
+    /// Returns whether bodies are large enough for a stamp, so that latency is measured.
     pub(super) fn stamped(&self) -> bool {
         self.size >= STAMP_BYTES
     }
 
-    /// How many queues one published message reaches.
+    /// Returns the number of queues that one published message reaches.
     pub(super) fn copies(&self) -> u64 {
         let everywhere = self.exchange_type.as_deref() == Some("fanout")
             || (!self.exchange.is_empty() && self.routing_key.is_some());
         if everywhere { self.queues.len() as u64 } else { 1 }
     }
 
-    /// The routing key that reaches a queue.
+    /// Returns the routing key for a queue.
     pub(super) fn routing_key_of<'a>(&'a self, queue: &'a str) -> &'a str {
         self.routing_key.as_deref().unwrap_or(queue)
     }
 
-    /// The routing keys that one producer publishes with, in turn.
+    /// Returns the routing keys that a producer cycles through.
     pub(super) fn keys_of_producer(&self, index: usize) -> Vec<String> {
         if let Some(key) = &self.routing_key {
             return vec![key.clone()];
@@ -321,14 +324,14 @@ impl Plan {
         share(&self.queues, index, self.producers as usize)
     }
 
-    /// The queues that one consumer connection consumes from.
+    /// Returns the queues that a consumer connection consumes from.
     pub(super) fn queues_of_consumer(&self, index: usize) -> Vec<String> {
         share(&self.queues, index, self.consumers as usize)
     }
 }
 
-/// The part of `all` that belongs to end `index` of `ends`: one of them when there are more ends,
-/// else every `ends`th.
+/// Returns the items assigned to client `index` of `ends`: a single item if there are at least as
+/// many clients as items, otherwise a round-robin share.
 fn share(all: &[String], index: usize, ends: usize) -> Vec<String> {
     if ends >= all.len() {
         return vec![all[index % all.len()].clone()];
@@ -339,7 +342,7 @@ fn share(all: &[String], index: usize, ends: usize) -> Vec<String> {
 fn check_ends(producers: u32, consumers: u32, idle: u32) -> Result<(), PerfError> {
     if producers == 0 && consumers == 0 && idle == 0 {
         return Err(PerfError::Options(
-            "there is nothing to do: no producers, no consumers, no idle connections".into(),
+            "nothing to do: no producers, consumers or idle connections".into(),
         ));
     }
     if producers > ENDS_MAX || consumers > ENDS_MAX {
@@ -370,8 +373,8 @@ fn prefetch(args: &PerfArgs) -> Result<u16, PerfError> {
     Ok(prefetch)
 }
 
-/// `name` for one queue, `name-00`, `name-01`... for several: equal lengths keep the frames of all
-/// queues in one shape.
+/// Returns `name` for one queue, and `name-00`, `name-01`, ... for several. Names of equal length
+/// give the deliveries of all queues the same frame layout.
 fn queue_names(name: &str, n: u32) -> Vec<String> {
     if n == 1 {
         return vec![name.to_owned()];
@@ -397,7 +400,7 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
         "s" => 1.0,
         "m" | "min" => 60.0,
         "h" => 3600.0,
-        _ => return Err("give a number and a unit: 500ms, 10s, 2m or 1h".into()),
+        _ => return Err("expected a number and a unit: 500ms, 10s, 2m or 1h".into()),
     };
     let number: f64 = number.trim().parse().map_err(|_| format!("'{number}' is not a number"))?;
     Duration::try_from_secs_f64(number * seconds).map_err(|error| error.to_string())
@@ -411,20 +414,20 @@ fn parse_size(text: &str) -> Result<usize, String> {
         "" | "b" => 1,
         "k" | "kb" | "kib" => 1024,
         "m" | "mb" | "mib" => 1024 * 1024,
-        _ => return Err("give bytes, or a number with k or M: 16, 1k, 16KiB, 1M".into()),
+        _ => return Err("expected bytes, or a number with k or M: 16, 1k, 16KiB, 1M".into()),
     };
     let number: usize =
         number.parse().map_err(|_| format!("'{text}' does not start with a number"))?;
     match number.checked_mul(factor) {
         Some(size) if size <= SIZE_MAX => Ok(size),
-        _ => Err("the largest body is 512 MiB".into()),
+        _ => Err("the maximum size is 512 MiB".into()),
     }
 }
 
 fn parse_rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if rate > 0.0 && rate <= 1e9 => Ok(rate),
-        _ => Err("give messages per second, above 0".into()),
+        _ => Err("expected a number of messages per second above 0".into()),
     }
 }
 

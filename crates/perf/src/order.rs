@@ -1,6 +1,6 @@
-//! Whether the messages of each producer arrive in the order they were sent.
+//! Checks that each producer's messages arrive in the order they were sent.
 
-/// The last sequence number of each producer that one consumer of one queue has seen.
+/// The last sequence number per producer, as seen by one consumer of one queue.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     last: Vec<Option<u32>>,
@@ -8,8 +8,8 @@ pub(super) struct Order {
 }
 
 impl Order {
-    /// A delivery that is not a redelivery. Sequence numbers wrap; gaps are other consumers'
-    /// messages, or untimed ones.
+    /// Records a first delivery. Sequence numbers wrap. Gaps are allowed: they are untimed messages
+    /// or went to other consumers.
     pub(super) fn see(&mut self, producer: u16, sequence: u32) {
         let producer = usize::from(producer);
         if producer >= self.last.len() {
@@ -22,7 +22,7 @@ impl Order {
         *last = Some(sequence);
     }
 
-    /// Messages that came after a later one, or twice.
+    /// Returns the number of messages that arrived out of order or twice.
     pub(super) fn violations(&self) -> u64 {
         self.violations
     }

@@ -1,6 +1,6 @@
-//! Hot path. One producer: a connection, a channel, and a thread that writes many messages at once.
-//! Three ways of pacing: as fast as the broker takes it, a full window of unconfirmed messages, or
-//! a fixed rate.
+//! Hot path. One producer: a connection, a channel and a thread that writes messages in batches.
+//!
+//! It is paced by TCP backpressure, by a window of unconfirmed messages, or by a fixed rate.
 
 mod answers;
 
@@ -25,10 +25,10 @@ use leveret_client::connection::{Client, SOCKET_TICK, close_method};
 use leveret_client::wire::timed_out;
 
 const CHANNEL: u16 = 1;
-/// The stack of the thread that reads what the broker says.
+/// Stack size of the reader thread.
 const STACK: usize = 128 * 1024;
 
-/// Runs producer `index` until the run stops it, its `--messages` are sent, or the broker ends it.
+/// Runs producer `index` until the run stops, `--messages` is reached, or the broker closes it.
 pub(super) fn run(
     run: &Run,
     index: usize,
@@ -84,7 +84,7 @@ pub(super) fn run(
         };
         let wrote = wrote.and_then(|()| producer.say_goodbye());
         if wrote.is_err() {
-            // Wakes the reader. The socket may be down already.
+            // Wakes the reader. The socket may already be closed.
             let _ = producer.stream.shutdown(Shutdown::Both);
         }
         let read = reader.join().map_err(|_| PerfError::Thread)?;
@@ -92,8 +92,8 @@ pub(super) fn run(
     })
 }
 
-/// Of a failed writer and a failed reader of one socket: what the broker said is the cause, a
-/// broken pipe its effect.
+/// Picks the error to report from a socket's writer and reader. A close sent by the broker takes
+/// precedence over the broken pipe that it causes.
 fn the_cause(wrote: Result<(), PerfError>, read: Result<(), PerfError>) -> Result<(), PerfError> {
     match (wrote, read) {
         (Ok(()), read) => read,
@@ -114,13 +114,13 @@ struct Producer<'r> {
     index: usize,
     stream: TcpStream,
     batch: Batch,
-    /// The message of the batch that is written next.
+    /// Index in `batch` of the next message to write.
     next: usize,
     sent: u64,
 }
 
 impl Producer<'_> {
-    /// As fast as the broker takes it. One message of every write is timed.
+    /// Publishes as fast as the broker reads. One message per write is timed.
     fn flood(&mut self) -> Result<(), PerfError> {
         while !self.run.producing_stopped() {
             let n = self.at_most(self.left());
@@ -132,8 +132,8 @@ impl Producer<'_> {
         Ok(())
     }
 
-    /// Keeps `--confirms` messages unconfirmed. Writes and reads take turns on one thread: with a
-    /// full window there is nothing to write before a confirm is read.
+    /// Keeps `--confirms` messages in flight. One thread alternates between writing and reading,
+    /// since a full window allows no write until a confirm is read.
     fn fill_window(&mut self, answers: &mut Answers<'_>) -> Result<(), PerfError> {
         let result = self.take_turns(answers);
         let wrote = result.and_then(|()| self.say_goodbye());
@@ -163,7 +163,8 @@ impl Producer<'_> {
         Ok(())
     }
 
-    /// A fixed rate: every message carries the time it was due, however late it leaves.
+    /// Publishes at a fixed rate. Every message is stamped with its due time, however late it is
+    /// sent.
     fn keep_rate(&mut self, schedule: &Schedule, started_ns: u64) -> Result<(), PerfError> {
         while !self.run.producing_stopped() && self.left() > 0 {
             self.run.sleep_until(started_ns + schedule.due_at_ns(self.sent));
@@ -180,7 +181,8 @@ impl Producer<'_> {
         Ok(())
     }
 
-    /// Room in the window; without confirms there is always room. 0 after a while without any.
+    /// Returns the free slots in the confirm window, waiting up to [`SOCKET_TICK`] if there are
+    /// none. Unlimited without confirms.
     fn wait_for_room(&self) -> u64 {
         if self.run.plan.confirms == 0 {
             return u64::MAX;
@@ -192,7 +194,7 @@ impl Producer<'_> {
         window.room()
     }
 
-    /// Stamps the next `n` messages, notes them in the window, and records how late they are.
+    /// Stamps the next `n` messages, adds them to the window and records their send lag.
     fn stamp_each(&mut self, n: usize, due_ns: impl Fn(u64) -> u64) {
         let now_ns = self.run.clock.now_ns();
         let confirms = self.run.plan.confirms > 0;
@@ -216,17 +218,17 @@ impl Producer<'_> {
         Stamp { due_ns, run: self.run.id, producer: self.index as u16, sequence: sequence as u32 }
     }
 
-    /// Messages that are still to be sent.
+    /// Returns the number of messages still to be sent.
     fn left(&self) -> u64 {
         self.run.plan.messages.map_or(u64::MAX, |n| n - self.sent)
     }
 
-    /// How many of `wanted` messages the batch has in one piece.
+    /// Limits `wanted` to the messages left before the batch wraps around.
     fn at_most(&self, wanted: u64) -> usize {
         (self.batch.len() - self.next).min(usize::try_from(wanted).unwrap_or(usize::MAX))
     }
 
-    /// Writes `n` messages of which the first carries the time of this write.
+    /// Writes `n` messages, stamping only the first with the current time.
     fn write_timed_by_one(&mut self, n: usize) -> Result<(), PerfError> {
         let first = self.next;
         let now_ns = self.run.clock.now_ns();
@@ -236,7 +238,7 @@ impl Producer<'_> {
         result
     }
 
-    /// Writes the next `n` messages. When the run stops on the way, fewer, but whole ones.
+    /// Writes the next `n` messages. If the run stops meanwhile, stops at a message boundary.
     fn write(&mut self, n: usize) -> Result<(), PerfError> {
         let range = self.batch.range(self.next, n);
         let (mut at, mut end) = (range.start, range.end);
@@ -262,7 +264,7 @@ impl Producer<'_> {
         self.next = (self.next + whole) % self.batch.len();
         if at < end {
             return Err(
-                ClientError::NoAnswer { what: "our writes", seconds: GRACE.as_secs() }.into()
+                ClientError::NoAnswer { what: "a write", seconds: GRACE.as_secs() }.into()
             );
         }
         Ok(())
@@ -276,7 +278,7 @@ impl Producer<'_> {
         }
     }
 
-    /// connection.close: its answer says that the broker has taken all that was sent before.
+    /// Sends `connection.close`. The response proves that the broker has read all earlier messages.
     fn say_goodbye(&mut self) -> Result<(), PerfError> {
         let mut bytes = BytesMut::new();
         put_method(&mut bytes, 0, &close_method());
@@ -287,7 +289,7 @@ impl Producer<'_> {
                 Err(error) if timed_out(&error) && Instant::now() < deadline => {}
                 Err(error) if timed_out(&error) => {
                     return Err(ClientError::NoAnswer {
-                        what: "our writes",
+                        what: "a write",
                         seconds: GRACE.as_secs(),
                     }
                     .into());

@@ -1,4 +1,4 @@
-//! `leveret perf --raw-log`: what the disk gives to a program that only appends and syncs, the ceiling of confirmed
+//! `leveret perf --raw-log`: measures appends with fdatasync, the upper bound for confirmed
 //! persistent messages.
 
 use std::io::{self, Write};
@@ -11,17 +11,17 @@ use serde::Serialize;
 use super::error::PerfError;
 use super::options::PerfArgs;
 
-/// Messages in flight when `--confirms` does not say.
+/// Messages per append if `--confirms` is not given.
 const IN_FLIGHT: u32 = 1000;
 
-/// How long it appends when `--duration` does not say.
+/// The default `--duration`.
 const DURATION: Duration = Duration::from_secs(10);
 
-/// Bytes that stay on the disk, as those of a queue do that nobody reads; then it begins anew. A file that is soon removed costs
-/// less, since the system uses its memory again.
+/// The file grows to this size, like a queue without consumers, before a new one is started. A
+/// short-lived file would be cheaper, because the kernel reuses its page cache.
 const FILE_BYTES: u64 = 4 << 30;
 
-/// What the disk did.
+/// The results. The fields are the keys of `--json`.
 #[derive(Debug, Serialize)]
 struct Summary {
     size_bytes: usize,
@@ -40,7 +40,8 @@ struct SyncTimes {
     max: f64,
 }
 
-/// Appends messages of `--size` bytes to a file in `dir`, `--confirms` of them with each sync, and prints the figures.
+/// Appends messages of `--size` bytes to a file in `dir`, `--confirms` per fdatasync, and prints
+/// the results.
 #[expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 pub(super) fn run(dir: &Path, args: &PerfArgs) -> Result<(), PerfError> {
     let in_flight = if args.confirms > 0 { args.confirms } else { IN_FLIGHT };
@@ -64,7 +65,7 @@ pub(super) fn run(dir: &Path, args: &PerfArgs) -> Result<(), PerfError> {
 }
 
 impl Summary {
-    /// `each` is sorted.
+    /// Computes the results. `each` holds the durations of the appends, sorted.
     fn of(size: usize, in_flight: u32, took: Duration, each: &[Duration]) -> Self {
         let at = |part: f64| {
             let index = ((each.len() as f64 * part) as usize).min(each.len().saturating_sub(1));

@@ -1,10 +1,11 @@
-//! The null relay: an AMQP server without queues. What a publisher sends to a queue goes at once to
-//! a consumer of that queue, on the publisher's thread, as complete frames; without a consumer it
-//! is dropped. No broker that looks at every message can be faster on the same machine, so it is
-//! the ceiling that figures are divided by.
+//! The null relay: an AMQP server without queues, used as the baseline for throughput.
 //!
-//! A client that publishes to itself on one connection must read while it writes. The relay knows
-//! logins, vhosts, arguments and permissions only well enough to say yes.
+//! The publisher's thread forwards each message directly to a consumer of its queue, as complete
+//! frames, or drops it if there is none. No broker that inspects every message can be faster on the
+//! same machine.
+//!
+//! A client that publishes to itself on one connection must read while it writes. The relay accepts
+//! any credentials, vhost and arguments.
 
 mod connection;
 mod publish;
@@ -22,9 +23,9 @@ use self::connection::Connection;
 use self::routes::Routes;
 use super::error::PerfError;
 
-/// How often the end of `--duration` is looked for.
+/// Interval between checks whether to stop.
 const TICK: Duration = Duration::from_millis(100);
-/// What a thread's stack needs: nothing deep is called.
+/// Stack size of a connection thread; its call depth is small.
 const STACK: usize = 256 * 1024;
 
 /// A listening relay.
@@ -33,7 +34,7 @@ pub(super) struct Relay {
     state: Arc<State>,
 }
 
-/// What the connections share.
+/// State shared by all connections.
 struct State {
     routes: Routes,
     stopping: AtomicBool,
@@ -46,7 +47,7 @@ impl State {
 }
 
 impl Relay {
-    /// Starts to listen; port 0 takes any free port.
+    /// Binds the listener; port 0 selects a free port.
     pub(super) fn bind(address: SocketAddr) -> Result<Self, PerfError> {
         let failed = |source| PerfError::Listen { address: address.to_string(), source };
         let listener = TcpListener::bind(address).map_err(failed)?;
@@ -58,7 +59,7 @@ impl Relay {
         Ok(self.listener.local_addr()?)
     }
 
-    /// Serves until `done` says so.
+    /// Serves connections until `done` returns true.
     pub(super) fn serve(self, done: impl Fn() -> bool) -> Result<(), PerfError> {
         let address = self.address()?;
         let Self { listener, state } = self;
@@ -68,32 +69,33 @@ impl Relay {
             thread::sleep(TICK);
         }
         state.stopping.store(true, Relaxed);
-        // Wakes the acceptor. When that fails, it has ended by itself.
+        // Wakes the acceptor. If the connect fails, the acceptor has already exited.
         let _ = TcpStream::connect_timeout(&address, TICK);
         acceptor.join().map_err(|_| PerfError::Thread)
     }
 }
 
-/// Serves at an address until the time is over, or for ever.
+/// Runs a relay at `address` for `duration`, or indefinitely.
 pub(super) fn serve(address: SocketAddr, duration: Option<Duration>) -> Result<(), PerfError> {
     let relay = Relay::bind(address)?;
     let address = relay.address()?;
     let _ = writeln!(
         std::io::stderr(),
-        "null relay listens at {address}: measure it with `leveret perf --uri amqp://{address}`"
+        "null relay listening at {address}; measure it with `leveret perf --uri amqp://{address}`"
     );
     let end = duration.map(|duration| Instant::now() + duration);
     relay.serve(|| end.is_some_and(|end| Instant::now() >= end))
 }
 
-/// One thread per connection; a connection that fails ends alone.
+/// Accepts connections and spawns a thread for each. A failed connection does not affect the
+/// others.
 fn accept(listener: &TcpListener, state: &Arc<State>) {
     for stream in listener.incoming() {
         if state.stopping() {
             return;
         }
         let Ok(stream) = stream else {
-            // Out of descriptors, most likely: some may be free soon.
+            // Most likely out of file descriptors; retry later.
             thread::sleep(TICK);
             continue;
         };
@@ -107,7 +109,7 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
             }
         });
         if let Err(error) = started {
-            let _ = writeln!(std::io::stderr(), "no thread for one more connection: {error}");
+            let _ = writeln!(std::io::stderr(), "cannot start a connection thread: {error}");
         }
     }
 }

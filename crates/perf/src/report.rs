@@ -1,4 +1,4 @@
-//! The live line, the closing summary, and its JSON form.
+//! Formats the progress line and the final summary, as text or JSON.
 
 use std::fmt::{self, Display, Write as _};
 
@@ -8,7 +8,7 @@ use super::latency::Percentiles;
 use super::measure::Tick;
 use super::options::Plan;
 
-/// The figures of one run. The fields are the keys of `--json`.
+/// The results of one run. The fields are the keys of `--json`.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Summary {
     pub(super) broker: String,
@@ -44,7 +44,7 @@ pub(super) struct Summary {
     pub(super) notes: Vec<String>,
 }
 
-/// One second of a run.
+/// Formats the progress line for one second of a run.
 pub(super) fn live_line(plan: &Plan, tick: &Tick) -> String {
     let mut line = format!("{:>5.0} s", tick.elapsed.as_secs_f64());
     // Writing to a String cannot fail.
@@ -122,7 +122,7 @@ impl Display for Summary {
 }
 
 impl Summary {
-    /// `2 producers -> 1 queue -> 1 consumer, 16 B, ...`.
+    /// Describes the load: `2 producers → 1 queue → 1 consumer, 16 B, ...`.
     fn load(&self) -> String {
         let mut load = String::new();
         let plural = |n: u64, what: &str| {
@@ -164,7 +164,7 @@ impl Summary {
         load
     }
 
-    /// What should not be there, if it is.
+    /// Writes the lines for reordered messages and blocked time, if there were any.
     fn fmt_oddities(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.out_of_order > 0 {
             writeln!(f, "{:<11} {} messages", "out of order", Count(self.out_of_order as f64))?;
@@ -192,7 +192,7 @@ fn rate(
         Some(bytes) => write!(f, "{:>12.1} MB/s", bytes / 1e6)?,
         None => write!(f, "{:>17}", "")?,
     }
-    writeln!(f, "{:>16} messages in all", Count(total as f64))
+    writeln!(f, "{:>16} messages total", Count(total as f64))
 }
 
 impl Display for Percentiles {
@@ -212,7 +212,7 @@ impl Display for Percentiles {
     }
 }
 
-/// Microseconds in the unit that suits them, three digits.
+/// Displays microseconds with three significant digits and a suitable unit.
 struct Time(f64);
 
 impl Display for Time {
@@ -231,7 +231,7 @@ impl Display for Time {
     }
 }
 
-/// A whole number with thousands separated.
+/// Displays an integer with thousands separators.
 struct Count(f64);
 
 impl Display for Count {

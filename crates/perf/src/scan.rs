@@ -1,7 +1,8 @@
-//! Hot path. Finds deliveries in what a consumer has read. The first whole delivery is decoded by
-//! the codec and its *shape* kept: the bytes that the next deliveries from the same queue have in
-//! common. A run of deliveries with that shape costs a few comparisons each; everything else goes
-//! through the codec, frame by frame.
+//! Hot path. Finds the deliveries in a consumer's read buffer.
+//!
+//! The codec decodes the first complete delivery, and the scanner remembers its *shape*: the bytes
+//! that later deliveries from the same queue share. Each delivery of that shape then costs a few
+//! comparisons. All other data goes through the codec, frame by frame.
 
 use leveret_codec::{
     BASIC_CLASS, Deliver, FRAME_END, FRAME_OVERHEAD, Frame, FrameKind, Splitter,
@@ -14,14 +15,14 @@ use leveret_client::ClientError;
 
 /// Bytes of a method frame up to the consumer tag: frame head, class, method, and the tag's length.
 const FRONT: usize = 12;
-/// Delivery tag and redelivered bit.
+/// Bytes of the delivery tag and the redelivered flag.
 const TAG_AND_BIT: usize = 9;
-/// Deliver's end octet and a content header up to its properties.
+/// Bytes of the deliver frame's end octet and the content header up to its properties.
 const HEADER: usize = 20;
-/// The content header's end octet and the head of the body frame.
+/// Bytes of the content header's end octet and the body frame's header.
 const BODY_HEAD: usize = FRAME_OVERHEAD;
 
-/// What a whole delivery looks like when its body is in one frame.
+/// The layout of a delivery whose body is in one frame.
 ///
 /// ```text
 /// | front | consumer tag | delivery tag | redelivered | exchange, key | header | properties | body head | body | end  |
@@ -29,8 +30,8 @@ const BODY_HEAD: usize = FRAME_OVERHEAD;
 /// | same  |              | read         | read        |               | same   |            | same      | read | same |
 /// ```
 ///
-/// The length of the exchange is compared too: with the frames' sizes it fixes where everything is. Properties may
-/// differ: in a stream each message is told its offset.
+/// The length of the exchange name is also compared; with the frame sizes, it fixes every offset.
+/// Properties may differ, because each message from a stream carries its own offset header.
 #[derive(Debug, Clone)]
 pub(super) struct Shape {
     len: usize,
@@ -44,8 +45,8 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// The shape of the delivery that `bytes` starts with; `None` when it is not whole, or its body
-    /// not in one frame.
+    /// Returns the shape of the delivery at the start of `bytes`, or `None` unless it is complete
+    /// and has a single body frame.
     fn learn(bytes: &[u8], splitter: Splitter) -> Option<Self> {
         let (method, method_len) = splitter.split(bytes).ok()??;
         let deliver = decode_deliver(method.payload).ok()?;
@@ -85,15 +86,14 @@ impl Shape {
             && message[self.body_at - BODY_HEAD..self.body_at] == self.body_head
     }
 
-    /// Whether `bytes` is the beginning of a delivery of this shape, of which only the body is not
-    /// all there.
+    /// Returns whether `bytes` is a delivery of this shape that lacks only part of its body.
     fn waits_for(&self, bytes: &[u8]) -> bool {
         (self.body_at..self.len).contains(&bytes.len())
             && bytes[..FRONT] == self.front
             && self.has_heads(bytes)
     }
 
-    /// The deliveries of this shape that `bytes` starts with.
+    /// Returns the consecutive deliveries of this shape at the start of `bytes`.
     #[inline]
     fn run<'a>(&'a self, bytes: &'a [u8]) -> Deliveries<'a> {
         let n = bytes.chunks_exact(self.len).take_while(|message| self.matches(message)).count();
@@ -101,7 +101,7 @@ impl Shape {
     }
 }
 
-/// One or more whole deliveries of one shape, one behind the other.
+/// Consecutive complete deliveries of one shape.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Deliveries<'a> {
     shape: &'a Shape,
@@ -113,13 +113,13 @@ impl<'a> Deliveries<'a> {
         self.bytes.len() / self.shape.len
     }
 
-    /// Delivery tag of message `i`.
+    /// Returns the delivery tag of message `i`.
     pub(super) fn tag(&self, i: usize) -> u64 {
         let at = i * self.shape.len + self.shape.tag_at;
         self.bytes[at..].first_chunk().map_or(0, |tag| u64::from_be_bytes(*tag))
     }
 
-    /// Redelivered bit and body of every message.
+    /// Returns the redelivered flag and the body of each message.
     #[inline]
     pub(super) fn bodies(&self) -> impl Iterator<Item = (bool, &'a [u8])> + use<'a> {
         let Self { shape, bytes } = *self;
@@ -129,27 +129,28 @@ impl<'a> Deliveries<'a> {
     }
 }
 
-/// Where what was found goes.
+/// Receives the deliveries and methods found by a [`Scanner`].
 pub(super) trait Sink {
-    /// Deliveries in a row.
+    /// Handles consecutive deliveries of one shape.
     fn run(&mut self, deliveries: Deliveries<'_>);
-    /// One delivery; `head` is as much of its body as a stamp takes, or all of a smaller one.
+    /// Handles a single delivery. `head` holds the first [`STAMP_BYTES`] of its body, or all of a
+    /// shorter body.
     fn one(&mut self, tag: u64, redelivered: bool, head: &[u8]);
-    /// A method that is not a delivery.
+    /// Handles a method other than `basic.deliver`.
     fn method(&mut self, frame: Frame<'_>) -> Result<(), PerfError>;
 }
 
-/// A delivery whose frames are not all there yet.
+/// A partly received delivery.
 #[derive(Debug, Default)]
 struct Partial {
     tag: u64,
     redelivered: bool,
-    /// Body bytes that are still to come; `None` before the content header.
+    /// Body bytes still expected; `None` before the content header.
     missing: Option<u64>,
     head: Vec<u8>,
 }
 
-/// Reads one consumer channel.
+/// Parses the incoming frames of one consumer channel.
 #[derive(Debug)]
 pub(super) struct Scanner {
     splitter: Splitter,
@@ -162,7 +163,7 @@ impl Scanner {
         Self { splitter: Splitter::new(frame_max), shape: None, partial: None }
     }
 
-    /// Hands every whole frame in `bytes` to the sink and returns how many bytes those took.
+    /// Passes the complete frames in `bytes` to `sink` and returns the number of bytes consumed.
     pub(super) fn scan(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, PerfError> {
         let mut at = 0;
         loop {
@@ -188,14 +189,14 @@ impl Scanner {
         }
     }
 
-    /// The general way: one frame after the other.
+    /// Slow path: handles one frame.
     fn frame(&mut self, frame: Frame<'_>, sink: &mut impl Sink) -> Result<(), PerfError> {
         match (frame.kind, &mut self.partial) {
             (FrameKind::METHOD, None) if is_deliver(&frame) => {
                 let Deliver { delivery_tag: tag, redelivered, .. } = decode_deliver(frame.payload)?;
                 self.partial = Some(Partial { tag, redelivered, ..Partial::default() });
             }
-            // Methods of channel 0 may stand between the frames of a message.
+            // Methods on channel 0 may be interleaved with the frames of a message.
             (FrameKind::METHOD, partial) if partial.is_none() || frame.channel == 0 => {
                 return sink.method(frame);
             }
@@ -203,7 +204,7 @@ impl Scanner {
                 let header = decode_content_header(frame.payload)?;
                 if header.class_id != BASIC_CLASS {
                     return Err(
-                        ClientError::Protocol("a content header of another class".into()).into()
+                        ClientError::Protocol("content header with the wrong class".into()).into()
                     );
                 }
                 *missing = Some(header.body_size);
@@ -212,7 +213,7 @@ impl Scanner {
             (FrameKind::HEARTBEAT, _) => return Ok(()),
             (kind, _) => {
                 return Err(ClientError::Protocol(format!(
-                    "a frame of kind {} out of order",
+                    "unexpected frame of type {}",
                     kind.0
                 ))
                 .into());
@@ -230,7 +231,7 @@ impl Partial {
         let left = self.missing.and_then(|missing| missing.checked_sub(payload.len() as u64));
         if left.is_none() {
             return Err(
-                ClientError::Protocol("a body that is longer than its header says".into()).into()
+                ClientError::Protocol("body exceeds the size in its content header".into()).into()
             );
         }
         self.missing = left;

@@ -1,11 +1,10 @@
-//! When each message of a producer with a fixed rate is due. Pure arithmetic: time is nanoseconds
-//! since the start.
+//! Computes when each message of a fixed-rate producer is due. Times are nanoseconds since the
+//! start of the run.
 
-/// Messages that are due within this time are due together, which bounds what a high rate costs in
-/// system calls.
+/// Messages within one tick share a due time, which bounds the system calls at high rates.
 const TICK_NS: f64 = 100_000.0;
 
-/// The due times of one producer.
+/// The send schedule of one producer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Schedule {
     offset_ns: f64,
@@ -15,8 +14,8 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// `rate` messages per second; producer `index` of `producers` is shifted so that they take
-    /// turns.
+    /// Creates a schedule of `rate` messages per second. Producer `index` of `producers` is offset,
+    /// so that the producers interleave.
     pub(super) fn new(rate: f64, index: usize, producers: usize) -> Self {
         let interval_ns = 1e9 / rate;
         let tick_ns = interval_ns.max(TICK_NS);
@@ -24,7 +23,7 @@ impl Schedule {
         Self { offset_ns, tick_ns, per_tick: (tick_ns / interval_ns).max(1.0) }
     }
 
-    /// How many messages are due at `elapsed_ns`, since the start.
+    /// Returns the total number of messages due by `elapsed_ns`.
     pub(super) fn due(&self, elapsed_ns: u64) -> u64 {
         let since = elapsed_ns as f64 - self.offset_ns;
         if since < 0.0 {
@@ -34,7 +33,7 @@ impl Schedule {
         (ticks * self.per_tick).floor() as u64
     }
 
-    /// When message `index` is due (the first is 0).
+    /// Returns the due time of message `index`, counted from 0.
     pub(super) fn due_at_ns(&self, index: u64) -> u64 {
         let tick = ((index + 1) as f64 / self.per_tick).ceil() - 1.0;
         (self.offset_ns + tick * self.tick_ns).ceil() as u64

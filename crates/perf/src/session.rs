@@ -1,5 +1,5 @@
-//! One run from the first connection to the summary: starts the threads, watches the time, prints
-//! live lines, lets what is under way arrive, and stops.
+//! Drives one run: starts the threads, tracks the time, prints progress lines, drains the messages
+//! in flight and builds the summary.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -17,25 +17,26 @@ use super::{consumer, idle, producer};
 use leveret_client::ClientError;
 use leveret_client::connection::SOCKET_TICK;
 
-/// Bytes that one thread reads or writes at once: thousands of small messages, and little enough
-/// that they are still in the second-level cache when the kernel has copied them.
+/// Bytes that a thread reads or writes at once. Holds thousands of small messages, yet stays in the
+/// L2 cache after the kernel has copied it.
 const BUFFER: usize = 128 * 1024;
-/// The buffers of all threads together.
+/// Byte budget for the buffers of all threads.
 const BUFFERS_TOTAL: usize = 512 * 1024 * 1024;
-/// Buffers never get smaller than this.
+/// Minimum buffer size per thread.
 const BUFFER_MIN: usize = 16 * 1024;
-/// The stack of a thread: they call nothing deep, and there may be thousands.
+/// Stack size per thread. The call depth is small, and there may be thousands of threads.
 const STACK: usize = 256 * 1024;
-/// How long consumers wait at the end for a message that does not come.
+/// The final drain ends when no message arrives for this long.
 const STALL: Duration = Duration::from_secs(1);
-/// With `--messages` and no `--duration` a run is given up when nothing has moved for this long.
+/// A run with `--messages` and no `--duration` is aborted after this long without progress.
 const STALL_MESSAGES: Duration = Duration::from_secs(10);
-/// How often counters are looked at while the last messages arrive.
+/// Interval between counter checks during the final drain.
 const DRAIN_TICK: Duration = Duration::from_millis(5);
-/// The threads of a producer have bounds of their own, which add up to less than this.
+/// Time allowed for the producers to stop; longer than the sum of their own timeouts.
 const STOP_WAIT: Duration = GRACE.saturating_mul(4);
 
-/// Runs a plan. `interrupt` ends it early, in order. Live lines and notes go to `live`.
+/// Runs a plan. Setting `interrupt` stops it gracefully. Progress lines and notes are written to
+/// `live`.
 pub(super) fn run(
     plan: Plan,
     interrupt: &AtomicBool,
@@ -45,7 +46,7 @@ pub(super) fn run(
     let notes = std::mem::take(&mut topology.notes);
     let broker = topology.broker().to_owned();
     let run = Run::new(plan);
-    // Every thread sends at most two events, and so do the idle connections together.
+    // Each thread sends at most two events; the idle connections count as one thread.
     let (sender, events) = sync_channel(2 * (run.producers.len() + run.consumers.len() + 1));
     let mut session = Session::new(&run, events, interrupt, live);
     notes.into_iter().for_each(|note| session.note(note));
@@ -59,18 +60,18 @@ pub(super) fn run(
     if !run.plan.keep
         && let Err(error) = topology.delete()
     {
-        session.note(format!("the queues could not be deleted: {error}"));
+        session.note(format!("cannot delete the queues: {error}"));
     }
     result.map(|()| session.summary(broker))
 }
 
-/// Bytes of one thread's buffer.
+/// Returns the buffer size per thread in bytes.
 fn buffer(plan: &Plan) -> usize {
     let threads = (plan.producers + plan.consumers).max(1) as usize;
     (BUFFERS_TOTAL / threads).clamp(BUFFER_MIN, BUFFER)
 }
 
-/// What a thread does.
+/// The body of a worker thread.
 type Work<'r> = Box<dyn FnOnce(&SyncSender<Event>) -> Result<(), PerfError> + Send + 'r>;
 
 struct Session<'r> {
@@ -82,7 +83,7 @@ struct Session<'r> {
     ready: usize,
     producing: usize,
     consuming: usize,
-    /// Producers were told to stop: what fails from now on is worth a note, and no more.
+    /// Set once the producers are asked to stop. A timeout then becomes a note instead of an error.
     stopping: bool,
     next_line: Instant,
     last_step: Instant,
@@ -120,7 +121,7 @@ impl<'r> Session<'r> {
         self.notes.push(note);
     }
 
-    /// Consumers first, so that no message waits for one.
+    /// Starts the threads, consumers first so that no message waits for one.
     fn start<'s>(
         &mut self,
         scope: &'s Scope<'s, 'r>,
@@ -165,7 +166,8 @@ impl<'r> Session<'r> {
         Ok(())
     }
 
-    /// Every thread's handshake is bounded, so that each of them gets ready or fails.
+    /// Waits until `n` threads are ready. Handshakes time out, so each thread becomes ready or
+    /// fails.
     fn wait_until_ready(&mut self, n: usize) -> Result<(), PerfError> {
         while self.ready < n {
             self.receive(SOCKET_TICK)?;
@@ -176,7 +178,7 @@ impl<'r> Session<'r> {
         Ok(())
     }
 
-    /// Waits for an event, at most so long.
+    /// Handles the next event, waiting at most `wait`.
     fn receive(&mut self, wait: Duration) -> Result<(), PerfError> {
         match self.events.recv_timeout(wait) {
             Ok(Event::Ready) => self.ready += 1,
@@ -184,7 +186,7 @@ impl<'r> Session<'r> {
             Ok(Event::ConsumerDone) => self.consuming -= 1,
             Ok(Event::Failed(error)) if self.stopping && error.is_silence() => {
                 self.producing = self.producing.saturating_sub(1);
-                self.note(format!("at the end: {error}"));
+                self.note(format!("while stopping: {error}"));
             }
             Ok(Event::Failed(error)) => return Err(error),
             Err(_) => {}
@@ -192,7 +194,7 @@ impl<'r> Session<'r> {
         Ok(())
     }
 
-    /// Until the time is over, everything is sent, or Ctrl-C.
+    /// Runs until the duration has elapsed, all messages are sent, or Ctrl-C is pressed.
     fn watch(&mut self) -> Result<(), PerfError> {
         let began = Instant::now();
         let warm = began + self.run.plan.warmup;
@@ -212,7 +214,7 @@ impl<'r> Session<'r> {
             }
             if end.is_none() && now - moved.0 > STALL_MESSAGES {
                 self.note(format!(
-                    "nothing has moved for {} s: given up",
+                    "no progress for {} s; stopping the run",
                     STALL_MESSAGES.as_secs()
                 ));
                 break;
@@ -232,7 +234,7 @@ impl<'r> Session<'r> {
         left == 0
     }
 
-    /// One event or none, and a live line when it is due.
+    /// Handles at most one event, and prints a progress line if one is due.
     fn step(&mut self, wait: Duration) -> Result<(), PerfError> {
         let line_in = self.next_line.saturating_duration_since(Instant::now());
         self.receive(wait.min(line_in))?;
@@ -251,7 +253,7 @@ impl<'r> Session<'r> {
         Ok(())
     }
 
-    /// Stops the producers, lets the rest arrive, stops the consumers.
+    /// Stops the producers, drains the messages in flight, then stops the consumers.
     fn finish(&mut self) -> Result<(), PerfError> {
         let by_count = self.run.plan.messages.is_some() && self.all_done();
         self.meter.end_sending();
@@ -274,8 +276,8 @@ impl<'r> Session<'r> {
         Ok(())
     }
 
-    /// Until everything sent is received, or nothing comes any more. Only a run by `--messages`
-    /// waits for a long backlog.
+    /// Waits until every sent message is received or deliveries stall. Only a run limited by
+    /// `--messages` waits for a long backlog.
     fn drain(&mut self, by_count: bool) -> Result<(), PerfError> {
         let began = Instant::now();
         let mut progress = (began, 0);

@@ -1,5 +1,5 @@
-//! What the threads of one run share: the plan, the clock, when to start and stop, and the counters
-//! that the live line reads.
+//! State shared by the threads of a run: the plan, the clock, the start and stop signals, and the
+//! counters.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::SyncSender;
@@ -14,32 +14,31 @@ use super::options::Plan;
 use super::window::Window;
 use leveret_client::connection::SOCKET_TICK;
 
-/// After the end of a run: how long what is under way may take.
+/// Time allowed after the end of a run for operations in flight to complete.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 
-/// What a thread tells the one that watches the run.
+/// A notification from a worker thread to the session.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// Connected and ready to start.
+    /// The worker is connected and ready to start.
     Ready,
-    /// A producer has sent all it will, and the broker has taken it.
+    /// A producer has finished, and the broker has read all its messages.
     ProducerDone,
-    /// A consumer, or the idle connections, have ended as they were told.
+    /// A consumer, or the thread of the idle connections, has stopped normally.
     ConsumerDone,
     Failed(PerfError),
 }
 
-/// One run, as its threads see it.
+/// The shared state of one run.
 pub(super) struct Run {
     pub(super) plan: Plan,
     pub(super) clock: Clock,
-    /// Tells the stamps of this run from those of another.
+    /// Distinguishes the stamps of this run from those of other runs.
     pub(super) id: u16,
-    /// Written by the watching thread when everybody is ready; 0 until then.
+    /// The start time, set by the session once all workers are ready; 0 until then.
     started_ns: Mutex<u64>,
     started: Condvar,
-    /// Messages that were due before this are not measured: the warm-up, and what lay in the queue
-    /// before.
+    /// Messages due before this time are not measured: the warm-up, and any earlier backlog.
     pub(super) measure_from_ns: AtomicU64,
     stop_producing: AtomicBool,
     stop_consuming: AtomicBool,
@@ -66,13 +65,13 @@ impl Run {
         }
     }
 
-    /// Lets the producers go.
+    /// Releases the waiting producers.
     pub(super) fn start(&self) {
         *self.started_ns.lock() = self.clock.now_ns();
         self.started.notify_all();
     }
 
-    /// Waits for [`Self::start`]; `None` when the run ends before.
+    /// Waits for [`Self::start`] and returns the start time, or `None` if the run stops first.
     pub(super) fn wait_for_start(&self) -> Option<u64> {
         let mut started_ns = self.started_ns.lock();
         while *started_ns == 0 {
@@ -100,7 +99,7 @@ impl Run {
         self.stop_consuming.load(Relaxed)
     }
 
-    /// Sleeps until a time, or until producing stops.
+    /// Sleeps until `due_ns`, or until the producers are stopped.
     pub(super) fn sleep_until(&self, due_ns: u64) {
         while !self.producing_stopped() {
             let left = due_ns.saturating_sub(self.clock.now_ns());
@@ -111,23 +110,23 @@ impl Run {
         }
     }
 
-    /// Sum of one counter over the producers.
+    /// Sums one counter over all producers.
     pub(super) fn produced(&self, counter: impl Fn(&ProducerState) -> &AtomicU64) -> u64 {
         self.producers.iter().map(|producer| counter(producer).load(Relaxed)).sum()
     }
 
-    /// Sum of one counter over the consumers.
+    /// Sums one counter over all consumers.
     pub(super) fn consumed(&self, counter: impl Fn(&ConsumerState) -> &AtomicU64) -> u64 {
         self.consumers.iter().map(|consumer| counter(consumer).load(Relaxed)).sum()
     }
 
-    /// How many producers the broker has blocked.
+    /// Returns the number of producers that the broker has blocked.
     pub(super) fn n_blocked(&self) -> usize {
         self.producers.iter().filter(|producer| producer.blocked.load(Relaxed)).count()
     }
 }
 
-/// Written by one producer's threads, read by the live line. Aligned so that two producers never
+/// Written by one producer's threads and read by the session. Aligned so that two producers never
 /// share a cache line.
 #[repr(align(128))]
 pub(super) struct ProducerState {
@@ -135,15 +134,15 @@ pub(super) struct ProducerState {
     pub(super) confirmed: AtomicU64,
     pub(super) nacked: AtomicU64,
     pub(super) blocked: AtomicBool,
-    /// connection.close is on its way.
+    /// Whether `connection.close` was sent.
     pub(super) said_goodbye: AtomicBool,
-    /// The broker answered connection.close: everything before it was taken.
+    /// Whether `connection.close-ok` was received, which means the broker has read every message.
     pub(super) closed: AtomicBool,
     pub(super) window: Mutex<Window>,
-    /// Signalled when `window` has room again.
+    /// Signalled when a slot in `window` becomes free.
     pub(super) room: Condvar,
     pub(super) confirm_latency: Mutex<Latency>,
-    /// How much later than due a message left: what the generator itself adds to latency.
+    /// Delay between a message's due time and its write: the generator's own share of the latency.
     pub(super) send_lag: Mutex<Latency>,
 }
 
@@ -165,7 +164,7 @@ impl ProducerState {
     }
 }
 
-/// Written by one consumer's thread, read by the live line.
+/// Written by one consumer's thread and read by the session.
 #[repr(align(128))]
 pub(super) struct ConsumerState {
     pub(super) received: AtomicU64,
@@ -183,7 +182,7 @@ impl ConsumerState {
     }
 }
 
-/// Runs a thread's work and tells its end, even when it panics.
+/// Runs `work` and sends its final event, even if it panics.
 pub(super) fn report_end(
     events: &SyncSender<Event>,
     done: Event,
@@ -193,7 +192,7 @@ pub(super) fn report_end(
     end.event = Some(work().map_or_else(Event::Failed, |()| done));
 }
 
-/// Sends its event when it goes out of scope.
+/// Sends its event when dropped.
 struct End<'a> {
     events: &'a SyncSender<Event>,
     event: Option<Event>,
@@ -202,7 +201,7 @@ struct End<'a> {
 impl Drop for End<'_> {
     fn drop(&mut self) {
         if let Some(event) = self.event.take() {
-            // The watching thread may be gone already: then nobody wants to know.
+            // The session may already have ended.
             let _ = self.events.send(event);
         }
     }

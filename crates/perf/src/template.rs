@@ -1,5 +1,5 @@
-//! Hot path. Publish frames encoded once: a buffer of many whole messages of which a producer
-//! writes ranges. Per message only the stamp in the body changes.
+//! Hot path. Pre-encoded publish frames: a buffer of complete messages from which a producer writes
+//! ranges. Only the stamp in each body changes.
 
 use std::iter;
 use std::ops::Range;
@@ -13,35 +13,35 @@ use super::error::PerfError;
 use super::latency::Stamp;
 use super::options::STAMP_BYTES;
 
-/// The most messages in one batch, whatever they weigh: bounds the tables beside the bytes.
+/// Maximum messages per batch, whatever their size; bounds the offset tables.
 const MESSAGES_MAX: usize = 8_192;
 
-/// What the messages of a producer have in common.
+/// The parameters shared by all messages of a producer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Publish<'a> {
     pub(super) channel: u16,
     pub(super) exchange: &'a str,
-    /// Used in turn; each at most 255 bytes, like the exchange.
+    /// Used round-robin. Each is at most 255 bytes long, as is the exchange name.
     pub(super) routing_keys: &'a [String],
     pub(super) size: usize,
     pub(super) persistent: bool,
-    /// Negotiated: the largest frame with head and end.
+    /// The negotiated maximum frame size, including the frame header and end octet.
     pub(super) frame_max: u32,
 }
 
-/// Many messages in wire form.
+/// A sequence of encoded messages.
 #[derive(Debug)]
 pub(super) struct Batch {
     bytes: BytesMut,
-    /// Where each message begins, and where the last one ends.
+    /// The start offset of each message, followed by the end of the last one.
     starts: Vec<usize>,
-    /// Where each body begins; empty when bodies are too small for a stamp.
+    /// The start offset of each body; empty if bodies are too small for a stamp.
     bodies: Vec<usize>,
 }
 
 impl Batch {
-    /// As many messages as fit into `target` bytes, in whole rounds over the routing keys; at least
-    /// one round.
+    /// Encodes as many complete rounds over the routing keys as fit into `target` bytes, and at
+    /// least one.
     pub(super) fn new(publish: &Publish<'_>, target: usize) -> Result<Self, PerfError> {
         let delivery_mode = publish.persistent.then_some(2);
         let properties = PropertiesWriter { delivery_mode, ..Default::default() }.to_bytes()?;
@@ -57,7 +57,7 @@ impl Batch {
         Ok(batch)
     }
 
-    /// One message for every routing key.
+    /// Appends one message per routing key.
     fn push_round(&mut self, publish: &Publish<'_>, properties: &[u8], bodies: &mut Bodies) {
         for key in publish.routing_keys {
             let body = bodies.next();
@@ -71,7 +71,7 @@ impl Batch {
         }
     }
 
-    /// Number of messages.
+    /// Returns the number of messages.
     pub(super) fn len(&self) -> usize {
         self.starts.len() - 1
     }
@@ -80,13 +80,13 @@ impl Batch {
         &self.bytes
     }
 
-    /// The bytes of messages `first..first + n`.
+    /// Returns the byte range of messages `first..first + n`.
     pub(super) fn range(&self, first: usize, n: usize) -> Range<usize> {
         self.starts[first]..self.starts[first + n]
     }
 
-    /// How many messages end at or before a byte offset, and where the message that it lies in
-    /// ends.
+    /// Returns the number of messages that end at or before `offset`, and the first message
+    /// boundary at or after it.
     pub(super) fn whole_before(&self, offset: usize) -> (usize, usize) {
         let after = self.starts.partition_point(|&start| start <= offset);
         if self.starts[after - 1] == offset {
@@ -95,7 +95,7 @@ impl Batch {
         (after - 1, self.starts[after])
     }
 
-    /// Writes a stamp into a message; nothing when bodies are too small.
+    /// Writes a stamp into a message, unless bodies are too small.
     #[inline]
     pub(super) fn stamp(&mut self, message: usize, stamp: Stamp) {
         if let Some(&at) = self.bodies.get(message) {
@@ -103,7 +103,7 @@ impl Batch {
         }
     }
 
-    /// Takes the stamp out of a message again.
+    /// Marks a message as untimed again.
     pub(super) fn clear_stamp(&mut self, message: usize) {
         if let Some(&at) = self.bodies.get(message) {
             self.bytes[at..at + 8].fill(0);
@@ -111,14 +111,14 @@ impl Batch {
     }
 }
 
-/// Exchange and routing key, each behind its length byte.
+/// Encodes the exchange and routing key as two short strings.
 pub(super) fn address(exchange: &str, routing_key: &str) -> Vec<u8> {
     let parts = [exchange, routing_key];
     parts.iter().flat_map(|part| iter::once(part.len() as u8).chain(part.bytes())).collect()
 }
 
-/// Bodies without a stamp, each with other bytes that look random: a broker that compresses what it stores has no
-/// easier work than with bodies that are compressed already.
+/// Generates unstamped bodies of distinct pseudo-random bytes, so that a broker gains nothing from
+/// compression.
 struct Bodies {
     random: StdRng,
     body: Vec<u8>,
@@ -157,7 +157,7 @@ mod tests {
         }
     }
 
-    /// Reads a batch back with the general decoder: (routing key, body) of every message.
+    /// Decodes a batch with the codec into the routing key and body of each message.
     fn read_back(batch: &Batch) -> Vec<(String, Vec<u8>)> {
         let splitter = Splitter::new(4_096 - 8);
         let (mut rest, mut out) = (batch.bytes(), Vec::<(String, Vec<u8>)>::new());
@@ -195,7 +195,7 @@ mod tests {
             assert_eq!(got.len(), batch.len());
             assert_eq!(got.len() % 3, 0);
             if size > STAMP_BYTES {
-                assert_ne!(got[0].1, got[1].1, "no two bodies are alike");
+                assert_ne!(got[0].1, got[1].1, "bodies must differ");
             }
             for (i, (key, body)) in got.iter().enumerate() {
                 assert_eq!((key.as_str(), body.len()), (keys[i % 3].as_str(), size));

@@ -1,4 +1,4 @@
-//! Whole runs against a null relay in this process.
+//! End-to-end runs against an in-process null relay.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -37,7 +37,7 @@ impl Served {
         session::run(Plan::new(&args)?, &AtomicBool::new(false), &mut io::sink())
     }
 
-    /// Everything sent arrives.
+    /// Runs the options in `line` and asserts that every message arrives in order.
     fn lossless(&self, line: &str) -> Summary {
         let summary = self.run(line).unwrap();
         assert!(summary.sent > 0, "{summary}");
@@ -159,9 +159,9 @@ fn queues_of_the_run_are_gone_afterwards_and_others_stay() {
     let served = Served::start();
     served.run("--queue mine --messages 1 --keep").unwrap();
     let notes = served.run("--queue mine --messages 1").unwrap().notes;
-    assert!(notes[0].contains("queue mine exists already"), "{notes:?}");
+    assert!(notes[0].contains("queue mine already exists"), "{notes:?}");
     let notes = served.run("--queue mine --messages 1").unwrap().notes;
-    assert_eq!(notes.len(), 1, "it was kept, since it was there before");
+    assert_eq!(notes.len(), 1, "a pre-existing queue must be kept");
     served.run("--queue other --messages 1").unwrap();
     assert!(served.run("--queue other --messages 1").unwrap().notes.is_empty());
 }

@@ -1,5 +1,5 @@
-//! The queues, exchange and bindings of a run: declared before it, deleted after it. What existed
-//! before is kept.
+//! Declares the queues, exchange and bindings of a run, and deletes them afterwards. Pre-existing
+//! objects are kept.
 
 use leveret_codec::amqp::{AMQPClass, exchange, queue};
 use leveret_codec::amqp_types::{AMQPValue, FieldTable};
@@ -10,25 +10,25 @@ use leveret_client::ClientError;
 use leveret_client::Uri;
 use leveret_client::connection::Client;
 
-/// The connection's name.
+/// The name of the control connection.
 const CONTROL: &str = "leveret perf control";
 const CHANNEL: u16 = 1;
-/// Bytes that the connection reads at once.
+/// Size of the control connection's read buffer.
 const BUFFER: usize = 8 * 1024;
 const NOT_FOUND: u16 = 404;
 
-/// What a run declared, to be deleted.
+/// The objects that a run declared and must delete.
 pub(super) struct Topology {
     uri: Uri,
     control: Client,
     queues: Vec<String>,
     exchange: Option<String>,
-    /// What a person should know before reading figures.
+    /// Warnings that affect how the results should be read.
     pub(super) notes: Vec<String>,
 }
 
 impl Topology {
-    /// Declares and binds on a connection of its own.
+    /// Declares and binds the objects on a dedicated connection.
     pub(super) fn declare(plan: &Plan) -> Result<Self, PerfError> {
         let mut control = Client::connect(&plan.uri, CONTROL, 0, BUFFER)?;
         control.open_channel(CHANNEL)?;
@@ -36,7 +36,7 @@ impl Topology {
         let mut topology =
             Self { uri, control, queues: Vec::new(), exchange: None, notes: Vec::new() };
         if plan.producers > 0 || plan.consumers > 0 {
-            // What is declared already goes when the rest fails.
+            // On failure, delete the objects declared so far.
             if let Err(error) = topology.declare_all(plan) {
                 let _ = topology.reopen();
                 let _ = topology.delete();
@@ -46,7 +46,7 @@ impl Topology {
         Ok(topology)
     }
 
-    /// Product and version, as the broker calls itself.
+    /// Returns the product name and version that the broker reports.
     pub(super) fn broker(&self) -> &str {
         &self.control.broker
     }
@@ -111,8 +111,7 @@ impl Topology {
         match self.queue_call(&declare(true)) {
             Ok(ready) => {
                 self.notes.push(format!(
-                    "queue {name} exists already and holds {ready} messages: it is used as it is, \
-                     and kept"
+                    "queue {name} already exists with {ready} messages; using and keeping it"
                 ));
                 Ok(())
             }
@@ -126,7 +125,7 @@ impl Topology {
         }
     }
 
-    /// The number of ready messages.
+    /// Sends `queue.declare` and returns the number of ready messages.
     fn queue_call(&mut self, declare: &AMQPClass) -> Result<u32, ClientError> {
         self.control.call(CHANNEL, declare, "queue.declare", |method| match method {
             AMQPClass::Queue(queue::AMQPMethod::DeclareOk(ok)) => Some(ok.message_count),
@@ -147,12 +146,12 @@ impl Topology {
         })
     }
 
-    /// After the broker closed the channel.
+    /// Reopens the channel after the broker has closed it.
     fn reopen(&mut self) -> Result<(), ClientError> {
         self.control.open_channel(CHANNEL)
     }
 
-    /// Deletes what the run declared. A connection that broke during the run is replaced once.
+    /// Deletes the declared objects. Reconnects once if the connection failed during the run.
     pub(super) fn delete(mut self) -> Result<(), ClientError> {
         if self.delete_all().is_err() {
             self.control = Client::connect(&self.uri, CONTROL, 0, BUFFER)?;

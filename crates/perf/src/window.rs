@@ -1,8 +1,8 @@
-//! The messages of one producer that wait for their publisher confirm. Pure: time is an argument.
+//! Tracks a producer's messages that await a publisher confirm. Does no IO and reads no clock.
 
 use std::collections::VecDeque;
 
-/// A run of messages that were due at the same time.
+/// Consecutive messages with the same due time.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     first_tag: u64,
@@ -24,17 +24,17 @@ impl Window {
         Self { limit: limit.into(), next_tag: 1, in_flight: 0, runs: VecDeque::new() }
     }
 
-    /// How many messages may be sent now.
+    /// Returns the number of messages that may be sent now.
     pub(super) fn room(&self) -> u64 {
         self.limit - self.in_flight
     }
 
-    /// Whether every message has its confirm.
+    /// Returns whether every message is confirmed.
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight == 0
     }
 
-    /// `n` messages are about to be sent.
+    /// Adds `n` messages that are about to be sent.
     pub(super) fn sent(&mut self, n: u64, due_ns: u64) {
         debug_assert!(n <= self.room());
         self.runs.push_back(Run { first_tag: self.next_tag, n, due_ns });
@@ -42,8 +42,8 @@ impl Window {
         self.in_flight += n;
     }
 
-    /// A confirm (ack or nack): calls `each(due_ns, n)` for the messages it settles and returns
-    /// their number. Tags that were settled before or never sent settle nothing.
+    /// Applies an ack or nack. Calls `each(due_ns, n)` for the messages that it confirms and
+    /// returns their number. Ignores tags that are already confirmed or were never sent.
     // rabbitmq: confirms, the meaning of multiple
     pub(super) fn confirmed(
         &mut self,
@@ -75,7 +75,7 @@ impl Window {
         settled
     }
 
-    /// Confirms may come in any order: the run is split where the tag was.
+    /// Confirms a single tag. Confirms may arrive in any order, so its run is split at the tag.
     fn one(&mut self, tag: u64, each: &mut impl FnMut(u64, u64)) -> u64 {
         let at = self.runs.partition_point(|run| run.first_tag + run.n <= tag);
         let Some(run) = self.runs.get_mut(at) else { return 0 };
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(window.room(), 5);
     }
 
-    /// Against a plain set of tags, over many random orders.
+    /// Compares the window with a plain set of tags over many random operations.
     #[test]
     fn agrees_with_a_set_of_tags() {
         let mut seed = 1u64;

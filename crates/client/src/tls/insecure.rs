@@ -1,4 +1,4 @@
-//! Connects to a server whoever it is: for a person who says so, at an address whose certificate no authority has signed.
+//! A TLS connector that skips certificate verification, for `--insecure`.
 
 use super::TlsError;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use tokio_rustls::rustls::crypto::{self, CryptoProvider};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-/// Makes what connects without looking at the certificate: what is sent is encrypted, but perhaps for somebody else.
+/// Builds a connector that accepts any certificate. Traffic is encrypted, but the server is not
+/// authenticated.
 pub fn connector() -> Result<TlsConnector, TlsError> {
     let provider = Arc::new(crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -21,7 +22,7 @@ pub fn connector() -> Result<TlsConnector, TlsError> {
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-/// Believes every certificate. That the server has its key is still looked at.
+/// Accepts every certificate, but still verifies that the server holds its private key.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 

@@ -1,4 +1,4 @@
-//! Options as people write them.
+//! Tests of option parsing and validation.
 
 use clap::Parser;
 

@@ -1,4 +1,5 @@
-//! What the broker tells a producer: confirms, blocked and unblocked, and the end.
+//! Reads a producer's incoming frames: publisher confirms, blocked and unblocked notifications, and
+//! close.
 
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::Ordering::Relaxed;
@@ -35,14 +36,12 @@ impl<'r> Answers<'r> {
         Self { stream, input, splitter: Splitter::new(frame_max), run, state }
     }
 
-    /// Reads until the broker answers our connection.close. It may take [`GRACE`] for that after it
-    /// was sent.
+    /// Reads until `connection.close-ok` arrives, for at most [`GRACE`] after the close was sent.
     pub(super) fn read_to_the_end(&mut self) -> Result<(), PerfError> {
         let mut deadline = None;
         while !self.state.closed.load(Relaxed) {
             let got = self.read().inspect_err(|_| {
-                // Wakes a writer that waits for the broker to take more. The socket may be down
-                // already.
+                // Wakes a writer that is blocked on the socket. The socket may already be closed.
                 let _ = self.stream.shutdown(Shutdown::Both);
             })?;
             if !got && self.state.said_goodbye.load(Relaxed) {
@@ -59,7 +58,7 @@ impl<'r> Answers<'r> {
         Ok(())
     }
 
-    /// One read and what follows from it; `false` when nothing came.
+    /// Reads once and processes the frames. Returns `false` on a timeout.
     pub(super) fn read(&mut self) -> Result<bool, PerfError> {
         match self.input.fill(&mut self.stream) {
             Ok(0) => return Err(ClientError::Eof.into()),
@@ -71,7 +70,7 @@ impl<'r> Answers<'r> {
         Ok(true)
     }
 
-    /// Everything that was read, under one lock.
+    /// Processes all buffered frames, locking the window only once.
     fn frames(&mut self) -> Result<(), PerfError> {
         let mut confirms = Confirms {
             now_ns: self.run.clock.now_ns(),

@@ -1,5 +1,5 @@
-//! One connection of the relay: the handshake, the answers to every method a client may send, and
-//! the loop that hands messages to `publish`.
+//! One relay connection: the handshake, the responses to client methods, and the read loop that
+//! passes messages to `publish`.
 
 use std::collections::HashMap;
 use std::net::TcpStream;
@@ -22,10 +22,10 @@ use leveret_client::connection::SOCKET_TICK;
 use leveret_client::socket;
 use leveret_client::wire::{self, ReadBuffer, timed_out};
 
-/// What RabbitMQ offers.
+/// The offered frame size; RabbitMQ's default.
 pub(super) const FRAME_MAX: u32 = 131_072;
 const CHANNEL_MAX: u16 = 2_047;
-/// Bytes read at once.
+/// Size of the read buffer.
 const READ_BYTES: usize = 256 * 1024;
 
 /// The reading side of a connection.
@@ -41,15 +41,15 @@ pub(super) struct Connection {
 
 #[derive(Default)]
 struct Channel {
-    /// Publishes so far, in confirm mode.
+    /// Number of publishes so far; `None` unless the channel is in confirm mode.
     published: Option<u64>,
     confirmed: u64,
-    /// Shared by the consumers of the channel.
+    /// The last delivery tag, shared by the channel's consumers.
     delivered: Arc<AtomicU64>,
 }
 
 impl Connection {
-    /// Serves until the client closes, or the relay stops.
+    /// Serves the connection until the client closes it or the relay stops.
     pub(super) fn serve(stream: TcpStream, state: &Arc<State>) -> Result<(), PerfError> {
         socket::prepare(&stream)?;
         stream.set_read_timeout(Some(SOCKET_TICK))?;
@@ -83,7 +83,7 @@ impl Connection {
         Ok(())
     }
 
-    /// One read that brings something; `false` at the end of the connection.
+    /// Blocks until data arrives. Returns `false` when the connection has ended.
     fn fill(&mut self, input: &mut ReadBuffer) -> Result<bool, PerfError> {
         while !self.sink.is_gone() && !self.state.stopping() {
             match input.fill(&mut self.stream) {
@@ -95,7 +95,7 @@ impl Connection {
         Ok(false)
     }
 
-    /// The protocol header; `true` when it was all there and the handshake goes on, or is over.
+    /// Handles the protocol header. Returns `false` if it is still incomplete.
     fn greet(&mut self, input: &mut ReadBuffer) -> bool {
         match ProtocolHeader::recognise(input.unread()) {
             None => return false,
@@ -111,7 +111,7 @@ impl Connection {
         true
     }
 
-    /// Everything whole in `bytes`; how many bytes that was.
+    /// Processes the complete frames in `bytes` and returns the number of bytes consumed.
     fn frames(&mut self, bytes: &[u8]) -> Result<usize, PerfError> {
         let mut at = 0;
         while at < bytes.len() && !self.closed {
@@ -141,7 +141,7 @@ impl Connection {
         }
     }
 
-    /// One multiple confirm for everything that was read.
+    /// Confirms all publishes read so far, with one ack per channel.
     fn confirm(&mut self) {
         for (&number, channel) in &mut self.channels {
             if let Some(published) = channel.published
@@ -158,7 +158,7 @@ impl Connection {
         self.sink.send(|out| put_method(out, channel, method));
     }
 
-    /// Answers unless the client asked for none.
+    /// Sends a response unless the client set `nowait`.
     fn answer_unless(&self, nowait: bool, channel: u16, method: &AMQPClass) {
         if !nowait {
             self.answer(channel, method);
@@ -167,7 +167,7 @@ impl Connection {
 
     fn method(&mut self, frame: &Frame<'_>) -> Result<(), PerfError> {
         let number = frame.channel;
-        // Acks and the publish whose frames `publish` collects need no answer.
+        // Acks and publishes need no response here.
         let Method::Other(class) = wire::method(frame)? else { return Ok(()) };
         match class {
             AMQPClass::Connection(method) => self.connection_method(&method),
@@ -252,7 +252,7 @@ impl Connection {
                 routes.delete_exchange(delete.exchange.as_str());
                 (delete.nowait, M::DeleteOk(exchange::DeleteOk {}))
             }
-            // Bindings between exchanges are accepted and lead nowhere.
+            // Exchange-to-exchange bindings are accepted and ignored.
             M::Bind(bind) => (bind.nowait, M::BindOk(exchange::BindOk {})),
             M::Unbind(unbind) => (unbind.nowait, M::UnbindOk(exchange::UnbindOk {})),
             _ => return,
@@ -291,7 +291,7 @@ impl Connection {
         self.answer_unless(nowait, number, &AMQPClass::Queue(ok));
     }
 
-    /// `None` for a passive declare of what is not there.
+    /// Declares a queue. Returns `None` for a passive declare of a missing queue.
     fn declare_queue(&self, declare: &queue::Declare) -> Option<queue::DeclareOk> {
         let routes = &self.state.routes;
         let name = match declare.queue.as_str() {
@@ -329,7 +329,7 @@ impl Connection {
         self.answer_unless(nowait, number, &AMQPClass::Basic(ok));
     }
 
-    /// The answer goes out before the first delivery can.
+    /// Registers a consumer, after sending `consume-ok` so that no delivery can precede it.
     fn consume(&mut self, number: u16, consume: &basic::Consume) {
         let tag = match consume.consumer_tag.as_str() {
             "" => self.state.routes.new_name("consumer"),

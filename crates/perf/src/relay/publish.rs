@@ -1,6 +1,8 @@
-//! Hot path. From a publisher's read buffer into consumers' sockets. Messages whose frames are
-//! equal up to the body make a run: each is compared, given its delivery tag, and copied behind the
-//! head that its consumer gets. Bodies in several frames are put together first.
+//! Hot path. Forwards messages from a publisher's read buffer to the consumers' sockets.
+//!
+//! Consecutive messages whose frames are identical up to the body form a run. Each message of a run
+//! costs one comparison, a delivery tag and one copy. Bodies that span several frames are
+//! reassembled first.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -20,23 +22,23 @@ use crate::error::PerfError;
 use leveret_client::ClientError;
 use leveret_client::wire;
 
-/// Bodies of this size and more are written from where they were read.
+/// Bodies of at least this many bytes are written directly from the read buffer.
 const BY_REFERENCE: usize = 4 * 1024;
-/// The largest body that is put together from frames.
+/// The largest body that is reassembled from frames.
 const BODY_MAX: u64 = 512 * 1024 * 1024;
 /// Bytes of a deliver frame before the consumer tag.
 const FRONT: usize = 12;
 
-/// The relay's side of one publisher.
+/// The forwarding state of one publishing connection.
 pub(super) struct Publisher {
     state: Arc<State>,
     shape: Option<Shape>,
     partial: Option<Partial>,
-    /// Sinks with deliveries of this read.
+    /// Sinks that received deliveries during the current read.
     unflushed: Vec<Arc<Sink>>,
 }
 
-/// A message whose body is in one frame: everything before the body is the same for the whole run.
+/// The layout shared by the messages of a run: identical bytes up to a single-frame body.
 struct Shape {
     channel: u16,
     prefix: Vec<u8>,
@@ -46,17 +48,17 @@ struct Shape {
     address: Vec<u8>,
     properties: Vec<u8>,
     route: Vec<Target>,
-    /// Of the tables that the route is from.
+    /// The [`Routes::version`](super::routes::Routes::version) at which `route` was computed.
     version: Option<u64>,
 }
 
-/// A message whose frames are not all there yet.
+/// A partly received message.
 struct Partial {
     channel: u16,
     address: Vec<u8>,
     exchange: String,
     routing_key: String,
-    /// Body size and properties, once they are known.
+    /// Body size and properties, once the content header has arrived.
     header: Option<(u64, Vec<u8>)>,
     body: Vec<u8>,
 }
@@ -66,8 +68,8 @@ impl Publisher {
         Self { state, shape: None, partial: None, unflushed: Vec::new() }
     }
 
-    /// Delivers the run of whole messages that `bytes` starts with. The channel, the number of
-    /// messages, and their bytes.
+    /// Forwards the run of complete messages at the start of `bytes`. Returns the channel, the
+    /// message count and the bytes consumed.
     pub(super) fn run(&mut self, bytes: &[u8], splitter: Splitter) -> Option<(u16, usize, usize)> {
         if self.partial.is_some() {
             return None;
@@ -94,15 +96,15 @@ impl Publisher {
         Some((shape.channel, n, taken))
     }
 
-    /// Whether `bytes` is the beginning of a message that [`Self::run`] takes when the rest is
-    /// there.
+    /// Returns whether `bytes` is the prefix of a message that [`Self::run`] will handle once it is
+    /// complete.
     pub(super) fn waits_for(&self, bytes: &[u8]) -> bool {
         let fits = |shape: &Shape| bytes.len() < shape.len && bytes.starts_with(&shape.prefix);
         self.partial.is_none() && self.shape.as_ref().is_some_and(fits)
     }
 
-    /// A frame of a message that is not whole, or not of one body frame. `Some` when it completes a
-    /// message on that channel.
+    /// Slow path: handles one frame of a message that is not part of a run. Returns the channel if
+    /// the frame completes the message.
     pub(super) fn frame(&mut self, frame: &Frame<'_>) -> Result<Option<u16>, PerfError> {
         match (frame.kind, &mut self.partial) {
             (FrameKind::METHOD, None) => {
@@ -113,7 +115,7 @@ impl Publisher {
                 let header = decode_content_header(frame.payload)?;
                 if header.class_id != BASIC_CLASS || header.body_size > BODY_MAX {
                     return Err(ClientError::Protocol(
-                        "a content header that no publish has".into(),
+                        "invalid content header".into(),
                     )
                     .into());
                 }
@@ -123,7 +125,7 @@ impl Publisher {
                 partial.body.extend_from_slice(frame.payload);
             }
             (FrameKind::HEADER | FrameKind::BODY, _) => {
-                return Err(ClientError::Protocol("a content frame out of order".into()).into());
+                return Err(ClientError::Protocol("unexpected content frame".into()).into());
             }
             _ => return Ok(None),
         }
@@ -158,7 +160,7 @@ impl Publisher {
         }
     }
 
-    /// At the end of a read: everything goes out.
+    /// Writes the buffered deliveries; called at the end of a read.
     pub(super) fn flush(&mut self) {
         for sink in self.unflushed.drain(..) {
             sink.flush(&mut sink.lock());
@@ -167,8 +169,8 @@ impl Publisher {
 }
 
 impl Shape {
-    /// The shape of the message that `bytes` starts with; `None` when it is no publish, not whole,
-    /// or its body is not in one frame.
+    /// Returns the shape of the message at the start of `bytes`, or `None` unless it is a complete
+    /// publish with a single body frame.
     fn learn(bytes: &[u8], splitter: Splitter) -> Option<Self> {
         let (method, method_len) = splitter.split(bytes).ok()??;
         let Ok(Method::Publish(publish)) = decode_method(method.payload) else { return None };
@@ -196,7 +198,7 @@ impl Shape {
         })
     }
 
-    /// Whether a whole message of this shape comes first.
+    /// Returns whether `bytes` starts with a complete message of this shape.
     #[inline]
     fn matches(&self, bytes: &[u8]) -> bool {
         bytes.len() >= self.len
@@ -204,7 +206,7 @@ impl Shape {
             && bytes[self.len - 1] == FRAME_END
     }
 
-    /// Asks for the route when names have changed.
+    /// Recomputes the route if the routing tables have changed.
     fn refresh(&mut self, state: &State) {
         let version = state.routes.version();
         if self.version != Some(version) {
@@ -213,7 +215,7 @@ impl Shape {
         }
     }
 
-    /// What a consumer gets before the body, with delivery tag 0.
+    /// Encodes the bytes that precede the body in a delivery, with delivery tag 0.
     fn head(&self, consumer: &Consumer) -> BytesMut {
         let size = self.len - 1 - self.prefix.len();
         let mut head = BytesMut::new();
@@ -223,7 +225,7 @@ impl Shape {
         head
     }
 
-    /// Encodes the first of every `step` messages in `bytes` for a consumer.
+    /// Delivers every `step`th message in `bytes` to a consumer, starting with the first.
     fn deliver(&self, bytes: &[u8], step: usize, consumer: &Consumer) {
         let head = self.head(consumer);
         let stride = self.len * step;
@@ -248,7 +250,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Small bodies: head and body, one behind the other, into the buffer.
+    /// Copies heads and small bodies into the sink's buffer.
     fn copy(
         &self,
         n: usize,
@@ -274,7 +276,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Large bodies: heads into a buffer, bodies from where they are.
+    /// Writes large bodies with vectored IO, without copying them.
     fn write_by_reference(
         &self,
         n: usize,
@@ -312,7 +314,7 @@ impl Partial {
     }
 }
 
-/// A name as a key of the tables.
+/// Converts a name into a key of the routing tables.
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

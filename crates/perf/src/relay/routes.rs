@@ -1,5 +1,5 @@
-//! Names: which consumers a message for an exchange and routing key goes to. Publishers keep the
-//! answer and ask again when [`Routes::version`] has changed.
+//! The relay's routing tables, which map an exchange and routing key to consumers. Publishers cache
+//! a route until [`Routes::version`] changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,23 +9,23 @@ use parking_lot::Mutex;
 
 use super::sink::Sink;
 
-/// Where a delivery goes.
+/// The destination of a delivery.
 pub(super) struct Consumer {
     pub(super) sink: Arc<Sink>,
     pub(super) channel: u16,
     pub(super) tag: String,
-    /// Deliveries on that channel so far; changed under the sink's lock.
+    /// The last delivery tag of the channel; updated under the sink's lock.
     pub(super) delivered: Arc<AtomicU64>,
 }
 
-/// The consumers of one queue, as a publisher sees them.
+/// A snapshot of one queue's consumers.
 pub(super) struct Target {
     pub(super) consumers: Vec<Arc<Consumer>>,
-    /// Counts messages, for the round robin.
+    /// The round-robin position, advanced once per message.
     pub(super) turn: Arc<AtomicUsize>,
 }
 
-/// All names of the relay. There is one vhost.
+/// The queues, exchanges and bindings of the relay's single vhost.
 #[derive(Default)]
 pub(super) struct Routes {
     version: AtomicU64,
@@ -47,12 +47,12 @@ struct Queue {
 
 struct Exchange {
     fanout: bool,
-    /// Routing key and queue.
+    /// Pairs of routing key and queue name.
     bindings: Vec<(String, String)>,
 }
 
 impl Routes {
-    /// Changes with every change of what [`Self::route`] answers.
+    /// Returns a counter that changes whenever the result of [`Self::route`] may change.
     pub(super) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
@@ -64,15 +64,15 @@ impl Routes {
         result
     }
 
-    /// A name that nobody else has.
+    /// Generates a unique name.
     pub(super) fn new_name(&self, kind: &str) -> String {
         let mut tables = self.tables.lock();
         tables.names += 1;
         format!("relay-{kind}-{}", tables.names)
     }
 
-    /// The queues with consumers that a message goes to. Topic and headers exchanges compare keys
-    /// like direct ones.
+    /// Returns the destination queues that have consumers. Topic and headers exchanges are treated
+    /// as direct exchanges.
     pub(super) fn route(&self, exchange: &str, key: &str) -> Vec<Target> {
         let tables = self.tables.lock();
         let names: Vec<&str> = match tables.exchanges.get(exchange) {
@@ -101,7 +101,7 @@ impl Routes {
         });
     }
 
-    /// The exchanges that every broker has count as declared.
+    /// Returns whether an exchange exists. The default and `amq.*` exchanges always do.
     pub(super) fn has_exchange(&self, name: &str) -> bool {
         name.is_empty()
             || name.starts_with("amq.")
@@ -112,14 +112,14 @@ impl Routes {
         self.change(|tables| tables.exchanges.remove(name));
     }
 
-    /// The number of consumers.
+    /// Declares a queue and returns its consumer count.
     pub(super) fn declare_queue(&self, name: &str) -> u32 {
         self.change(|tables| {
             tables.queues.entry(name.to_owned()).or_default().consumers.len() as u32
         })
     }
 
-    /// The number of consumers of an existing queue.
+    /// Returns the consumer count of a queue, or `None` if it does not exist.
     pub(super) fn queue(&self, name: &str) -> Option<u32> {
         self.tables.lock().queues.get(name).map(|queue| queue.consumers.len() as u32)
     }
@@ -139,7 +139,7 @@ impl Routes {
             let fanout = exchange == "amq.fanout";
             let exchange = entry.or_insert_with(|| Exchange { fanout, bindings: Vec::new() });
             let binding = (key.to_owned(), queue.to_owned());
-            // A queue gets one copy from a fanout exchange, however often it is bound.
+            // A fanout exchange routes to a queue once, however many bindings it has.
             let known = exchange
                 .bindings
                 .iter()

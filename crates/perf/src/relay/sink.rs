@@ -1,5 +1,5 @@
-//! Hot path. The writing side of one connection of the relay: its own answers, and the deliveries
-//! that publishers' threads put there.
+//! Hot path. The writing side of a relay connection, for its own responses and for deliveries from
+//! publisher threads.
 
 use std::io::{IoSlice, Write};
 use std::net::{Shutdown, TcpStream};
@@ -12,27 +12,28 @@ use parking_lot::{Mutex, MutexGuard};
 use super::State;
 use leveret_client::wire::timed_out;
 
-/// Deliveries are collected up to this many bytes.
+/// Size of the delivery buffer in bytes.
 const OUT_BYTES: usize = 256 * 1024;
 
-/// Shared between the connection's own thread and the publishers that deliver to it.
+/// A socket writer shared by the connection's thread and the publishers that deliver to it.
 pub(super) struct Sink {
     stream: TcpStream,
     state: Arc<State>,
-    /// Set when the peer is gone, so that no writer waits for it.
+    /// Set when the peer has disconnected, so that writers stop waiting.
     gone: AtomicBool,
     pending: Mutex<Pending>,
 }
 
-/// Encoded deliveries that are not written yet. Whoever holds it may write to the socket.
+/// Encoded deliveries not yet written. Its lock also guards writes to the socket.
 pub(super) struct Pending {
-    /// Empty until the first delivery: most connections never get one.
+    /// Allocated on the first delivery; most connections never receive one.
     bytes: Vec<u8>,
     filled: usize,
 }
 
 impl Pending {
-    /// Room for up to `n` times `len` bytes: for at least one, unless that needs a flush first.
+    /// Reserves space for up to `n` items of `len` bytes. Returns an empty slice if the buffer must
+    /// be flushed first.
     pub(super) fn room(&mut self, n: usize, len: usize) -> &mut [u8] {
         if self.bytes.is_empty() {
             self.bytes.resize(OUT_BYTES, 0);
@@ -58,14 +59,14 @@ impl Sink {
         self.gone.load(Relaxed)
     }
 
-    /// Makes every writer give up.
+    /// Shuts the socket down, which releases all writers.
     pub(super) fn leave(&self) {
         self.gone.store(true, Relaxed);
-        // Down already, perhaps.
+        // The socket may already be closed.
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 
-    /// Writes what is collected.
+    /// Writes the buffered deliveries.
     pub(super) fn flush(&self, pending: &mut Pending) {
         let filled = std::mem::take(&mut pending.filled);
         if filled > 0 {
@@ -73,8 +74,8 @@ impl Sink {
         }
     }
 
-    /// Writes what is collected, then these slices, however long the peer takes: that wait is the
-    /// back-pressure on the publisher. A peer that is gone takes everything.
+    /// Writes the buffered deliveries, then `slices`. Blocks while the peer is slow, which applies
+    /// backpressure to the publisher. Data for a disconnected peer is discarded.
     pub(super) fn write_after(&self, pending: &mut Pending, slices: &mut [IoSlice<'_>]) {
         self.flush(pending);
         self.write(slices);
@@ -90,7 +91,7 @@ impl Sink {
         }
     }
 
-    /// Writes an answer, behind what is collected.
+    /// Writes a response after the buffered deliveries.
     pub(super) fn send(&self, put: impl FnOnce(&mut BytesMut)) {
         let mut bytes = BytesMut::new();
         put(&mut bytes);

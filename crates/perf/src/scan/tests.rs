@@ -1,5 +1,5 @@
-//! The fast scan against the codec: whatever the stream and however it is cut, both see the same
-//! deliveries.
+//! Checks that the scanner finds exactly the deliveries that the codec encoded, however the stream
+//! is split into reads.
 
 use bytes::BytesMut;
 use leveret_codec::amqp::{AMQPClass, basic};
@@ -15,7 +15,7 @@ enum Seen {
     Method,
 }
 
-/// Collects, and counts how many deliveries came in runs.
+/// Records the scanner's output and counts the deliveries that took the fast path.
 #[derive(Default)]
 struct Collect {
     seen: Vec<Seen>,
@@ -41,7 +41,7 @@ impl Sink for Collect {
     }
 }
 
-/// A stream of deliveries and what should be seen of it.
+/// An encoded stream and the output expected from scanning it.
 #[derive(Default)]
 struct Stream {
     bytes: BytesMut,
@@ -85,7 +85,7 @@ impl Stream {
         self.expected.push(Seen::Method);
     }
 
-    /// Feeds the stream in pieces of `piece` bytes, the way reads do.
+    /// Scans the stream in reads of `piece` bytes.
     fn scan(&self, piece: usize) -> Collect {
         let (mut scanner, mut sink) = (Scanner::new(FRAME_MAX), Collect::default());
         let mut unread = Vec::new();
@@ -111,7 +111,7 @@ fn equal_deliveries_are_taken_in_runs() {
     (0..1_000).for_each(|_| stream.small());
     stream.check();
     let whole = stream.scan(stream.bytes.len());
-    assert_eq!(whole.in_runs, 999, "only the first delivery goes the general way");
+    assert_eq!(whole.in_runs, 999, "only the first delivery takes the slow path");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn shapes_may_change_at_any_message() {
             1 => stream.delivery("another", true, b"\x02ex\x02rk", &[0x10, 0, 2], 16),
             2 => stream.delivery("c0", false, b"\x00\x04perf", &[0, 0], 0),
             3 => stream.method(1),
-            // The same frame sizes with exchange and key divided differently.
+            // Same frame sizes, but a different split between exchange and routing key.
             4 => stream.delivery("c0", false, b"\x01e\x03erf", &[0, 0], 16),
             5 => stream.delivery("c0", false, b"\x00\x04perf", &[0, 0], 10_000),
             _ => stream.small(),
@@ -184,7 +184,7 @@ fn connection_methods_and_heartbeats_may_stand_between_frames_of_a_message() {
         stream.method(0);
         rest = &rest[len..];
     }
-    // The last method stands behind the message.
+    // The last method follows the complete message.
     stream.expected.insert(3, message.expected[0].clone());
     stream.check();
 }
