@@ -14,15 +14,15 @@ use leveret_codec::{Frame, FrameKind, Method, REFUSAL, Splitter, put_method};
 use crate::error::ClientError;
 use crate::socket;
 use crate::uri::Uri;
-use crate::wire::{self, ReadBuffer, timed_out};
+use crate::wire::{ReadBuffer, decode_method_frame, is_timeout};
 
 /// Timeout for the TCP connect, for a write and for each response from the broker.
-pub const ANSWER_WAIT: Duration = Duration::from_secs(10);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The frame size requested when the broker sets no limit; RabbitMQ's default.
 const FRAME_MAX_DEFAULT: u32 = 131_072;
 /// The socket read timeout. Blocking calls return at least this often, so that a thread can check
 /// whether it should stop.
-pub const SOCKET_TICK: Duration = Duration::from_millis(100);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An open AMQP connection over the stream `S`.
 pub struct Client<S = TcpStream> {
@@ -39,7 +39,7 @@ pub struct Client<S = TcpStream> {
 
 impl Client {
     /// Connects over plain TCP, authenticates and opens the vhost. For the arguments, and for TLS,
-    /// see [`Client::over`].
+    /// see [`Client::from_stream`].
     pub fn connect(
         uri: &Uri,
         name: &str,
@@ -47,14 +47,14 @@ impl Client {
         buffer: usize,
     ) -> Result<Self, ClientError> {
         if uri.secure {
-            let why = "this command does not support TLS; use amqp:// and a plain listener";
-            return Err(ClientError::Uri(why.into()));
+            let reason = "this command does not support TLS; use amqp:// and a plain listener";
+            return Err(ClientError::Uri(reason.into()));
         }
-        Self::over(tcp_connect(uri)?, uri, name, heartbeat, buffer)
+        Self::from_stream(tcp_connect(uri)?, uri, name, heartbeat, buffer)
     }
 
     /// Returns the socket and the bytes already read from it. Reads on the socket time out after
-    /// [`SOCKET_TICK`].
+    /// [`POLL_INTERVAL`].
     pub fn into_parts(self) -> (TcpStream, ReadBuffer) {
         (self.stream, self.input)
     }
@@ -65,7 +65,7 @@ impl<S: Read + Write> Client<S> {
     ///
     /// `name` is the connection name, `heartbeat` the longest acceptable interval in seconds (0
     /// disables heartbeats), and `buffer` the initial size of the read buffer in bytes.
-    pub fn over(
+    pub fn from_stream(
         stream: S,
         uri: &Uri,
         name: &str,
@@ -87,14 +87,14 @@ impl<S: Read + Write> Client<S> {
     // spec: 2.2.4 the connection class
     fn handshake(&mut self, uri: &Uri, name: &str, heartbeat: u16) -> Result<(), ClientError> {
         self.stream.write_all(&REFUSAL)?;
-        let start = self.answer(0, "the protocol header", |method| match method {
+        let start = self.await_response(0, "the protocol header", |method| match method {
             AMQPClass::Connection(connection::AMQPMethod::Start(start)) => Some(start),
             _ => None,
         })?;
-        self.broker = product(&start.server_properties);
+        self.broker = product_name(&start.server_properties);
         self.send(0, &start_ok(uri, name))?;
         let tune = self
-            .answer(0, "connection.start-ok", |method| match method {
+            .await_response(0, "connection.start-ok", |method| match method {
                 AMQPClass::Connection(connection::AMQPMethod::Tune(tune)) => Some(tune),
                 _ => None,
             })
@@ -110,58 +110,58 @@ impl<S: Read + Write> Client<S> {
             frame_max: self.frame_max,
             heartbeat: self.heartbeat,
         };
-        put_method(&mut self.output, 0, &class(connection::AMQPMethod::TuneOk(tune_ok)));
+        put_method(&mut self.output, 0, &connection_class(connection::AMQPMethod::TuneOk(tune_ok)));
         let open = connection::Open { virtual_host: uri.vhost.as_str().into() };
-        self.send(0, &class(connection::AMQPMethod::Open(open)))?;
-        self.answer(0, "connection.open", |method| {
+        self.send(0, &connection_class(connection::AMQPMethod::Open(open)))?;
+        self.await_response(0, "connection.open", |method| {
             matches!(method, AMQPClass::Connection(connection::AMQPMethod::OpenOk(_))).then_some(())
         })
     }
 
     /// Opens a channel.
-    pub fn open_channel(&mut self, number: u16) -> Result<(), ClientError> {
+    pub fn open_channel(&mut self, channel_id: u16) -> Result<(), ClientError> {
         let open = AMQPClass::Channel(channel::AMQPMethod::Open(channel::Open {}));
-        self.call(number, &open, "channel.open", |method| {
+        self.call(channel_id, &open, "channel.open", |method| {
             matches!(method, AMQPClass::Channel(channel::AMQPMethod::OpenOk(_))).then_some(())
         })
     }
 
     /// Enables publisher confirms on a channel.
-    pub fn select_confirms(&mut self, number: u16) -> Result<(), ClientError> {
+    pub fn enable_confirms(&mut self, channel_id: u16) -> Result<(), ClientError> {
         let select =
             AMQPClass::Confirm(confirm::AMQPMethod::Select(confirm::Select { nowait: false }));
-        self.call(number, &select, "confirm.select", |method| {
+        self.call(channel_id, &select, "confirm.select", |method| {
             matches!(method, AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(_))).then_some(())
         })
     }
 
     /// Sets the prefetch count for consumers subsequently started on a channel.
-    pub fn set_prefetch(&mut self, number: u16, prefetch: u16) -> Result<(), ClientError> {
+    pub fn set_prefetch(&mut self, channel_id: u16, prefetch: u16) -> Result<(), ClientError> {
         let qos = AMQPClass::Basic(basic::AMQPMethod::Qos(basic::Qos {
             prefetch_count: prefetch,
             global: false,
         }));
-        self.call(number, &qos, "basic.qos", |method| {
+        self.call(channel_id, &qos, "basic.qos", |method| {
             matches!(method, AMQPClass::Basic(basic::AMQPMethod::QosOk(_))).then_some(())
         })
     }
 
     /// Sends a method and returns the response: the first method on that channel for which `accept`
-    /// returns `Some`. `what` names the request in a timeout error.
+    /// returns `Some`. `request` names the request in a timeout error.
     pub fn call<T>(
         &mut self,
-        number: u16,
+        channel_id: u16,
         method: &AMQPClass,
-        what: &'static str,
+        request: &'static str,
         accept: impl FnMut(AMQPClass) -> Option<T>,
     ) -> Result<T, ClientError> {
-        self.send(number, method)?;
-        self.answer(number, what, accept)
+        self.send(channel_id, method)?;
+        self.await_response(channel_id, request, accept)
     }
 
     /// Buffers a method until the next [`Client::call`] or [`Client::flush`].
-    pub fn queue_method(&mut self, number: u16, method: &AMQPClass) {
-        put_method(&mut self.output, number, method);
+    pub fn queue_method(&mut self, channel_id: u16, method: &AMQPClass) {
+        put_method(&mut self.output, channel_id, method);
     }
 
     /// Buffers the frames that `put` appends until the next [`Client::flush`]. `put` receives the
@@ -171,8 +171,8 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// Writes the buffered frames, followed by a method.
-    pub fn send(&mut self, number: u16, method: &AMQPClass) -> Result<(), ClientError> {
-        put_method(&mut self.output, number, method);
+    fn send(&mut self, channel_id: u16, method: &AMQPClass) -> Result<(), ClientError> {
+        put_method(&mut self.output, channel_id, method);
         self.flush()
     }
 
@@ -181,48 +181,51 @@ impl<S: Read + Write> Client<S> {
         let result = self.stream.write_all(&self.output);
         self.output.clear();
         match result {
-            Err(error) if timed_out(&error) => Err(no_answer("a write")),
+            Err(error) if is_timeout(&error) => Err(timeout_error("a write")),
             other => Ok(other?),
         }
     }
 
     /// Waits for a method on a channel. Fails if the broker closes a channel or the connection.
-    pub fn answer<T>(
+    fn await_response<T>(
         &mut self,
-        number: u16,
-        what: &'static str,
+        channel_id: u16,
+        request: &'static str,
         mut accept: impl FnMut(AMQPClass) -> Option<T>,
     ) -> Result<T, ClientError> {
-        let deadline = Instant::now() + ANSWER_WAIT;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let splitter = Splitter::new(self.frame_max);
-            while let Some((on, method)) = self.input.take_frame(splitter, |frame| {
-                other_method(&frame).map(|method| (frame.channel, method))
+            while let Some((frame_channel, method)) = self.input.take_frame(splitter, |frame| {
+                decode_cold_method(&frame).map(|method| (frame.channel, method))
             })? {
                 let Some(method) = method else { continue };
-                if let Some(closed) = closed(&method) {
-                    self.acknowledge_close(on, &closed);
-                    return Err(closed);
+                if let Some(error) = close_error(&method) {
+                    self.acknowledge_close(frame_channel, &error);
+                    return Err(error);
                 }
-                if on == number
-                    && let Some(answer) = accept(method)
+                if frame_channel == channel_id
+                    && let Some(response) = accept(method)
                 {
-                    return Ok(answer);
+                    return Ok(response);
                 }
             }
-            self.fill(deadline, what)?;
+            self.fill(deadline, request)?;
         }
     }
 
-    /// Passes the next frame to `look`. Returns `None` if no data arrives for [`SOCKET_TICK`], and
+    /// Passes the next frame to `handle`. Returns `None` if no data arrives for [`POLL_INTERVAL`], and
     /// fails if the broker closes a channel or the connection.
     pub fn poll<T>(
         &mut self,
-        mut look: impl FnMut(&Frame<'_>) -> Result<T, ClientError>,
+        mut handle: impl FnMut(&Frame<'_>) -> Result<T, ClientError>,
     ) -> Result<Option<T>, ClientError> {
         loop {
             let found = self.input.take_frame(Splitter::new(self.frame_max), |frame| {
-                other_method(&frame)?.as_ref().and_then(closed).map_or_else(|| look(&frame), Err)
+                decode_cold_method(&frame)?
+                    .as_ref()
+                    .and_then(close_error)
+                    .map_or_else(|| handle(&frame), Err)
             })?;
             if found.is_some() {
                 return Ok(found);
@@ -230,35 +233,35 @@ impl<S: Read + Write> Client<S> {
             match self.input.fill(&mut self.stream) {
                 Ok(0) => return Err(ClientError::Eof),
                 Ok(_) => {}
-                Err(error) if timed_out(&error) => return Ok(None),
+                Err(error) if is_timeout(&error) => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
     /// Reads once from the socket. Fails if the deadline has passed.
-    fn fill(&mut self, deadline: Instant, what: &'static str) -> Result<(), ClientError> {
+    fn fill(&mut self, deadline: Instant, request: &'static str) -> Result<(), ClientError> {
         if Instant::now() >= deadline {
-            return Err(no_answer(what));
+            return Err(timeout_error(request));
         }
         match self.input.fill(&mut self.stream) {
             Ok(0) => Err(ClientError::Eof),
             Ok(_) => Ok(()),
-            Err(error) if timed_out(&error) => Ok(()),
+            Err(error) if is_timeout(&error) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Err(ClientError::Eof),
             Err(error) => Err(error.into()),
         }
     }
 
     /// Sends `close-ok`. Ignores errors, since the socket may already be closed.
-    fn acknowledge_close(&mut self, number: u16, closed: &ClientError) {
-        let _ = self.send(number, &close_ok(closed));
+    fn acknowledge_close(&mut self, channel_id: u16, error: &ClientError) {
+        let _ = self.send(channel_id, &close_ok(error));
     }
 
     /// Closes the connection and waits for `close-ok`, which proves that the broker has processed
     /// all earlier frames.
     pub fn close(mut self) -> Result<(), ClientError> {
-        self.call(0, &close_method(), "connection.close", |method| {
+        self.call(0, &connection_close(), "connection.close", |method| {
             matches!(method, AMQPClass::Connection(connection::AMQPMethod::CloseOk(_)))
                 .then_some(())
         })
@@ -266,21 +269,23 @@ impl<S: Read + Write> Client<S> {
 }
 
 /// Decodes a method frame, unless it is a hot-path method such as a publish or an ack.
-fn other_method(frame: &Frame<'_>) -> Result<Option<AMQPClass>, ClientError> {
+fn decode_cold_method(frame: &Frame<'_>) -> Result<Option<AMQPClass>, ClientError> {
     if frame.kind != FrameKind::METHOD {
         return Ok(None);
     }
-    match wire::method(frame)? {
+    match decode_method_frame(frame)? {
         Method::Other(class) => Ok(Some(class)),
         _ => Ok(None),
     }
 }
 
-/// Opens a TCP socket whose reads time out after [`SOCKET_TICK`].
+/// Opens a TCP socket whose reads time out after [`POLL_INTERVAL`].
 pub fn tcp_connect(uri: &Uri) -> Result<TcpStream, ClientError> {
     let address = uri.address();
     let failed = |source: io::Error| match source.kind() {
-        io::ErrorKind::ConnectionRefused => ClientError::NothingListens { address: uri.address() },
+        io::ErrorKind::ConnectionRefused => {
+            ClientError::ConnectionRefused { address: uri.address() }
+        }
         _ if source.raw_os_error() == Some(EMFILE) => {
             ClientError::Resources { what: "cannot open another connection".into(), source }
         }
@@ -288,11 +293,11 @@ pub fn tcp_connect(uri: &Uri) -> Result<TcpStream, ClientError> {
     };
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     for candidate in address.to_socket_addrs().map_err(failed)? {
-        match TcpStream::connect_timeout(&candidate, ANSWER_WAIT) {
+        match TcpStream::connect_timeout(&candidate, RESPONSE_TIMEOUT) {
             Ok(stream) => {
                 socket::prepare(&stream)?;
-                stream.set_read_timeout(Some(SOCKET_TICK))?;
-                stream.set_write_timeout(Some(ANSWER_WAIT))?;
+                stream.set_read_timeout(Some(POLL_INTERVAL))?;
+                stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
                 return Ok(stream);
             }
             Err(error) => last = error,
@@ -323,7 +328,7 @@ fn start_ok(uri: &Uri, name: &str) -> AMQPClass {
         capabilities.insert(capability.into(), AMQPValue::Boolean(true));
     }
     properties.insert("capabilities".into(), AMQPValue::FieldTable(capabilities));
-    class(connection::AMQPMethod::StartOk(connection::StartOk {
+    connection_class(connection::AMQPMethod::StartOk(connection::StartOk {
         client_properties: properties,
         mechanism: "PLAIN".into(),
         response: format!("\0{}\0{}", uri.user, uri.password).as_str().into(),
@@ -331,12 +336,12 @@ fn start_ok(uri: &Uri, name: &str) -> AMQPClass {
     }))
 }
 
-fn class(method: connection::AMQPMethod) -> AMQPClass {
+fn connection_class(method: connection::AMQPMethod) -> AMQPClass {
     AMQPClass::Connection(method)
 }
 
-fn no_answer(what: &'static str) -> ClientError {
-    ClientError::NoAnswer { what, seconds: ANSWER_WAIT.as_secs() }
+fn timeout_error(request: &'static str) -> ClientError {
+    ClientError::Timeout { request, seconds: RESPONSE_TIMEOUT.as_secs() }
 }
 
 /// Converts the two signs of a refused login into [`ClientError::Login`]: `connection.close` with
@@ -351,7 +356,7 @@ fn login_error(error: ClientError, user: &str) -> ClientError {
     ClientError::Login { user: user.to_owned(), text }
 }
 
-fn product(properties: &FieldTable) -> String {
+fn product_name(properties: &FieldTable) -> String {
     let text = |key: &str| match properties.inner().get(key) {
         Some(AMQPValue::LongString(value)) => {
             String::from_utf8_lossy(value.as_bytes()).into_owned()
@@ -363,8 +368,8 @@ fn product(properties: &FieldTable) -> String {
 }
 
 /// Returns a `connection.close` with reply code 200.
-pub fn close_method() -> AMQPClass {
-    class(connection::AMQPMethod::Close(connection::Close {
+pub fn connection_close() -> AMQPClass {
+    connection_class(connection::AMQPMethod::Close(connection::Close {
         reply_code: 200,
         reply_text: "Goodbye".into(),
         class_id: 0,
@@ -374,7 +379,7 @@ pub fn close_method() -> AMQPClass {
 
 /// Returns the error carried by a `connection.close` or `channel.close`, or `None` for any other
 /// method.
-pub fn closed(method: &AMQPClass) -> Option<ClientError> {
+pub fn close_error(method: &AMQPClass) -> Option<ClientError> {
     match method {
         AMQPClass::Connection(connection::AMQPMethod::Close(close)) => {
             let text = close.reply_text.as_str().to_owned();
@@ -389,11 +394,11 @@ pub fn closed(method: &AMQPClass) -> Option<ClientError> {
 }
 
 /// Returns the `close-ok` that matches the close behind `error`.
-pub fn close_ok(closed: &ClientError) -> AMQPClass {
-    match closed {
+fn close_ok(error: &ClientError) -> AMQPClass {
+    match error {
         ClientError::ChannelClosed { .. } => {
             AMQPClass::Channel(channel::AMQPMethod::CloseOk(channel::CloseOk {}))
         }
-        _ => class(connection::AMQPMethod::CloseOk(connection::CloseOk {})),
+        _ => connection_class(connection::AMQPMethod::CloseOk(connection::CloseOk {})),
     }
 }

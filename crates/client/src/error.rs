@@ -12,10 +12,8 @@ pub enum ClientError {
     #[error("{0}")]
     Uri(String),
     /// The TCP connection was refused.
-    #[error(
-        "no broker is listening at {address}; start one with `leveret serve` or check the URI"
-    )]
-    NothingListens {
+    #[error("no broker is listening at {address}; start one with `leveret serve` or check the URI")]
+    ConnectionRefused {
         /// `host:port`.
         address: String,
     },
@@ -66,10 +64,10 @@ pub enum ClientError {
     #[error("the broker closed the socket unexpectedly")]
     Eof,
     /// The broker did not respond in time.
-    #[error("the broker did not respond to {what} within {seconds} s")]
-    NoAnswer {
+    #[error("the broker did not respond to {request} within {seconds} s")]
+    Timeout {
         /// The request that timed out.
-        what: &'static str,
+        request: &'static str,
         /// The timeout in seconds.
         seconds: u64,
     },

@@ -10,13 +10,16 @@
 #![forbid(unsafe_code)]
 
 #[expect(clippy::disallowed_methods, reason = "socket timeouts use the real clock")]
-pub mod connection;
+mod connection;
 mod error;
 pub mod socket;
 pub mod tls;
 mod uri;
-pub mod wire;
+mod wire;
 
-pub use connection::Client;
+pub use connection::{
+    Client, POLL_INTERVAL, RESPONSE_TIMEOUT, close_error, connection_close, tcp_connect,
+};
 pub use error::ClientError;
 pub use uri::Uri;
+pub use wire::{ReadBuffer, decode_method_frame, is_timeout};

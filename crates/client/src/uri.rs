@@ -28,13 +28,8 @@ pub struct Uri {
 
 impl Uri {
     /// Returns this URI with another virtual host.
-    pub fn in_vhost(&self, vhost: &str) -> Self {
+    pub fn with_vhost(&self, vhost: &str) -> Self {
         Self { vhost: vhost.to_owned(), ..self.clone() }
-    }
-
-    /// Returns the virtual host.
-    pub fn vhost(&self) -> &str {
-        &self.vhost
     }
 
     /// Returns `host:port`, for display and name resolution.
@@ -62,10 +57,10 @@ impl FromStr for Uri {
         let (secure, port, rest) = match text.split_once("://") {
             Some(("amqp", rest)) => (false, 5672, rest),
             Some(("amqps", rest)) => (true, 5671, rest),
-            _ => return Err(bad("it must start with amqp:// or amqps://")),
+            _ => return Err(invalid("it must start with amqp:// or amqps://")),
         };
         if rest.contains(['?', '#']) {
-            return Err(bad("query parameters are not supported"));
+            return Err(invalid("query parameters are not supported"));
         }
         let (authority, vhost) = match rest.split_once('/') {
             Some((authority, vhost)) => (authority, decode(vhost)?),
@@ -78,25 +73,25 @@ impl FromStr for Uri {
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let (host, port) = split_address(address, port)?;
         if vhost.len() > SHORT_STRING_MAX {
-            return Err(bad("the vhost is longer than 255 bytes"));
+            return Err(invalid("the vhost is longer than 255 bytes"));
         }
         Ok(Self { secure, host, port, user: decode(user)?, password: decode(password)?, vhost })
     }
 }
 
-fn split_address(address: &str, usual: u16) -> Result<(String, u16), ClientError> {
+fn split_address(address: &str, default_port: u16) -> Result<(String, u16), ClientError> {
     let (host, port) = match address.strip_prefix('[') {
         Some(v6) => {
             let Some((host, after)) = v6.split_once(']') else {
-                return Err(bad("the ']' of the IPv6 address is missing"));
+                return Err(invalid("the ']' of the IPv6 address is missing"));
             };
             (host, after.strip_prefix(':'))
         }
         None => address.split_once(':').map_or((address, None), |(host, port)| (host, Some(port))),
     };
     let port = match port {
-        None => usual,
-        Some(port) => port.parse().map_err(|_| bad("the port is not a number up to 65535"))?,
+        None => default_port,
+        Some(port) => port.parse().map_err(|_| invalid("the port is not a number up to 65535"))?,
     };
     let host = if host.is_empty() { "127.0.0.1" } else { host };
     Ok((decode(host)?, port))
@@ -105,12 +100,12 @@ fn split_address(address: &str, usual: u16) -> Result<(String, u16), ClientError
 fn decode(text: &str) -> Result<String, ClientError> {
     match percent_decode_str(text).decode_utf8() {
         Ok(text) => Ok(text.into_owned()),
-        Err(_) => Err(bad("a %-escape is not UTF-8")),
+        Err(_) => Err(invalid("a %-escape is not UTF-8")),
     }
 }
 
-fn bad(why: &str) -> ClientError {
-    ClientError::Uri(format!("invalid AMQP URI: {why}"))
+fn invalid(reason: &str) -> ClientError {
+    ClientError::Uri(format!("invalid AMQP URI: {reason}"))
 }
 
 #[cfg(test)]
@@ -133,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_and_defaults() {
+    fn parses_parts_and_applies_defaults() {
         check("amqp://guest:guest@127.0.0.1:5672/%2f", "127.0.0.1", 5672, "guest", "guest", "/");
         check("amqp://localhost", "localhost", 5672, "guest", "guest", "/");
         check("amqps://localhost", "localhost", 5671, "guest", "guest", "/");
@@ -143,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused() {
+    fn rejects_malformed_uris() {
         for text in
             ["http://x", "amqp//x", "amqp://h:x", "amqp://[::1", "amqp://h/?a=b", "amqp://%ff"]
         {
@@ -152,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn address_of_ipv6_is_bracketed_and_the_password_is_never_shown() {
+    fn brackets_ipv6_and_hides_the_password() {
         let uri: Uri = "amqp://u:secret@[::1]:5999/v".parse().unwrap();
         assert_eq!(uri.address(), "[::1]:5999");
         assert!(!format!("{uri:?}").contains("secret"));

@@ -62,13 +62,13 @@ impl ReadBuffer {
 
 /// Decodes the payload of a method frame.
 #[inline]
-pub fn method<'a>(frame: &Frame<'a>) -> Result<Method<'a>, ClientError> {
+pub fn decode_method_frame<'a>(frame: &Frame<'a>) -> Result<Method<'a>, ClientError> {
     Ok(decode_method(frame.payload)?)
 }
 
 /// Returns whether a read or write merely timed out or was interrupted, and can be retried.
 #[inline]
-pub fn timed_out(error: &io::Error) -> bool {
+pub fn is_timeout(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted

@@ -11,8 +11,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// Time allowed for the broker to restart after it creates, joins or leaves a cluster.
-const AGAIN_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Create a cluster, add and remove nodes, and show their status.
 ///
@@ -92,7 +92,7 @@ pub fn run(mut args: ClusterArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let text = runtime.block_on(args.verb.run(&args.target))?;
     // A closed pipe is not an error.
-    let _unheard = writeln!(std::io::stdout(), "{text}");
+    let _ = writeln!(std::io::stdout(), "{text}");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -112,21 +112,25 @@ impl Verb {
             |path, body: Value| async move { target.call(Method::POST, path, Some(&body)).await };
         Ok(match self {
             Self::Init => {
-                let begun = post(INIT, json!({})).await?;
-                again(target, |status| status["cluster"] == begun["cluster"]).await?;
+                let response = post(INIT, json!({})).await?;
+                await_restart(target, |status| status["cluster"] == response["cluster"]).await?;
                 format!(
                     "created cluster {}; on every other node, run: leveret cluster join THIS_NODE:PORT",
-                    text(&begun["cluster"])
+                    text(&response["cluster"])
                 )
             }
             Self::Join { seed } => {
-                let begun = post(JOIN, json!(Seed { seed: seed.clone() })).await?;
-                again(target, |status| status["cluster"] == begun["cluster"]).await?;
-                format!("joined cluster {} as node {}", text(&begun["cluster"]), begun["node"])
+                let response = post(JOIN, json!(Seed { seed: seed.clone() })).await?;
+                await_restart(target, |status| status["cluster"] == response["cluster"]).await?;
+                format!(
+                    "joined cluster {} as node {}",
+                    text(&response["cluster"]),
+                    response["node"]
+                )
             }
             Self::Leave => {
                 post(LEAVE, json!({})).await?;
-                again(target, |status| status["cluster"].is_null()).await?;
+                await_restart(target, |status| status["cluster"].is_null()).await?;
                 "left the cluster; this broker is now standalone and empty".into()
             }
             Self::Forget { node } => {
@@ -152,26 +156,26 @@ impl Verb {
             }
             Self::Status { json } => {
                 let status = target.call(Method::GET, STATUS, None).await?;
-                if *json { serde_json::to_string_pretty(&status)? } else { shown(&status) }
+                if *json { serde_json::to_string_pretty(&status)? } else { format_status(&status) }
             }
         })
     }
 }
 
 /// Waits until the broker has restarted and its cluster status satisfies `is_done`.
-async fn again(target: &Target, is: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
-    let looked = async {
+async fn await_restart(target: &Target, is_done: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+    let poll = async {
         loop {
             match target.call(Method::GET, STATUS, None).await {
-                Ok(status) if is(&status) => return,
-                _ => tokio::time::sleep(LOOK_EVERY).await,
+                Ok(status) if is_done(&status) => return,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     };
-    if tokio::time::timeout(AGAIN_WITHIN, looked).await.is_err() {
+    if tokio::time::timeout(RESTART_TIMEOUT, poll).await.is_err() {
         bail!(
             "the broker did not restart within {} s; check its log and `leveret cluster status`",
-            AGAIN_WITHIN.as_secs()
+            RESTART_TIMEOUT.as_secs()
         );
     }
     Ok(())
@@ -182,7 +186,7 @@ fn text(value: &Value) -> String {
 }
 
 /// Formats the cluster status as a table. Reads the JSON keys that brokers of every release send.
-fn shown(status: &Value) -> String {
+fn format_status(status: &Value) -> String {
     if status["cluster"].is_null() {
         let ready = status["ready"] == true;
         let next = if ready {
@@ -244,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_shows_who_leads_and_who_is_not_reached() {
+    fn status_marks_the_raft_leader_and_unreachable_nodes() {
         let node = |n: u64, leads: bool, connected: bool| {
             json!({
                 "node": n, "name": format!("rabbit@{n}"), "address": "h:1", "role": "data", "state": "up",
@@ -253,7 +257,7 @@ mod tests {
         };
         let nodes = [node(1, true, true), node(2, false, false)];
         let status = json!({"cluster": "0a", "node": 1, "leader": 1, "nodes": nodes});
-        let text = shown(&status);
+        let text = format_status(&status);
         let line = |name| text.lines().find(|line| line.contains(name)).unwrap();
         assert!(line("rabbit@1").contains("leads"), "{text}");
         assert!(line("rabbit@2").contains("unreached"), "{text}");
@@ -262,7 +266,7 @@ mod tests {
     #[test]
     fn status_shows_the_feature_level_and_the_nodes_that_hold_it_back() {
         let blockers = [json!({"node": 2, "name": "rabbit@2", "reason": "runs an older release"})];
-        let text = shown(&json!({
+        let text = format_status(&json!({
             "cluster": "0a", "node": 1, "leader": 1, "nodes": [],
             "feature_level": 0, "feature_level_supported": 1, "feature_level_blockers": blockers,
         }));
@@ -271,8 +275,8 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_is_alone_is_told_what_to_do() {
-        let text = shown(&json!({"cluster": null, "ready": false}));
+    fn standalone_status_explains_how_to_enable_clustering() {
+        let text = format_status(&json!({"cluster": null, "ready": false}));
         assert!(text.contains("cluster.listen"), "{text}");
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub const SOCKET: &str = "leveret.sock";
 
 /// Prefix of the paths that are served only on the control socket.
-pub const HERE_ONLY: &str = "/control/";
+pub const LOCAL_ONLY_PREFIX: &str = "/control/";
 
 /// The path that creates a backup; takes a [`BackupRequest`] and returns a [`BackupDone`].
 pub const BACKUP: &str = "/control/backup";

@@ -7,7 +7,7 @@ pub const USAGE: u8 = 64;
 /// The exit code after a second interrupt, as a shell reports an interrupted command.
 pub(crate) const INTERRUPTED: u8 = 130;
 /// `EX_DATAERR`: the object does not exist.
-const NOTHING: u8 = 65;
+const NOT_FOUND: u8 = 65;
 /// `EX_NOUSER`: the user does not exist.
 const NO_USER: u8 = 67;
 /// `EX_UNAVAILABLE`: the broker is unreachable or does not support the operation.
@@ -38,7 +38,7 @@ impl Failure {
 
     /// Builds the error for a 404 response, naming the object in the request path.
     // rabbitmq: rabbitmqctl's error texts
-    pub(crate) fn missing(path: &str) -> Self {
+    pub(crate) fn not_found(path: &str) -> Self {
         let path = path.split_once('?').map_or(path, |(path, _)| path);
         let decode = |part| percent_encoding::percent_decode_str(part).decode_utf8_lossy();
         let parts: Vec<_> = path.trim_start_matches("/api/").split('/').map(decode).collect();
@@ -47,17 +47,17 @@ impl Failure {
             ["users" | "user-limits", user, ..] => {
                 (NO_USER, format!("User \"{user}\" does not exist"))
             }
-            ["nodes", node, ..] => (NOTHING, format!("Node {node} does not exist")),
-            ["connections", name] => (NOTHING, format!("Connection {name} does not exist")),
+            ["nodes", node, ..] => (NOT_FOUND, format!("Node {node} does not exist")),
+            ["connections", name] => (NOT_FOUND, format!("Connection {name} does not exist")),
             ["queues" | "exchanges" | "policies" | "operator-policies", vhost, name, ..] => {
                 let kind = parts[0].trim_end_matches('s').replace("policie", "policy");
                 let text = format!("there is no such {kind}: '{name}' in virtual host '{vhost}'");
-                (NOTHING, text)
+                (NOT_FOUND, text)
             }
             ["vhosts", vhost, ..] | [_, vhost] => {
-                (NOTHING, format!("Virtual host '{vhost}' does not exist"))
+                (NOT_FOUND, format!("Virtual host '{vhost}' does not exist"))
             }
-            _ => (NOTHING, format!("not found: {path}")),
+            _ => (NOT_FOUND, format!("not found: {path}")),
         };
         Self { code, text }
     }
@@ -73,24 +73,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_named_as_a_person_calls_it() {
+    fn not_found_error_names_the_object() {
         for (path, code, text) in [
-            ("/api/queues/%2Fnope", NOTHING, "Virtual host '/nope' does not exist"),
-            ("/api/vhosts/a/permissions", NOTHING, "Virtual host 'a' does not exist"),
+            ("/api/queues/%2Fnope", NOT_FOUND, "Virtual host '/nope' does not exist"),
+            ("/api/vhosts/a/permissions", NOT_FOUND, "Virtual host 'a' does not exist"),
             ("/api/user-limits/anna/max-channels", NO_USER, "User \"anna\" does not exist"),
             (
                 "/api/queues/%2F/jobs?if-empty=false",
-                NOTHING,
+                NOT_FOUND,
                 "there is no such queue: 'jobs' in virtual host '/'",
             ),
             (
                 "/api/operator-policies/a/b",
-                NOTHING,
+                NOT_FOUND,
                 "there is no such operator-policy: 'b' in virtual host 'a'",
             ),
         ] {
-            let missing = Failure::missing(path);
-            assert_eq!((missing.code, &*missing.text), (code, text));
+            let not_found = Failure::not_found(path);
+            assert_eq!((not_found.code, &*not_found.text), (code, text));
         }
     }
 }

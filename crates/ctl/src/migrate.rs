@@ -6,8 +6,8 @@
 //! flight after a failure.
 
 mod connection;
-mod give_back;
 mod interrupt;
+mod requeue;
 mod sink;
 mod source;
 
@@ -16,10 +16,10 @@ use crate::target::{LocalHost, Target};
 use anyhow::{Context as _, bail};
 use clap::Args;
 use connection::{Endpoint, Message};
-use give_back::GiveBack;
 use hyper::Method;
 use interrupt::Interrupt;
 use leveret_client::Uri;
+use requeue::Requeuer;
 use serde_json::Value;
 use sink::{BATCH_BYTES, Sink};
 use source::{Next, Source};
@@ -68,19 +68,21 @@ pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     let args = &args;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let from = args.target.elsewhere(&args.from);
+        let from = args.target.with_url(&args.from);
         let mut definitions = fetch(&from, "/api/definitions", Value::is_object).await?;
         let exchanges = fetch(&from, "/api/exchanges", Value::is_array).await?;
-        add_internal(&mut definitions, &exchanges);
+        add_internal_exchanges(&mut definitions, &exchanges);
         let import = args.target.call(Method::POST, "/api/definitions", Some(&definitions));
-        let look = async || progress::objects(&args.target).await;
-        let import = progress::shown("Definitions", import, look).await;
+        let detail = async || progress::object_counts(&args.target).await;
+        let import = progress::shown("Definitions", import, detail).await;
         import.context("cannot import the definitions of the old broker")?;
-        say(&taken(&definitions));
+        print(&import_summary(&definitions));
         if let Some(uri) = &args.amqp {
-            return messages(args, &from, uri).await;
+            return move_messages(args, &from, uri).await;
         }
-        say("No messages were moved; to move them, pass the old broker's AMQP URI with --amqp.\n");
+        print(
+            "No messages were moved; to move them, pass the old broker's AMQP URI with --amqp.\n",
+        );
         Ok(ExitCode::SUCCESS)
     })
 }
@@ -88,29 +90,29 @@ pub fn run(mut args: MigrateArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
 /// Gets a resource from the old broker, and rejects the response of a login page or another
 /// service.
 async fn fetch(from: &Target, path: &str, is_valid: fn(&Value) -> bool) -> anyhow::Result<Value> {
-    let answer = from.get(path).await.context("the old broker (--from)")?;
-    if !is_valid(&answer) {
+    let response = from.get(path).await.context("the old broker (--from)")?;
+    if !is_valid(&response) {
         bail!("the old broker (--from): the response to {path} is not from a management API");
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Adds the internal exchanges, which RabbitMQ 4 omits from its definitions.
 // rabbitmq: seen with 4.3
-fn add_internal(definitions: &mut Value, exchanges: &Value) {
+fn add_internal_exchanges(definitions: &mut Value, exchanges: &Value) {
     let Some(known) = definitions["exchanges"].as_array_mut() else { return };
     for exchange in exchanges.as_array().into_iter().flatten() {
-        let is_it = |other: &Value| {
+        let is_same = |other: &Value| {
             other["vhost"] == exchange["vhost"] && other["name"] == exchange["name"]
         };
-        let own = !text(&exchange["name"]).starts_with("amq.");
-        if own && exchange["internal"] == true && !known.iter().any(is_it) {
+        let is_user_defined = !text(&exchange["name"]).starts_with("amq.");
+        if is_user_defined && exchange["internal"] == true && !known.iter().any(is_same) {
             known.push(exchange.clone());
         }
     }
 }
 
-fn taken(definitions: &Value) -> String {
+fn import_summary(definitions: &Value) -> String {
     let count = |section: &str| {
         let n = definitions[section].as_array().map_or(0, Vec::len);
         format!("{n} {section}")
@@ -120,7 +122,7 @@ fn taken(definitions: &Value) -> String {
     format!("Imported: {}.\n", sections.map(count).join(", "))
 }
 
-async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Result<ExitCode> {
+async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Result<ExitCode> {
     let queues = fetch(from, "/api/queues", Value::is_array).await?;
     let is_wanted = |queue: &&Value| {
         args.vhost.as_ref().is_none_or(|only| only == text(&queue["vhost"]))
@@ -129,15 +131,15 @@ async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Resul
     let queues: Vec<&Value> = queues.as_array().into_iter().flatten().filter(is_wanted).collect();
     let is_missing = |name: &&String| !queues.iter().any(|queue| text(&queue["name"]) == *name);
     let missing = args.queue.iter().filter(is_missing);
-    let mut left_behind: Vec<String> =
+    let mut incomplete: Vec<String> =
         missing.map(|name| format!("{name}: the old broker has no such queue")).collect();
     let interrupt = Interrupt::listen().context("cannot handle signals")?;
     let mut n_moved = 0;
     for queue in queues {
         let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
         let mut outcome = Outcome::default();
-        if let Some(why) = stays(queue) {
-            outcome.problems.push(why.to_owned());
+        if let Some(reason) = skip_reason(queue) {
+            outcome.problems.push(reason.to_owned());
         } else if let Err(error) = drain(args, uri, queue, &interrupt, &mut outcome).await {
             outcome.problems.insert(0, format!("{error:#}"));
         } else if let Some(n @ 1..) = queue["messages_unacknowledged"].as_u64() {
@@ -147,28 +149,28 @@ async fn messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::Resul
         } else if outcome.n_consumers > 0 {
             // The count of unacknowledged messages is a statistic that lags by seconds; the count of consumers is current.
             let (start, n) = (line_start(), outcome.n_consumers);
-            say(&format!(
+            print(&format!(
                 "{start}Warning: {name} in {vhost} has {n} consumers at the old broker; unacknowledged messages may remain there. Stop the consumers and run this again.\n"
             ));
         }
         if outcome.n_moved > 0 {
             let start = line_start();
-            say(&format!("{start}{name} in {vhost}: {} messages\n", outcome.n_moved));
+            print(&format!("{start}{name} in {vhost}: {} messages\n", outcome.n_moved));
         }
         n_moved += outcome.n_moved;
         if !outcome.problems.is_empty() {
-            left_behind.push(format!("{name} in {vhost}: {}", outcome.problems.join("; ")));
+            incomplete.push(format!("{name} in {vhost}: {}", outcome.problems.join("; ")));
         }
     }
-    if left_behind.is_empty() {
+    if incomplete.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    say("Not moved:\n");
-    left_behind.iter().for_each(|what| say(&format!("  {what}\n")));
+    print("Not moved:\n");
+    incomplete.iter().for_each(|line| print(&format!("  {line}\n")));
     bail!(
         "migration incomplete: {n_moved} messages moved, {} queues incomplete; the first is {}; fix the cause and run the command again",
-        left_behind.len(),
-        left_behind[0]
+        incomplete.len(),
+        incomplete[0]
     )
 }
 
@@ -182,7 +184,7 @@ struct Outcome {
 }
 
 /// Returns the reason why a queue cannot be drained, if there is one.
-fn stays(queue: &Value) -> Option<&'static str> {
+fn skip_reason(queue: &Value) -> Option<&'static str> {
     match (text(&queue["type"]), queue["exclusive"] == true) {
         (_, true) => Some("an exclusive queue is accessible only to its own connection"),
         ("stream", _) => Some("a stream cannot be drained"),
@@ -200,32 +202,32 @@ async fn drain(
 ) -> anyhow::Result<()> {
     interrupt.check().context("not started")?;
     let (vhost, name) = (text(&queue["vhost"]), text(&queue["name"]));
-    let endpoint = Endpoint { uri: uri.in_vhost(vhost), trust: &args.target };
+    let endpoint = Endpoint { uri: uri.with_vhost(vhost), trust: &args.target };
     let mut source = Source::open(&endpoint, name, interrupt.clone())?;
     outcome.n_consumers = source.n_consumers();
     if source.is_empty() {
         return source.close();
     }
-    let mut held = Vec::new();
+    let mut unacked = Vec::new();
     let transfer = async {
         let sink = Sink::open(&args.target, vhost, name).await?;
         interrupt.check()?;
         source.start(queue)?;
         loop {
-            let is_last = fill(&mut source, &mut held)?;
-            while !held.is_empty() {
-                let n = sink.store(&held).await?;
+            let is_last = fill_batch(&mut source, &mut unacked)?;
+            while !unacked.is_empty() {
+                let n = sink.store(&unacked).await?;
                 outcome.n_moved += n as u64;
-                source.acknowledge(&held.drain(..n).collect::<Vec<_>>())?;
-                progress(name, outcome.n_moved);
+                source.acknowledge(&unacked.drain(..n).collect::<Vec<_>>())?;
+                show_progress(name, outcome.n_moved);
             }
             if is_last {
                 return anyhow::Ok(());
             }
         }
     };
-    if let Err(error) = interrupt.bound(transfer).await {
-        outcome.problems = GiveBack::new(&endpoint, queue).run(source, held);
+    if let Err(error) = interrupt.run_with_grace_period(transfer).await {
+        outcome.problems = Requeuer::new(&endpoint, queue).run(source, unacked);
         return Err(error);
     }
     source.close()?;
@@ -233,7 +235,7 @@ async fn drain(
 }
 
 /// Collects messages into `batch` until it must be sent. Returns whether it is the last batch.
-fn fill(source: &mut Source, batch: &mut Vec<Message>) -> anyhow::Result<bool> {
+fn fill_batch(source: &mut Source, batch: &mut Vec<Message>) -> anyhow::Result<bool> {
     let mut bytes = 0;
     while bytes < BATCH_BYTES {
         match source.next()? {
@@ -255,25 +257,25 @@ fn limit(queue: &Value, key: &str) -> Option<u64> {
     values.into_iter().filter_map(Value::as_u64).min()
 }
 
-fn live() -> bool {
+fn is_interactive() -> bool {
     std::io::stdout().is_terminal()
 }
 
 /// Returns the prefix that overwrites the progress line, if there is one.
 fn line_start() -> &'static str {
-    if live() { "\r" } else { "" }
+    if is_interactive() { "\r" } else { "" }
 }
 
-fn progress(name: &str, moved: u64) {
-    if live() {
-        say(&format!("\r{name}: {moved} messages "));
+fn show_progress(name: &str, moved: u64) {
+    if is_interactive() {
+        print(&format!("\r{name}: {moved} messages "));
     }
 }
 
 /// Writes to standard output. A closed pipe does not stop the migration.
-fn say(text: &str) {
+fn print(text: &str) {
     let mut out = std::io::stdout();
-    let _unheard = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
 fn text(value: &Value) -> &str {
@@ -286,23 +288,23 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn internal_exchanges_are_taken_once() {
+    fn internal_exchanges_are_added_once() {
         let exchange =
             |name: &str, internal: bool| json!({"vhost": "/", "name": name, "internal": internal});
         let mut definitions =
             json!({"exchanges": [exchange("outer", false), exchange("known", true)]});
         let all = ["outer", "known", "inner", "amq.rabbitmq.trace"];
         let all: Vec<Value> = all.iter().map(|name| exchange(name, *name != "outer")).collect();
-        add_internal(&mut definitions, &json!(all));
+        add_internal_exchanges(&mut definitions, &json!(all));
         let names = definitions["exchanges"].as_array().unwrap().iter().map(|x| text(&x["name"]));
         assert_eq!(names.collect::<Vec<_>>(), ["outer", "known", "inner"]);
     }
 
     #[test]
-    fn streams_and_exclusive_queues_stay() {
-        assert!(stays(&json!({"type": "stream", "exclusive": false})).is_some());
-        assert!(stays(&json!({"type": "classic", "exclusive": true})).is_some());
-        assert!(stays(&json!({"type": "quorum", "exclusive": false})).is_none());
-        assert!(stays(&json!({})).is_none());
+    fn streams_and_exclusive_queues_are_skipped() {
+        assert!(skip_reason(&json!({"type": "stream", "exclusive": false})).is_some());
+        assert!(skip_reason(&json!({"type": "classic", "exclusive": true})).is_some());
+        assert!(skip_reason(&json!({"type": "quorum", "exclusive": false})).is_none());
+        assert!(skip_reason(&json!({})).is_none());
     }
 }

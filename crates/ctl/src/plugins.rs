@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 /// Built-in plugins in addition to [`PLUGINS`], which the management API reports as enabled.
-const ALSO: [&str; 5] = [
+const OTHER_BUILT_IN: [&str; 5] = [
     "rabbitmq_auth_backend_oauth2",
     "rabbitmq_auth_mechanism_ssl",
     "rabbitmq_management_agent",
@@ -25,7 +25,7 @@ pub struct PluginsArgs {
     #[command(subcommand)]
     verb: Verb,
     #[command(flatten)]
-    accepted: Accepted,
+    ignored: IgnoredOptions,
 }
 
 #[derive(Debug, Subcommand)]
@@ -52,7 +52,7 @@ enum Verb {
 /// Options of rabbitmq-plugins that are accepted and ignored.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are rabbitmq-plugins' flags")]
-struct Accepted {
+struct IgnoredOptions {
     #[arg(long, global = true, hide = true)]
     offline: bool,
     #[arg(long, global = true, hide = true)]
@@ -81,35 +81,35 @@ struct Accepted {
 /// Fails if `is_enabled` names a plugin that is not built in.
 pub fn run(args: &PluginsArgs) -> anyhow::Result<ExitCode> {
     let text = match &args.verb {
-        Verb::Enable { plugins } => plugins.iter().map(|name| told(name)).collect(),
+        Verb::Enable { plugins } => plugins.iter().map(|name| describe(name)).collect(),
         Verb::IsEnabled { plugins } => {
-            if let Some(missing) = plugins.iter().find(|name| !is_there(name)) {
+            if let Some(missing) = plugins.iter().find(|name| !is_built_in(name)) {
                 anyhow::bail!("Plugin {missing} is not enabled: leveret does not support it");
             }
             format!("{}: enabled\n", plugins.join(", "))
         }
         Verb::List { pattern } => {
             let pattern = pattern.as_deref().unwrap_or_default();
-            let mut names: Vec<&str> = PLUGINS.into_iter().chain(ALSO).collect();
+            let mut names: Vec<&str> = PLUGINS.into_iter().chain(OTHER_BUILT_IN).collect();
             names.sort_unstable();
             names.retain(|name| name.contains(pattern));
             names.iter().fold(String::new(), |mut text, name| {
-                let _infallible = writeln!(text, "{name}");
+                let _ = writeln!(text, "{name}");
                 text
             })
         }
     };
     // A closed pipe is not an error.
-    let _unheard = std::io::stdout().write_all(text.as_bytes());
+    let _ = std::io::stdout().write_all(text.as_bytes());
     Ok(ExitCode::SUCCESS)
 }
 
-fn is_there(name: &str) -> bool {
-    PLUGINS.into_iter().chain(ALSO).any(|own| own == name)
+fn is_built_in(name: &str) -> bool {
+    PLUGINS.into_iter().chain(OTHER_BUILT_IN).any(|own| own == name)
 }
 
-fn told(name: &str) -> String {
-    if is_there(name) {
+fn describe(name: &str) -> String {
+    if is_built_in(name) {
         format!("{name}: built in, always enabled\n")
     } else {
         format!("{name}: not supported by leveret, ignored\n")
@@ -121,8 +121,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_the_box_is_told_from_what_is_not() {
-        assert!(told("rabbitmq_management").contains("built in"));
-        assert!(told("rabbitmq_mqtt").contains("not supported"));
+    fn describes_built_in_and_unsupported_plugins() {
+        assert!(describe("rabbitmq_management").contains("built in"));
+        assert!(describe("rabbitmq_mqtt").contains("not supported"));
     }
 }

@@ -7,34 +7,34 @@ use std::pin::pin;
 use std::time::Duration;
 
 /// Interval between updates of the line.
-const RENEW_EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns whether standard error is a terminal.
-pub(crate) fn is_watched() -> bool {
+pub(crate) fn is_interactive() -> bool {
     std::io::stderr().is_terminal()
 }
 
 /// Runs `work`. On a terminal, shows `label`, the elapsed seconds and the text from `detail` until
 /// it completes.
 pub async fn shown<T>(
-    what: &str,
+    label: &str,
     work: impl Future<Output = T>,
-    look: impl AsyncFn() -> String,
+    detail: impl AsyncFn() -> String,
 ) -> T {
-    if !is_watched() {
+    if !is_interactive() {
         return work.await;
     }
     let mut work = pin!(work);
-    let mut renew = tokio::time::interval(RENEW_EVERY);
+    let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
     let mut seconds = 0;
     loop {
         tokio::select! {
             done = &mut work => {
-                write_over("");
+                overwrite_line("");
                 return done;
             }
-            _ = renew.tick() => {
-                write_over(&format!("{what}: {seconds} s{}", look().await));
+            _ = refresh.tick() => {
+                overwrite_line(&format!("{label}: {seconds} s{}", detail().await));
                 seconds += 1;
             }
         }
@@ -43,7 +43,7 @@ pub async fn shown<T>(
 
 /// Describes the broker's current exchange and queue counts, as the detail of an import's progress
 /// line.
-pub(crate) async fn objects(target: &Target) -> String {
+pub(crate) async fn object_counts(target: &Target) -> String {
     let overview = target.get("/api/overview?columns=object_totals").await.unwrap_or_default();
     let totals = &overview["object_totals"];
     match (totals["exchanges"].as_u64(), totals["queues"].as_u64()) {
@@ -55,7 +55,7 @@ pub(crate) async fn objects(target: &Target) -> String {
 }
 
 /// Replaces the text of the progress line.
-pub(super) fn write_over(text: &str) {
+pub(super) fn overwrite_line(text: &str) {
     // A closed terminal is not an error.
-    let _unseen = std::io::stderr().write_all(format!("\r\x1b[K{text}").as_bytes());
+    let _ = std::io::stderr().write_all(format!("\r\x1b[K{text}").as_bytes());
 }

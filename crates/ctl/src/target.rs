@@ -3,7 +3,7 @@
 
 mod remote;
 
-use crate::control_api::{HERE_ONLY, SOCKET};
+use crate::control_api::{LOCAL_ONLY_PREFIX, SOCKET};
 use crate::failure::Failure;
 use anyhow::{Context as _, bail};
 use axum::body::{Body, to_bytes};
@@ -12,7 +12,7 @@ use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use leveret_client::tls::TlsError;
 use leveret_management::WARNING;
-use remote::{Remote, Trust};
+use remote::{Remote, TlsOptions};
 use serde_json::Value;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ const DATA_DIR_INSTALLED: &str = "/var/lib/leveret";
 
 /// Maximum response size in bytes, enough for a list of several million queues. Guards against a
 /// URL that is not a broker.
-const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 
 /// Facts about this machine that depend on the broker's configuration rules. The binary resolves
 /// them and passes them in.
@@ -53,13 +53,13 @@ pub struct Target {
     #[arg(long, value_name = "URL", env = "LEVERET_URL", global = true)]
     url: Option<String>,
     #[command(flatten)]
-    trust: Trust,
+    trust: TlsOptions,
     #[arg(skip)]
     host: LocalHost,
 }
 
 /// A management API request.
-struct Ask<'a> {
+struct ApiRequest<'a> {
     method: Method,
     path: &'a str,
     body: Option<&'a Value>,
@@ -80,33 +80,33 @@ impl Target {
 
     /// Returns a target for another URL with the same TLS settings. The URL is parsed on each
     /// request.
-    pub(crate) fn elsewhere(&self, url: &str) -> Self {
+    pub(crate) fn with_url(&self, url: &str) -> Self {
         Self { url: Some(url.to_owned()), ..self.clone() }
     }
 
     /// Returns the TLS client configuration, for use with AMQP connections.
-    pub(crate) fn tls(&self) -> Result<Arc<ClientConfig>, TlsError> {
+    pub(crate) fn tls_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         Ok(Arc::clone(self.trust.connector()?.config()))
     }
 
     /// Sends a request and returns the response, whatever its status.
-    async fn ask(&self, ask: Ask<'_>) -> anyhow::Result<(StatusCode, Value)> {
+    async fn send(&self, request: ApiRequest<'_>) -> anyhow::Result<(StatusCode, Value)> {
         if let Some(url) = &self.url {
-            if ask.path.starts_with(HERE_ONLY) {
+            if request.path.starts_with(LOCAL_ONLY_PREFIX) {
                 bail!(
                     "this command needs the control socket; run it on the broker's machine with --data-dir instead of --url"
                 );
             }
             let remote = Remote::parse(url)?;
-            let path = format!("{}{}", remote.prefix, ask.path);
-            let ask = Ask { path: &path, ..ask };
+            let path = format!("{}{}", remote.prefix, request.path);
+            let request = ApiRequest { path: &path, ..request };
             let stream = remote.connect().await?;
             let (host, login) = (&remote.address, remote.login.as_deref());
             if !remote.secure {
-                return exchange(stream, host, login, ask).await;
+                return round_trip(stream, host, login, request).await;
             }
-            let stream = remote.shake_hands(stream, &self.trust).await?;
-            return exchange(stream, host, login, ask).await;
+            let stream = remote.tls_handshake(stream, &self.trust).await?;
+            return round_trip(stream, host, login, request).await;
         }
         let socket = self.socket();
         let stream = UnixStream::connect(&socket).await.with_context(|| {
@@ -115,7 +115,7 @@ impl Target {
                 socket.display()
             ))
         })?;
-        exchange(stream, "localhost", None, ask).await
+        round_trip(stream, "localhost", None, request).await
     }
 
     fn socket(&self) -> PathBuf {
@@ -138,28 +138,32 @@ impl Target {
         path: &str,
         body: Option<&Value>,
     ) -> anyhow::Result<Value> {
-        self.demand(Ask { method, path, body, reason: None }).await
+        self.send_checked(ApiRequest { method, path, body, reason: None }).await
     }
 
-    async fn demand(&self, ask: Ask<'_>) -> anyhow::Result<Value> {
-        let path = ask.path;
-        let (status, body) = self.ask(ask).await?;
-        if status.is_success() { Ok(body) } else { Err(refusal(path, status, &body).into()) }
+    async fn send_checked(&self, request: ApiRequest<'_>) -> anyhow::Result<Value> {
+        let path = request.path;
+        let (status, body) = self.send(request).await?;
+        if status.is_success() { Ok(body) } else { Err(response_error(path, status, &body).into()) }
     }
 
     /// Sends a request without a body. Returns `None` if the status is 404.
-    pub(crate) async fn find(&self, method: Method, path: &str) -> anyhow::Result<Option<Value>> {
-        match self.ask(Ask { method, path, body: None, reason: None }).await? {
+    pub(crate) async fn call_optional(
+        &self,
+        method: Method,
+        path: &str,
+    ) -> anyhow::Result<Option<Value>> {
+        match self.send(ApiRequest { method, path, body: None, reason: None }).await? {
             (status, body) if status.is_success() => Ok(Some(body)),
             (StatusCode::NOT_FOUND, _) => Ok(None),
-            (status, body) => Err(refusal(path, status, &body).into()),
+            (status, body) => Err(response_error(path, status, &body).into()),
         }
     }
 
     /// Closes the connection at `path`. Its client receives `reason`.
-    pub(crate) async fn close(&self, path: &str, reason: &str) -> anyhow::Result<()> {
-        let ask = Ask { method: Method::DELETE, path, body: None, reason: Some(reason) };
-        self.demand(ask).await.map(drop)
+    pub(crate) async fn close_connection(&self, path: &str, reason: &str) -> anyhow::Result<()> {
+        let request = ApiRequest { method: Method::DELETE, path, body: None, reason: Some(reason) };
+        self.send_checked(request).await.map(drop)
     }
 
     pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -168,16 +172,16 @@ impl Target {
 }
 
 /// Converts an error response into a [`Failure`] that names the cause.
-fn refusal(path: &str, status: StatusCode, body: &Value) -> Failure {
+fn response_error(path: &str, status: StatusCode, body: &Value) -> Failure {
     let reason = match (&body["reason"], body) {
         (Value::String(reason), _) | (Value::Null, Value::String(reason)) => reason.clone(),
         (Value::Null, _) => String::new(),
         // rabbitmq: an Erlang tuple
-        (term, _) if term[0] == "no_such_user" => return Failure::missing(path),
+        (term, _) if term[0] == "no_such_user" => return Failure::not_found(path),
         (term, _) => term.to_string(),
     };
     match status {
-        StatusCode::NOT_FOUND if matches!(&*reason, "" | "Not Found") => Failure::missing(path),
+        StatusCode::NOT_FOUND if matches!(&*reason, "" | "Not Found") => Failure::not_found(path),
         StatusCode::UNAUTHORIZED if reason == "Not_Authorized" => Failure::refused(
             "the broker rejected the user and password; pass them as \
              --url http://USER:PASSWORD@HOST:15672",
@@ -187,37 +191,37 @@ fn refusal(path: &str, status: StatusCode, body: &Value) -> Failure {
     }
 }
 
-async fn exchange<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+async fn round_trip<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
     host: &str,
     login: Option<&str>,
-    ask: Ask<'_>,
+    request: ApiRequest<'_>,
 ) -> anyhow::Result<(StatusCode, Value)> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // The task ends when `sender` is dropped. Connection errors surface through the request.
     tokio::spawn(connection);
-    let mut request =
-        Request::builder().method(ask.method).uri(ask.path).header(header::HOST, host);
+    let mut builder =
+        Request::builder().method(request.method).uri(request.path).header(header::HOST, host);
     if let Some(login) = login {
-        request = request.header(header::AUTHORIZATION, format!("Basic {login}"));
+        builder = builder.header(header::AUTHORIZATION, format!("Basic {login}"));
     }
-    if let Some(reason) = ask.reason {
-        request = request.header("x-reason", reason);
+    if let Some(reason) = request.reason {
+        builder = builder.header("x-reason", reason);
     }
-    let content = match ask.body {
+    let content = match request.body {
         Some(body) => {
-            request = request.header(header::CONTENT_TYPE, "application/json");
+            builder = builder.header(header::CONTENT_TYPE, "application/json");
             Body::from(body.to_string())
         }
         None => Body::empty(),
     };
-    let response = sender.send_request(request.body(content)?).await.context("no response")?;
+    let response = sender.send_request(builder.body(content)?).await.context("no response")?;
     let status = response.status();
     if let Some(warning) = response.headers().get(WARNING) {
         let warning = String::from_utf8_lossy(warning.as_bytes());
-        let _unseen = writeln!(std::io::stderr(), "warning: {warning}");
+        let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
-    let bytes = to_bytes(Body::new(response.into_body()), ANSWER_BYTES_MAX).await?;
+    let bytes = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await?;
     let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
     let body = if bytes.is_empty() {
         Value::Null

@@ -53,26 +53,26 @@ pub fn run(mut args: TopArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         if args.once || !std::io::stdout().is_terminal() {
-            let seen = Seen::look(args, (args.list, args.sort), ROWS_MAX).await?;
-            screen::print(&format!("{}\n", seen.text(100, ROWS_MAX + 10)));
+            let snapshot = Snapshot::fetch(args, (args.list, args.sort), ROWS_MAX).await?;
+            screen::print(&format!("{}\n", snapshot.text(100, ROWS_MAX + 10)));
             return Ok(ExitCode::SUCCESS);
         }
         // Fetch once before switching to the alternate screen, so that an error stays visible.
-        Seen::look(args, (args.list, args.sort), 1).await?;
+        Snapshot::fetch(args, (args.list, args.sort), 1).await?;
         watch(args).await
     })
 }
 
 async fn watch(args: &TopArgs) -> anyhow::Result<ExitCode> {
-    let screen = Screen::take()?;
+    let screen = Screen::enter()?;
     let mut keys: Receiver<u8> = screen.keys();
     let (mut list, mut sort) = (args.list, args.sort);
     let interval = Duration::from_secs_f64(args.interval.clamp(0.2, 3600.0));
     loop {
         let (width, height) = screen.size();
         let rows = height.saturating_sub(8).min(ROWS_MAX);
-        let text = match Seen::look(args, (list, sort), rows).await {
-            Ok(seen) => seen.text(width, height),
+        let text = match Snapshot::fetch(args, (list, sort), rows).await {
+            Ok(snapshot) => snapshot.text(width, height),
             Err(error) => format!("leveret top\n\n{error:#}\n\nretrying; q quits"),
         };
         screen.show(&text);
@@ -82,22 +82,22 @@ async fn watch(args: &TopArgs) -> anyhow::Result<ExitCode> {
             key = keys.recv() => match key {
                 Some(b'q') | None => return Ok(ExitCode::SUCCESS),
                 Some(b'v') => list = list.next(),
-                Some(key) => sort = Sort::of_key(key).unwrap_or(sort),
+                Some(key) => sort = Sort::from_key(key).unwrap_or(sort),
             },
         }
     }
 }
 
 /// The data of one refresh.
-struct Seen {
+struct Snapshot {
     overview: Value,
     node: Value,
     shown: (List, Sort),
     rows: Value,
 }
 
-impl Seen {
-    async fn look(
+impl Snapshot {
+    async fn fetch(
         args: &TopArgs,
         shown @ (list, sort): (List, Sort),
         rows: usize,
@@ -105,7 +105,8 @@ impl Seen {
         let overview = args.target.get("/api/overview").await?;
         let name = overview["node"].as_str().unwrap_or_default();
         // A user without the `monitoring` tag cannot read the node, but can still list queues.
-        let node = args.target.get(&format!("/api/nodes/{}", crate::verbs::segment(name))).await;
+        let node =
+            args.target.get(&format!("/api/nodes/{}", crate::verbs::path_segment(name))).await;
         let rows = args.target.get(&list.path(args.vhost.as_deref(), sort, rows.max(1))).await?;
         Ok(Self { overview, node: node.unwrap_or(Value::Null), shown, rows })
     }
@@ -116,7 +117,7 @@ impl Seen {
         let line = |[name, a, b, c, d, e]: [&str; 6]| {
             format!("{name:<name_width$} {a:>10} {b:>10} {c:>11} {d:>11} {e:>9}\n")
         };
-        let mut text = format!("{}\n{}", self.head(), line(list.heads()));
+        let mut text = format!("{}\n{}", self.summary(), line(list.headers()));
         let items = self.rows["items"].as_array().map(Vec::as_slice).unwrap_or_default();
         for item in items.iter().take(height.saturating_sub(8)) {
             text += &line(list.cells(item, name_width).each_ref().map(String::as_str));
@@ -126,16 +127,16 @@ impl Seen {
             List::Queues => ("queues", "connections"),
             List::Connections => ("connections", "queues"),
         };
-        let _infallible = write!(
+        let _ = write!(
             text,
             "{} of {total} {what}, by {}; m r n c sort, v {other}, q quits",
             items.len(),
-            list.sorted_by(sort)
+            list.sort_label(sort)
         );
         text
     }
 
-    fn head(&self) -> String {
+    fn summary(&self) -> String {
         let (overview, node) = (&self.overview, &self.node);
         let (objects, queued) = (&overview["object_totals"], &overview["queue_totals"]);
         let stats = &overview["message_stats"];
@@ -161,9 +162,9 @@ impl Seen {
             rate(&stats["publish_details"]["rate"]),
             rate(&stats["deliver_get_details"]["rate"]),
             rate(&stats["ack_details"]["rate"]),
-            crate::verbs::bytes(&node["mem_used"]),
-            crate::verbs::bytes(&node["mem_limit"]),
-            crate::verbs::bytes(&node["disk_free"]),
+            crate::verbs::format_bytes(&node["mem_used"]),
+            crate::verbs::format_bytes(&node["mem_limit"]),
+            crate::verbs::format_bytes(&node["disk_free"]),
         )
     }
 }
@@ -175,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_view_has_totals_alarms_and_queues() {
-        let seen = Seen {
+        let snapshot = Snapshot {
             overview: json!({"cluster_name": "c", "object_totals": {"queues": 2}, "queue_totals": {"messages_ready": 7}}),
             node: json!({"uptime": 61_000, "mem_alarm": true, "mem_used": 1_500_000}),
             shown: (List::Queues, Sort::Messages),
@@ -184,7 +185,7 @@ mod tests {
                 {"name": "a\u{1b}[2J", "vhost": "shop", "messages_ready": 2, "consumers": 3},
             ]}),
         };
-        let text = seen.text(80, 24);
+        let text = snapshot.text(80, 24);
         for part in [
             "c up 61 s   ALARM: memory",
             "2 queues",

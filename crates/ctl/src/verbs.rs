@@ -16,23 +16,23 @@
 //!
 //! A new verb also needs an entry in [`VERB_GROUPS`], which lays out `--help`.
 
-mod change;
 mod columns;
+mod compat;
 mod list;
-mod machine;
+mod local;
 mod messages;
 mod node;
-mod otherwise;
 mod password;
+mod policies;
 mod redrive;
 mod replicas;
 mod report;
 mod request;
-mod rules;
+mod resources;
 mod table;
 mod users;
 
-pub(crate) use self::node::bytes;
+pub(crate) use self::node::format_bytes;
 use self::table::{Format, Table};
 use crate::failure::Failure;
 use crate::target::{LocalHost, Target};
@@ -97,21 +97,21 @@ struct Options {
 #[command(rename_all = "snake_case")]
 enum Verb {
     #[command(flatten)]
-    Look(list::Look),
+    List(list::ListVerb),
     #[command(flatten)]
-    Change(change::Change),
+    Resource(resources::ResourceVerb),
     #[command(flatten)]
-    Replicas(replicas::Replicas),
+    Replica(replicas::ReplicaVerb),
     #[command(flatten)]
-    Users(users::Users),
+    User(users::UserVerb),
     #[command(flatten)]
-    Rules(rules::Rules),
+    Policy(policies::PolicyVerb),
     #[command(flatten)]
     Node(node::NodeVerb),
     #[command(flatten)]
-    Machine(machine::MachineVerb),
+    Local(local::LocalVerb),
     #[command(flatten)]
-    Otherwise(otherwise::Otherwise),
+    Compat(compat::CompatVerb),
     /// Print a diagnostic report for a support request.
     ///
     /// The report contains the node and cluster status, the configuration, connections, channels,
@@ -126,20 +126,22 @@ enum Verb {
 impl Verb {
     /// Returns whether `--timeout` is ignored, because the run time grows with the number of
     /// messages or definitions.
-    fn takes_its_time(&self) -> bool {
+    fn ignores_timeout(&self) -> bool {
         match self {
             Self::Redrive(_) => true,
-            Self::Change(verb) => matches!(verb, change::Change::ImportDefinitions { .. }),
-            Self::Replicas(verb) => matches!(verb, replicas::Replicas::SyncQueue { .. }),
+            Self::Resource(verb) => {
+                matches!(verb, resources::ResourceVerb::ImportDefinitions { .. })
+            }
+            Self::Replica(verb) => matches!(verb, replicas::ReplicaVerb::SyncQueue { .. }),
             _ => false,
         }
     }
 
     /// Returns whether the result depends on which node of the cluster handles the verb.
-    fn is_about_one_node(&self) -> bool {
+    fn is_node_specific(&self) -> bool {
         match self {
-            Self::Node(_) | Self::Machine(_) | Self::Otherwise(_) | Self::Report => true,
-            Self::Replicas(verb) => verb.is_about_one_node(),
+            Self::Node(_) | Self::Local(_) | Self::Compat(_) | Self::Report => true,
+            Self::Replica(verb) => verb.is_node_specific(),
             _ => false,
         }
     }
@@ -148,47 +150,47 @@ impl Verb {
 impl Options {
     /// Checks `--node`, and fails if the broker cannot respond on behalf of that node.
     // rabbitmq: rabbitmqctl connects to the named node
-    async fn find_node(&self, verb: &Verb) -> anyhow::Result<()> {
+    async fn check_node(&self, verb: &Verb) -> anyhow::Result<()> {
         let Some(named) = &self.node else { return Ok(()) };
         if let Verb::Node(verb) = verb {
             verb.await_broker(self).await;
         }
         let overview = self.target.get("/api/overview?columns=node").await?;
         let own = overview["node"].as_str().unwrap_or_default();
-        if is_named(own, named) {
+        if matches_node_name(own, named) {
             return Ok(());
         }
         let nodes = names_of(&self.target.get("/api/nodes?columns=name").await?);
-        let refusal = if !nodes.iter().any(|node| is_named(node, named)) {
+        let message = if !nodes.iter().any(|node| matches_node_name(node, named)) {
             format!(
                 "{named} is neither this broker, which is {own}, nor a node of its cluster; pass that node's data directory with --data-dir, or its URL with --url"
             )
-        } else if verb.is_about_one_node() {
+        } else if verb.is_node_specific() {
             format!(
                 "this command is node-specific, and this broker is {own}, not {named}; pass the URL of {named} with --url"
             )
         } else {
             return Ok(());
         };
-        Err(Failure::unavailable(refusal).into())
+        Err(Failure::unavailable(message).into())
     }
 
     /// Prints an informational message, unless the output is quiet or machine-readable.
-    fn say(&self, what: &str) {
-        let for_programs = matches!(self.formatter, Format::Json | Format::Csv);
-        if !self.quiet && !self.silent && !for_programs {
-            print(&format!("{what}\n"));
+    fn print_info(&self, message: &str) {
+        let is_machine_readable = matches!(self.formatter, Format::Json | Format::Csv);
+        if !self.quiet && !self.silent && !is_machine_readable {
+            print(&format!("{message}\n"));
         }
     }
 
-    fn show(&self, table: &Table) {
+    fn print_table(&self, table: &Table) {
         let headers = !self.silent && !self.no_table_headers;
-        print(&table.show(self.formatter, headers));
+        print(&table.render(self.formatter, headers));
     }
 }
 
 /// Returns whether `named` refers to `node`. Either may omit the host or its domain.
-fn is_named(node: &str, named: &str) -> bool {
+fn matches_node_name(node: &str, named: &str) -> bool {
     let begins = |long: &str, short: &str| {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '.']))
     };
@@ -203,11 +205,11 @@ fn names_of(list: &Value) -> Vec<String> {
 
 /// Writes to standard output, ignoring a closed pipe.
 fn print(text: &str) {
-    let _unheard = std::io::stdout().write_all(text.as_bytes());
+    let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
 /// Percent-encodes a name as one URL path segment.
-pub(crate) fn segment(name: &str) -> String {
+pub(crate) fn path_segment(name: &str) -> String {
     percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
@@ -221,22 +223,22 @@ pub fn run(mut args: CtlArgs, host: LocalHost) -> anyhow::Result<ExitCode> {
     let seconds = args.options.timeout;
     runtime.block_on(async {
         let work = async {
-            args.options.find_node(&args.verb).await?;
+            args.options.check_node(&args.verb).await?;
             match &args.verb {
-                Verb::Look(verb) => verb.run(&args.options).await,
-                Verb::Change(verb) => verb.run(&args.options).await,
-                Verb::Replicas(verb) => verb.run(&args.options).await,
-                Verb::Users(verb) => verb.run(&args.options).await,
-                Verb::Rules(verb) => verb.run(&args.options).await,
+                Verb::List(verb) => verb.run(&args.options).await,
+                Verb::Resource(verb) => verb.run(&args.options).await,
+                Verb::Replica(verb) => verb.run(&args.options).await,
+                Verb::User(verb) => verb.run(&args.options).await,
+                Verb::Policy(verb) => verb.run(&args.options).await,
                 Verb::Node(verb) => verb.run(&args.options).await,
-                Verb::Machine(verb) => verb.run(&args.options).await,
-                Verb::Otherwise(verb) => verb.run(&args.options).await,
+                Verb::Local(verb) => verb.run(&args.options).await,
+                Verb::Compat(verb) => verb.run(&args.options).await,
                 Verb::Report => report::run(&args.options).await,
                 Verb::Message(verb) => verb.run(&args.options).await,
                 Verb::Redrive(verb) => verb.run(&args.options).await,
             }
         };
-        if args.verb.takes_its_time() {
+        if args.verb.ignores_timeout() {
             return work.await;
         }
         let within = tokio::time::timeout(std::time::Duration::from_secs(seconds), work).await;
@@ -252,13 +254,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_may_be_named_without_its_host_and_never_for_another() {
+    fn node_name_matches_with_or_without_its_host() {
         let node = "rabbit@a.example";
         for named in [node, "rabbit@a", "rabbit", "rabbit@a.example.com"] {
-            assert!(is_named(node, named), "{named}");
+            assert!(matches_node_name(node, named), "{named}");
         }
         for named in ["rabbit@b", "rab", "rabbit@a.exam", ""] {
-            assert!(!is_named(node, named), "{named}");
+            assert!(!matches_node_name(node, named), "{named}");
         }
     }
 }

@@ -15,11 +15,12 @@ use parking_lot::MutexGuard;
 use super::error::PerfError;
 use super::latency::{Clock, Latency, Stamp};
 use super::order::Order;
-use super::scan::{Deliveries, Scanner, Sink};
-use super::shared::{ConsumerState, Event, GRACE, Run};
-use leveret_client::ClientError;
-use leveret_client::connection::{ANSWER_WAIT, Client, SOCKET_TICK, close_method, closed};
-use leveret_client::wire::{self, ReadBuffer, timed_out};
+use super::scan::{Deliveries, FrameHandler, Scanner};
+use super::shared::{ConsumerState, Event, GRACE_PERIOD, Run};
+use leveret_client::{
+    Client, ClientError, POLL_INTERVAL, RESPONSE_TIMEOUT, ReadBuffer, close_error,
+    connection_close, decode_method_frame, is_timeout,
+};
 
 const CHANNEL: u16 = 1;
 
@@ -30,7 +31,7 @@ pub(super) fn run(
     events: &SyncSender<Event>,
     buffer: usize,
 ) -> Result<(), PerfError> {
-    let queues = run.plan.queues_of_consumer(index);
+    let queues = run.plan.consumer_queues(index);
     let name = format!("leveret perf consumer {index}");
     let mut client = Client::connect(&run.plan.uri, &name, 0, buffer)?;
     client.open_channel(CHANNEL)?;
@@ -49,7 +50,7 @@ pub(super) fn run(
         stream,
         input,
         scanner: Scanner::new(frame_max),
-        tally: Tally::new(run, &queues),
+        tracker: DeliveryTracker::new(run, &queues),
     };
     let result = consumer.wait_until_ready(queues.len()).and_then(|()| {
         let _ = events.send(Event::Ready);
@@ -91,19 +92,19 @@ struct Consumer<'r> {
     stream: TcpStream,
     input: ReadBuffer,
     scanner: Scanner,
-    tally: Tally<'r>,
+    tracker: DeliveryTracker<'r>,
 }
 
 impl Consumer<'_> {
     /// Reads until every `basic.consume-ok` has arrived. Deliveries may be interleaved.
     fn wait_until_ready(&mut self, queues: usize) -> Result<(), PerfError> {
-        let deadline = Instant::now() + ANSWER_WAIT;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         self.scan()?;
-        while self.tally.ready < queues {
+        while self.tracker.ready < queues {
             if Instant::now() > deadline {
-                return Err(ClientError::NoAnswer {
-                    what: "basic.consume",
-                    seconds: ANSWER_WAIT.as_secs(),
+                return Err(ClientError::Timeout {
+                    request: "basic.consume",
+                    seconds: RESPONSE_TIMEOUT.as_secs(),
                 }
                 .into());
             }
@@ -113,11 +114,11 @@ impl Consumer<'_> {
     }
 
     fn consume(&mut self) -> Result<(), PerfError> {
-        let enough = match self.run.plan.messages {
+        let limit = match self.run.plan.messages {
             Some(n) if self.run.plan.producers == 0 => n,
             _ => u64::MAX,
         };
-        while !self.run.consuming_stopped() && self.tally.received < enough {
+        while !self.run.consuming_stopped() && self.tracker.received < limit {
             self.read()?;
         }
         Ok(())
@@ -129,45 +130,45 @@ impl Consumer<'_> {
         match self.input.fill(&mut self.stream) {
             Ok(0) => return Err(ClientError::Eof.into()),
             Ok(_) => self.scan()?,
-            Err(error) if timed_out(&error) => self.tally.ack_rest(),
+            Err(error) if is_timeout(&error) => self.tracker.ack_remaining(),
             Err(error) => return Err(error.into()),
         }
         self.flush()
     }
 
     fn scan(&mut self) -> Result<(), PerfError> {
-        self.tally.begin(self.run, self.state);
-        let result = self.scanner.scan(self.input.unread(), &mut self.tally);
-        self.tally.end(self.state);
+        self.tracker.begin(self.run, self.state);
+        let result = self.scanner.scan(self.input.unread(), &mut self.tracker);
+        self.tracker.end(self.state);
         self.input.consume(result?);
         Ok(())
     }
 
     fn flush(&mut self) -> Result<(), PerfError> {
-        if !self.tally.acks.is_empty() {
-            self.stream.write_all(&self.tally.acks)?;
-            self.tally.acks.clear();
+        if !self.tracker.acks.is_empty() {
+            self.stream.write_all(&self.tracker.acks)?;
+            self.tracker.acks.clear();
         }
         Ok(())
     }
 
     /// Sends the last acks and closes the connection. The run is over, so errors are ignored.
     fn close(&mut self) {
-        self.tally.ack_rest();
-        put_method(&mut self.tally.acks, 0, &close_method());
-        let deadline = Instant::now() + GRACE.min(10 * SOCKET_TICK);
+        self.tracker.ack_remaining();
+        put_method(&mut self.tracker.acks, 0, &connection_close());
+        let deadline = Instant::now() + GRACE_PERIOD.min(10 * POLL_INTERVAL);
         let mut result = self.flush();
-        while result.is_ok() && !self.tally.closed && Instant::now() < deadline {
+        while result.is_ok() && !self.tracker.closed && Instant::now() < deadline {
             result = self.read();
         }
     }
 }
 
 /// Counts the scanned deliveries and buffers their acks.
-struct Tally<'r> {
+struct DeliveryTracker<'r> {
     clock: Clock,
     run_id: u16,
-    stamped: bool,
+    is_stamped: bool,
     ack_every: u64,
     received: u64,
     /// Deliveries since the last ack.
@@ -185,12 +186,12 @@ struct Tally<'r> {
     latency: Option<MutexGuard<'r, Latency>>,
 }
 
-impl<'r> Tally<'r> {
+impl<'r> DeliveryTracker<'r> {
     fn new(run: &Run, queues: &[String]) -> Self {
         Self {
             clock: run.clock,
             run_id: run.id,
-            stamped: run.plan.stamped(),
+            is_stamped: run.plan.is_stamped(),
             ack_every: run.plan.ack_every.into(),
             received: 0,
             unacked: 0,
@@ -208,7 +209,7 @@ impl<'r> Tally<'r> {
 
     /// Prepares for the frames of one read.
     fn begin(&mut self, run: &Run, state: &'r ConsumerState) {
-        if self.stamped {
+        if self.is_stamped {
             self.now_ns = self.clock.now_ns();
             self.measure_from_ns = run.measure_from_ns.load(Relaxed);
             self.latency = Some(state.latency.lock());
@@ -227,11 +228,11 @@ impl<'r> Tally<'r> {
     #[inline]
     fn body(&mut self, redelivered: bool, body: &[u8]) {
         if let Some(stamp) = Stamp::read(body) {
-            self.timed(redelivered, stamp);
+            self.record_stamp(redelivered, stamp);
         }
     }
 
-    fn timed(&mut self, redelivered: bool, stamp: Stamp) {
+    fn record_stamp(&mut self, redelivered: bool, stamp: Stamp) {
         if let Some(latency) = &mut self.latency
             && stamp.due_ns >= self.measure_from_ns
         {
@@ -241,7 +242,7 @@ impl<'r> Tally<'r> {
             && stamp.run == self.run_id
             && !redelivered
         {
-            order.see(stamp.producer, stamp.sequence);
+            order.record(stamp.producer, stamp.sequence);
         }
     }
 
@@ -263,7 +264,7 @@ impl<'r> Tally<'r> {
     }
 
     /// Acknowledges all remaining deliveries.
-    fn ack_rest(&mut self) {
+    fn ack_remaining(&mut self) {
         if self.unacked > 0 {
             put_ack(&mut self.acks, CHANNEL, self.last_tag, true);
             self.unacked = 0;
@@ -271,10 +272,10 @@ impl<'r> Tally<'r> {
     }
 }
 
-impl Sink for Tally<'_> {
-    fn run(&mut self, deliveries: Deliveries<'_>) {
+impl FrameHandler for DeliveryTracker<'_> {
+    fn on_run(&mut self, deliveries: Deliveries<'_>) {
         self.received += deliveries.len() as u64;
-        if self.stamped {
+        if self.is_stamped {
             for (redelivered, body) in deliveries.bodies() {
                 self.body(redelivered, body);
             }
@@ -282,23 +283,23 @@ impl Sink for Tally<'_> {
         self.ack(deliveries.len(), |i| deliveries.tag(i));
     }
 
-    fn one(&mut self, tag: u64, redelivered: bool, head: &[u8]) {
+    fn on_delivery(&mut self, tag: u64, redelivered: bool, head: &[u8]) {
         self.received += 1;
-        if self.stamped {
+        if self.is_stamped {
             self.body(redelivered, head);
         }
         self.ack(1, |_| tag);
     }
 
-    fn method(&mut self, frame: Frame<'_>) -> Result<(), PerfError> {
-        let Method::Other(class) = wire::method(&frame)? else { return Ok(()) };
+    fn on_method(&mut self, frame: Frame<'_>) -> Result<(), PerfError> {
+        let Method::Other(class) = decode_method_frame(&frame)? else { return Ok(()) };
         match class {
             AMQPClass::Basic(basic::AMQPMethod::ConsumeOk(_)) => self.ready += 1,
             AMQPClass::Basic(basic::AMQPMethod::Cancel(cancel)) => {
                 return Err(PerfError::Cancelled { queue: cancel.consumer_tag.to_string() });
             }
             AMQPClass::Connection(connection::AMQPMethod::CloseOk(_)) => self.closed = true,
-            other => return closed(&other).map_or(Ok(()), |error| Err(error.into())),
+            other => return close_error(&other).map_or(Ok(()), |error| Err(error.into())),
         }
         Ok(())
     }

@@ -50,8 +50,8 @@ pub enum PerfError {
 impl PerfError {
     /// Returns whether the broker failed to respond in time, which is expected from a blocked or
     /// overloaded broker at the end of a run.
-    pub(super) fn is_silence(&self) -> bool {
-        matches!(self, Self::Client(ClientError::NoAnswer { .. }))
+    pub(super) fn is_timeout(&self) -> bool {
+        matches!(self, Self::Client(ClientError::Timeout { .. }))
     }
 }
 

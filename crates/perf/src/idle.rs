@@ -12,20 +12,20 @@ use leveret_codec::{FrameKind, Method, Splitter, put_heartbeat, put_method};
 
 use super::error::PerfError;
 use super::shared::{Event, Run};
-use leveret_client::ClientError;
-use leveret_client::connection::{Client, close_method, closed};
-use leveret_client::wire::{self, timed_out};
+use leveret_client::{
+    Client, ClientError, close_error, connection_close, decode_method_frame, is_timeout,
+};
 
 /// The requested heartbeat interval in seconds; RabbitMQ's default.
 const HEARTBEAT: u16 = 60;
 /// Number of threads that open connections in parallel; a handshake mostly waits.
-const OPENERS: usize = 8;
+const CONNECT_THREADS: usize = 8;
 /// Interval between polls of each connection.
-const SWEEP: Duration = Duration::from_millis(500);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Time allowed for the broker to respond to all `connection.close` methods.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-struct Idle {
+struct IdleConnection {
     stream: TcpStream,
     heartbeat: Duration,
     last_sent: Instant,
@@ -36,42 +36,42 @@ pub(super) fn run(run: &Run, events: &SyncSender<Event>) -> Result<(), PerfError
     let mut connections = open_all(run)?;
     let _ = events.send(Event::Ready);
     while !run.consuming_stopped() {
-        let sweep = Instant::now() + SWEEP;
+        let sweep = Instant::now() + SWEEP_INTERVAL;
         for connection in &mut connections {
-            connection.look()?;
+            connection.poll()?;
         }
         while Instant::now() < sweep && !run.consuming_stopped() {
-            thread::sleep(SWEEP / 10);
+            thread::sleep(SWEEP_INTERVAL / 10);
         }
     }
     close_all(connections);
     Ok(())
 }
 
-/// Sends `connection.close` on every connection and waits up to [`GOODBYE`] for the responses.
-fn close_all(mut connections: Vec<Idle>) {
+/// Sends `connection.close` on every connection and waits up to [`CLOSE_TIMEOUT`] for the responses.
+fn close_all(mut connections: Vec<IdleConnection>) {
     let mut close = BytesMut::new();
-    put_method(&mut close, 0, &close_method());
+    put_method(&mut close, 0, &connection_close());
     connections.retain_mut(|connection| connection.stream.write_all(&close).is_ok());
-    let deadline = Instant::now() + GOODBYE;
+    let deadline = Instant::now() + CLOSE_TIMEOUT;
     while !connections.is_empty() && Instant::now() < deadline {
         // Any data counts as the response. Mistaking a heartbeat for it only makes that one close
         // unclean.
         connections.retain_mut(|connection| {
-            matches!(connection.stream.read(&mut [0; 512]), Err(error) if timed_out(&error))
+            matches!(connection.stream.read(&mut [0; 512]), Err(error) if is_timeout(&error))
         });
-        thread::sleep(GOODBYE / 100);
+        thread::sleep(CLOSE_TIMEOUT / 100);
     }
 }
 
-fn open_all(run: &Run) -> Result<Vec<Idle>, PerfError> {
+fn open_all(run: &Run) -> Result<Vec<IdleConnection>, PerfError> {
     let n = run.plan.idle_connections as usize;
     thread::scope(|scope| {
-        let openers: Vec<_> = (0..OPENERS.min(n))
+        let openers: Vec<_> = (0..CONNECT_THREADS.min(n))
             .map(|opener| {
                 scope.spawn(move || {
                     (opener..n)
-                        .step_by(OPENERS)
+                        .step_by(CONNECT_THREADS)
                         .map(|i| open(run, i))
                         .collect::<Result<Vec<_>, _>>()
                 })
@@ -85,24 +85,24 @@ fn open_all(run: &Run) -> Result<Vec<Idle>, PerfError> {
     })
 }
 
-fn open(run: &Run, i: usize) -> Result<Idle, PerfError> {
+fn open(run: &Run, i: usize) -> Result<IdleConnection, PerfError> {
     let name = format!("leveret perf idle {i}");
     let client = Client::connect(&run.plan.uri, &name, HEARTBEAT, 1024)?;
     let heartbeat = Duration::from_secs(client.heartbeat.into());
     let (stream, _) = client.into_parts();
     stream.set_nonblocking(true)?;
-    Ok(Idle { stream, heartbeat, last_sent: Instant::now() })
+    Ok(IdleConnection { stream, heartbeat, last_sent: Instant::now() })
 }
 
-impl Idle {
+impl IdleConnection {
     /// Reads pending data, and sends a heartbeat once half the interval has elapsed.
     // spec: 4.2.7 heartbeats
-    fn look(&mut self) -> Result<(), PerfError> {
+    fn poll(&mut self) -> Result<(), PerfError> {
         let mut bytes = [0; 512];
         match self.stream.read(&mut bytes) {
             Ok(0) => return Err(ClientError::Eof.into()),
-            Ok(n) => look_for_close(&bytes[..n])?,
-            Err(error) if timed_out(&error) => {}
+            Ok(n) => check_for_close(&bytes[..n])?,
+            Err(error) if is_timeout(&error) => {}
             Err(error) => return Err(error.into()),
         }
         if !self.heartbeat.is_zero() && self.last_sent.elapsed() >= self.heartbeat / 2 {
@@ -118,12 +118,12 @@ impl Idle {
 }
 
 /// Fails if `bytes` contains a close method. An idle connection otherwise receives only heartbeats.
-fn look_for_close(bytes: &[u8]) -> Result<(), PerfError> {
+fn check_for_close(bytes: &[u8]) -> Result<(), PerfError> {
     let mut rest = bytes;
     while let Some((frame, len)) = Splitter::new(0).split(rest)? {
         if frame.kind == FrameKind::METHOD
-            && let Method::Other(class) = wire::method(&frame)?
-            && let Some(error) = closed(&class)
+            && let Method::Other(class) = decode_method_frame(&frame)?
+            && let Some(error) = close_error(&class)
         {
             return Err(error.into());
         }

@@ -20,10 +20,10 @@ const SHORTEST_NS: u64 = 100;
 const LONGEST_NS: u64 = 3_600_000_000_000;
 /// Significant decimal digits of a histogram; uses 200 KiB.
 const DIGITS: u8 = 3;
-/// Significant digits when there are more than [`MANY`] histograms; uses 30 KiB each.
-const DIGITS_OF_MANY: u8 = 2;
+/// Significant digits when there are more than [`FULL_PRECISION_THREADS_MAX`] histograms; uses 30 KiB each.
+const DIGITS_REDUCED: u8 = 2;
 /// Maximum number of threads that get a full-precision histogram.
-const MANY: usize = 100;
+const FULL_PRECISION_THREADS_MAX: usize = 100;
 
 /// A monotonic clock in nanoseconds since the Unix epoch, so that stamps are comparable across
 /// processes on one machine.
@@ -91,9 +91,13 @@ impl Latency {
         Self(new_histogram(DIGITS))
     }
 
-    /// Creates the histogram for one of `several` threads, with lower precision if there are many.
-    pub(super) fn one_of(several: usize) -> Self {
-        Self(new_histogram(if several > MANY { DIGITS_OF_MANY } else { DIGITS }))
+    /// Creates the histogram for one of `n_threads` threads, with lower precision if there are many.
+    pub(super) fn per_thread(n_threads: usize) -> Self {
+        Self(new_histogram(if n_threads > FULL_PRECISION_THREADS_MAX {
+            DIGITS_REDUCED
+        } else {
+            DIGITS
+        }))
     }
 
     /// Records `n` samples of the time from `due_ns` to `now_ns`.
@@ -103,7 +107,7 @@ impl Latency {
     }
 
     /// Moves all samples from `other` into this histogram.
-    pub(super) fn take_from(&mut self, other: &mut Self) {
+    pub(super) fn merge_from(&mut self, other: &mut Self) {
         if !other.0.is_empty() {
             // Adding cannot fail: both have the bounds set by `new_histogram`.
             let _ = self.0.add(&other.0);
@@ -156,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_survives_its_bytes() {
+    fn stamp_round_trips() {
         let stamp =
             Stamp { due_ns: 1_700_000_000_123_456_789, run: 7, producer: 3, sequence: u32::MAX };
         assert_eq!(Stamp::read(&stamp.to_bytes()), Some(stamp));
@@ -183,19 +187,19 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_clock_behind_the_sender_counts_as_no_time_at_all() {
+    fn negative_latency_is_recorded_as_zero() {
         let mut latency = Latency::new();
         latency.record(10_000, 5_000, 1);
         assert!(latency.percentiles().unwrap().max <= 0.2);
     }
 
     #[test]
-    fn taking_moves_the_counts() {
-        for several in [1, 1_000] {
-            let (mut total, mut part) = (Latency::new(), Latency::one_of(several));
+    fn merge_moves_the_samples() {
+        for n_threads in [1, 1_000] {
+            let (mut total, mut part) = (Latency::new(), Latency::per_thread(n_threads));
             part.record(0, 5_000, 3);
             part.record(0, u64::MAX, 1);
-            total.take_from(&mut part);
+            total.merge_from(&mut part);
             assert_eq!(total.percentiles().unwrap().count, 4);
             assert_eq!(part.percentiles(), None);
         }

@@ -53,9 +53,9 @@ pub fn run(args: &PerfArgs) -> Result<(), PerfError> {
     }
     let plan = Plan::new(args)?;
     let json = plan.json;
-    wake_on_time();
+    minimize_timer_slack();
     let interrupt = Arc::new(AtomicBool::new(false));
-    end_on_ctrl_c(&interrupt);
+    handle_ctrl_c(&interrupt);
     let summary = session::run(plan, &interrupt, &mut io::stderr())?;
     let mut out = io::stdout().lock();
     // A closed pipe is not an error.
@@ -71,13 +71,13 @@ pub fn run(args: &PerfArgs) -> Result<(), PerfError> {
 
 /// Minimises the Linux timer slack, which otherwise delays wake-ups by up to 50 µs. New threads
 /// inherit the setting. A failure shows up as send lag in the summary.
-fn wake_on_time() {
+fn minimize_timer_slack() {
     let _ = fs::write("/proc/self/timerslack_ns", "1");
 }
 
 /// Installs the Ctrl-C handler. The first signal stops the run gracefully, so that its queues are
 /// deleted; the second exits the process.
-fn end_on_ctrl_c(interrupt: &Arc<AtomicBool>) {
+fn handle_ctrl_c(interrupt: &Arc<AtomicBool>) {
     let interrupt = interrupt.clone();
     thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

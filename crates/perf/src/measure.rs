@@ -26,10 +26,10 @@ impl Snapshot {
     fn take(run: &Run) -> Self {
         Self {
             at: Instant::now(),
-            sent: run.produced(|producer| &producer.sent),
-            received: run.consumed(|consumer| &consumer.received),
-            confirmed: run.produced(|producer| &producer.confirmed),
-            nacked: run.produced(|producer| &producer.nacked),
+            sent: run.producer_total(|producer| &producer.sent),
+            received: run.consumer_total(|consumer| &consumer.received),
+            confirmed: run.producer_total(|producer| &producer.confirmed),
+            nacked: run.producer_total(|producer| &producer.nacked),
             cpu_seconds: cpu_seconds(),
         }
     }
@@ -108,15 +108,15 @@ impl<'r> Meter<'r> {
     pub(super) fn collect(&mut self) -> (Option<Percentiles>, Option<Percentiles>) {
         let (mut latency, mut confirm_latency) = (Latency::new(), Latency::new());
         for consumer in &self.run.consumers {
-            latency.take_from(&mut consumer.latency.lock());
+            latency.merge_from(&mut consumer.latency.lock());
         }
         for producer in &self.run.producers {
-            confirm_latency.take_from(&mut producer.confirm_latency.lock());
-            self.send_lag.take_from(&mut producer.send_lag.lock());
+            confirm_latency.merge_from(&mut producer.confirm_latency.lock());
+            self.send_lag.merge_from(&mut producer.send_lag.lock());
         }
         let percentiles = (latency.percentiles(), confirm_latency.percentiles());
-        self.latency.take_from(&mut latency);
-        self.confirm_latency.take_from(&mut confirm_latency);
+        self.latency.merge_from(&mut latency);
+        self.confirm_latency.merge_from(&mut confirm_latency);
         percentiles
     }
 
@@ -131,21 +131,21 @@ impl<'r> Meter<'r> {
     }
 
     /// Returns a counter that grows whenever a message is sent, confirmed or received.
-    pub(super) fn moved(&self) -> u64 {
-        self.run.produced(|producer| &producer.sent)
-            + self.run.produced(|producer| &producer.confirmed)
+    pub(super) fn progress_counter(&self) -> u64 {
+        self.run.producer_total(|producer| &producer.sent)
+            + self.run.producer_total(|producer| &producer.confirmed)
             + self.received()
     }
 
     pub(super) fn received(&self) -> u64 {
-        self.run.consumed(|consumer| &consumer.received)
+        self.run.consumer_total(|consumer| &consumer.received)
     }
 
     /// Returns the number of deliveries expected from the messages sent so far.
-    pub(super) fn expected(&self) -> u64 {
-        let sent = self.run.produced(|producer| &producer.sent);
-        let refused = self.run.produced(|producer| &producer.nacked);
-        (sent - refused.min(sent)) * self.run.plan.copies()
+    pub(super) fn expected_deliveries(&self) -> u64 {
+        let sent = self.run.producer_total(|producer| &producer.sent);
+        let nacked = self.run.producer_total(|producer| &producer.nacked);
+        (sent - nacked.min(sent)) * self.run.plan.deliveries_per_message()
     }
 
     /// Builds the summary of the run.
@@ -190,7 +190,7 @@ impl<'r> Meter<'r> {
             latency_us: self.latency.percentiles(),
             confirm_latency_us: self.confirm_latency.percentiles(),
             send_lag_us: self.send_lag.percentiles(),
-            out_of_order: self.run.consumed(|consumer| &consumer.out_of_order),
+            out_of_order: self.run.consumer_total(|consumer| &consumer.out_of_order),
             blocked_seconds: blocked.as_secs_f64(),
             idle_connections: plan.idle_connections,
             cpu_seconds: received_end

@@ -18,7 +18,7 @@ const SIZE_MAX: usize = 512 * 1024 * 1024;
 /// writing cannot deadlock with a broker that is writing confirms.
 const CONFIRMS_MAX: u32 = 65_535;
 /// The maximum `--producers`, `--consumers` and `--queues`; each needs a thread or a name.
-const ENDS_MAX: u32 = 10_000;
+const COUNT_MAX: u32 = 10_000;
 /// The default prefetch count with manual acks.
 const PREFETCH_DEFAULT: u16 = 1_000;
 
@@ -112,7 +112,7 @@ pub struct PerfArgs {
 
     /// Number of queues; producers and consumers are distributed over them
     #[arg(long, value_name = "N", default_value_t = 1, help_heading = "Queues",
-          value_parser = clap::value_parser!(u32).range(1..=i64::from(ENDS_MAX)))]
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(COUNT_MAX)))]
     pub(super) queues: u32,
 
     /// Queue name, or the name prefix if there are several queues [default: perf-PID]
@@ -131,7 +131,7 @@ pub struct PerfArgs {
     /// Publish to a fanout exchange bound to N queues (short for --exchange-type fanout --queues N)
     #[arg(long, value_name = "N", help_heading = "Queues",
           conflicts_with_all = ["queues", "exchange_type"],
-          value_parser = clap::value_parser!(u32).range(1..=i64::from(ENDS_MAX)))]
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(COUNT_MAX)))]
     pub(super) fanout: Option<u32>,
 
     /// Exchange to publish to [default: the default exchange, or the queue name with
@@ -243,10 +243,10 @@ pub(super) enum ArgValue {
 impl Plan {
     /// Validates the options and applies the defaults.
     pub(super) fn new(args: &PerfArgs) -> Result<Self, PerfError> {
-        let alone = if args.idle_connections > 0 { 0 } else { 1 };
-        let producers = args.producers.unwrap_or(alone);
-        let consumers = args.consumers.unwrap_or(alone);
-        check_ends(producers, consumers, args.idle_connections)?;
+        let default_count = if args.idle_connections > 0 { 0 } else { 1 };
+        let producers = args.producers.unwrap_or(default_count);
+        let consumers = args.consumers.unwrap_or(default_count);
+        check_client_counts(producers, consumers, args.idle_connections)?;
         let prefetch = prefetch(args)?;
         let name = args.queue.clone().unwrap_or_else(|| format!("perf-{}", std::process::id()));
         let queues = queue_names(&name, args.fanout.unwrap_or(args.queues));
@@ -259,12 +259,12 @@ impl Plan {
             (None, Some(_)) => name,
             (None, None) => String::new(),
         };
-        check_short("--exchange", &exchange)?;
+        check_short_string("--exchange", &exchange)?;
         if let Some(key) = &args.routing_key {
-            check_short("--routing-key", key)?;
+            check_short_string("--routing-key", key)?;
         }
         for queue in &queues {
-            check_short("--queue", queue)?;
+            check_short_string("--queue", queue)?;
         }
         if args.duration == Some(Duration::ZERO) {
             return Err(PerfError::Options("--duration must be above 0".to_owned()));
@@ -300,54 +300,54 @@ impl Plan {
     }
 
     /// Returns whether bodies are large enough for a stamp, so that latency is measured.
-    pub(super) fn stamped(&self) -> bool {
+    pub(super) fn is_stamped(&self) -> bool {
         self.size >= STAMP_BYTES
     }
 
     /// Returns the number of queues that one published message reaches.
-    pub(super) fn copies(&self) -> u64 {
-        let everywhere = self.exchange_type.as_deref() == Some("fanout")
+    pub(super) fn deliveries_per_message(&self) -> u64 {
+        let reaches_all = self.exchange_type.as_deref() == Some("fanout")
             || (!self.exchange.is_empty() && self.routing_key.is_some());
-        if everywhere { self.queues.len() as u64 } else { 1 }
+        if reaches_all { self.queues.len() as u64 } else { 1 }
     }
 
     /// Returns the routing key for a queue.
-    pub(super) fn routing_key_of<'a>(&'a self, queue: &'a str) -> &'a str {
+    pub(super) fn routing_key_for<'a>(&'a self, queue: &'a str) -> &'a str {
         self.routing_key.as_deref().unwrap_or(queue)
     }
 
     /// Returns the routing keys that a producer cycles through.
-    pub(super) fn keys_of_producer(&self, index: usize) -> Vec<String> {
+    pub(super) fn producer_routing_keys(&self, index: usize) -> Vec<String> {
         if let Some(key) = &self.routing_key {
             return vec![key.clone()];
         }
-        share(&self.queues, index, self.producers as usize)
+        assigned_to(&self.queues, index, self.producers as usize)
     }
 
     /// Returns the queues that a consumer connection consumes from.
-    pub(super) fn queues_of_consumer(&self, index: usize) -> Vec<String> {
-        share(&self.queues, index, self.consumers as usize)
+    pub(super) fn consumer_queues(&self, index: usize) -> Vec<String> {
+        assigned_to(&self.queues, index, self.consumers as usize)
     }
 }
 
-/// Returns the items assigned to client `index` of `ends`: a single item if there are at least as
+/// Returns the items assigned to client `index` of `n_clients`: a single item if there are at least as
 /// many clients as items, otherwise a round-robin share.
-fn share(all: &[String], index: usize, ends: usize) -> Vec<String> {
-    if ends >= all.len() {
+fn assigned_to(all: &[String], index: usize, n_clients: usize) -> Vec<String> {
+    if n_clients >= all.len() {
         return vec![all[index % all.len()].clone()];
     }
-    all.iter().skip(index).step_by(ends).cloned().collect()
+    all.iter().skip(index).step_by(n_clients).cloned().collect()
 }
 
-fn check_ends(producers: u32, consumers: u32, idle: u32) -> Result<(), PerfError> {
+fn check_client_counts(producers: u32, consumers: u32, idle: u32) -> Result<(), PerfError> {
     if producers == 0 && consumers == 0 && idle == 0 {
         return Err(PerfError::Options(
             "nothing to do: no producers, consumers or idle connections".into(),
         ));
     }
-    if producers > ENDS_MAX || consumers > ENDS_MAX {
+    if producers > COUNT_MAX || consumers > COUNT_MAX {
         return Err(PerfError::Options(format!(
-            "at most {ENDS_MAX} producers and consumers: each has its own thread"
+            "at most {COUNT_MAX} producers and consumers: each has its own thread"
         )));
     }
     Ok(())
@@ -384,7 +384,7 @@ fn queue_names(name: &str, n: u32) -> Vec<String> {
 }
 
 // spec: 4.2.5.3 strings
-fn check_short(option: &str, text: &str) -> Result<(), PerfError> {
+fn check_short_string(option: &str, text: &str) -> Result<(), PerfError> {
     if text.len() > 255 {
         return Err(PerfError::Options(format!("{option} is longer than 255 bytes")));
     }
@@ -439,7 +439,7 @@ fn parse_queue_args(text: &str) -> Result<Vec<(String, ArgValue)>, PerfError> {
             let Some((key, value)) = pair.split_once('=') else {
                 return Err(PerfError::Options(format!("--queue-args: '{pair}' is not key=value")));
             };
-            check_short("--queue-args", key)?;
+            check_short_string("--queue-args", key)?;
             let value = match value {
                 "true" => ArgValue::Bool(true),
                 "false" => ArgValue::Bool(false),

@@ -10,7 +10,7 @@ pub(super) struct Order {
 impl Order {
     /// Records a first delivery. Sequence numbers wrap. Gaps are allowed: they are untimed messages
     /// or went to other consumers.
-    pub(super) fn see(&mut self, producer: u16, sequence: u32) {
+    pub(super) fn record(&mut self, producer: u16, sequence: u32) {
         let producer = usize::from(producer);
         if producer >= self.last.len() {
             self.last.resize(producer + 1, None);
@@ -35,7 +35,7 @@ mod tests {
     fn check(seen: &[(u16, u32)], violations: u64) {
         let mut order = Order::default();
         for &(producer, sequence) in seen {
-            order.see(producer, sequence);
+            order.record(producer, sequence);
         }
         assert_eq!(order.violations(), violations, "{seen:?}");
     }
@@ -47,12 +47,12 @@ mod tests {
     }
 
     #[test]
-    fn producers_are_apart() {
+    fn producers_are_tracked_separately() {
         check(&[(0, 5), (1, 1), (0, 6), (1, 2)], 0);
     }
 
     #[test]
-    fn backwards_and_twice_are_violations() {
+    fn reordering_and_duplicates_are_violations() {
         check(&[(0, 5), (0, 4)], 1);
         check(&[(0, 5), (0, 5)], 1);
     }

@@ -2,7 +2,7 @@
 //!
 //! It is paced by TCP backpressure, by a window of unconfirmed messages, or by a fixed rate.
 
-mod answers;
+mod reader;
 
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
@@ -14,19 +14,17 @@ use std::time::Instant;
 use bytes::BytesMut;
 use leveret_codec::put_method;
 
-use self::answers::Answers;
+use self::reader::Reader;
 use super::error::PerfError;
 use super::latency::Stamp;
 use super::schedule::Schedule;
-use super::shared::{Event, GRACE, ProducerState, Run};
+use super::shared::{Event, GRACE_PERIOD, ProducerState, Run};
 use super::template::{Batch, Publish};
-use leveret_client::ClientError;
-use leveret_client::connection::{Client, SOCKET_TICK, close_method};
-use leveret_client::wire::timed_out;
+use leveret_client::{Client, ClientError, POLL_INTERVAL, connection_close, is_timeout};
 
 const CHANNEL: u16 = 1;
 /// Stack size of the reader thread.
-const STACK: usize = 128 * 1024;
+const STACK_BYTES: usize = 128 * 1024;
 
 /// Runs producer `index` until the run stops, `--messages` is reached, or the broker closes it.
 pub(super) fn run(
@@ -44,12 +42,12 @@ pub(super) fn run(
     )?;
     client.open_channel(CHANNEL)?;
     if plan.confirms > 0 {
-        client.select_confirms(CHANNEL)?;
+        client.enable_confirms(CHANNEL)?;
     }
     let publish = Publish {
         channel: CHANNEL,
         exchange: &plan.exchange,
-        routing_keys: &plan.keys_of_producer(index),
+        routing_keys: &plan.producer_routing_keys(index),
         size: plan.size,
         persistent: plan.persistent,
         frame_max: client.frame_max,
@@ -57,54 +55,56 @@ pub(super) fn run(
     let batch = Batch::new(&publish, buffer)?;
     let frame_max = client.frame_max;
     let (stream, input) = client.into_parts();
-    stream.set_write_timeout(Some(SOCKET_TICK))?;
+    stream.set_write_timeout(Some(POLL_INTERVAL))?;
     let state = &run.producers[index];
-    let mut answers = Answers::new(stream.try_clone()?, input, frame_max, run, state);
+    let mut reader = Reader::new(stream.try_clone()?, input, frame_max, run, state);
     let mut producer = Producer { run, state, index, stream, batch, next: 0, sent: 0 };
     let _ = events.send(Event::Ready);
-    let Some(started_ns) = run.wait_for_start() else { return producer.close(&mut answers) };
+    let Some(started_ns) = run.wait_for_start() else { return producer.close(&mut reader) };
     if plan.confirms > 0 && plan.rate.is_none() {
-        return producer.fill_window(&mut answers);
+        return producer.publish_with_confirms(&mut reader);
     }
     thread::scope(|scope| {
-        let reader = thread::Builder::new()
-            .stack_size(STACK)
-            .spawn_scoped(scope, || answers.read_to_the_end())
+        let reader_thread = thread::Builder::new()
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(scope, || reader.read_until_closed())
             .map_err(|source| {
                 PerfError::Client(ClientError::Resources {
                     what: "cannot start a thread".into(),
                     source,
                 })
             })?;
-        let wrote = match plan.rate {
-            Some(rate) => {
-                producer.keep_rate(&Schedule::new(rate, index, run.producers.len()), started_ns)
-            }
-            None => producer.flood(),
+        let write_result = match plan.rate {
+            Some(rate) => producer
+                .publish_at_rate(&Schedule::new(rate, index, run.producers.len()), started_ns),
+            None => producer.publish_unthrottled(),
         };
-        let wrote = wrote.and_then(|()| producer.say_goodbye());
-        if wrote.is_err() {
+        let write_result = write_result.and_then(|()| producer.send_close());
+        if write_result.is_err() {
             // Wakes the reader. The socket may already be closed.
             let _ = producer.stream.shutdown(Shutdown::Both);
         }
-        let read = reader.join().map_err(|_| PerfError::Thread)?;
-        the_cause(wrote, read)
+        let read = reader_thread.join().map_err(|_| PerfError::Thread)?;
+        root_cause(write_result, read)
     })
 }
 
 /// Picks the error to report from a socket's writer and reader. A close sent by the broker takes
 /// precedence over the broken pipe that it causes.
-fn the_cause(wrote: Result<(), PerfError>, read: Result<(), PerfError>) -> Result<(), PerfError> {
-    match (wrote, read) {
+fn root_cause(
+    write_result: Result<(), PerfError>,
+    read: Result<(), PerfError>,
+) -> Result<(), PerfError> {
+    match (write_result, read) {
         (Ok(()), read) => read,
         (
             Err(_),
             Err(
-                said @ (PerfError::Client(ClientError::ConnectionClosed { .. })
+                close @ (PerfError::Client(ClientError::ConnectionClosed { .. })
                 | PerfError::Client(ClientError::ChannelClosed { .. })),
             ),
-        ) => Err(said),
-        (Err(wrote), _) => Err(wrote),
+        ) => Err(close),
+        (Err(write_result), _) => Err(write_result),
     }
 }
 
@@ -121,56 +121,56 @@ struct Producer<'r> {
 
 impl Producer<'_> {
     /// Publishes as fast as the broker reads. One message per write is timed.
-    fn flood(&mut self) -> Result<(), PerfError> {
+    fn publish_unthrottled(&mut self) -> Result<(), PerfError> {
         while !self.run.producing_stopped() {
-            let n = self.at_most(self.left());
+            let n = self.clamp_to_batch(self.remaining());
             if n == 0 {
                 break;
             }
-            self.write_timed_by_one(n)?;
+            self.write_sampled(n)?;
         }
         Ok(())
     }
 
     /// Keeps `--confirms` messages in flight. One thread alternates between writing and reading,
     /// since a full window allows no write until a confirm is read.
-    fn fill_window(&mut self, answers: &mut Answers<'_>) -> Result<(), PerfError> {
-        let result = self.take_turns(answers);
-        let wrote = result.and_then(|()| self.say_goodbye());
-        let read = answers.read_to_the_end();
-        the_cause(wrote, read)
+    fn publish_with_confirms(&mut self, reader: &mut Reader<'_>) -> Result<(), PerfError> {
+        let result = self.alternate_writes_and_reads(reader);
+        let write_result = result.and_then(|()| self.send_close());
+        let read = reader.read_until_closed();
+        root_cause(write_result, read)
     }
 
-    fn take_turns(&mut self, answers: &mut Answers<'_>) -> Result<(), PerfError> {
+    fn alternate_writes_and_reads(&mut self, reader: &mut Reader<'_>) -> Result<(), PerfError> {
         while !self.run.producing_stopped() {
-            let room = self.state.window.lock().room();
-            let n = self.at_most(self.left().min(room));
-            if n == 0 && self.left() == 0 {
+            let capacity = self.state.window.lock().capacity();
+            let n = self.clamp_to_batch(self.remaining().min(capacity));
+            if n == 0 && self.remaining() == 0 {
                 break;
             }
             if n == 0 {
-                answers.read()?;
+                reader.read()?;
                 continue;
             }
             let now_ns = self.run.clock.now_ns();
             self.state.window.lock().sent(n as u64, now_ns);
-            self.write_timed_by_one(n)?;
+            self.write_sampled(n)?;
         }
-        let deadline = Instant::now() + GRACE;
+        let deadline = Instant::now() + GRACE_PERIOD;
         while !self.state.window.lock().is_empty() && Instant::now() < deadline {
-            answers.read()?;
+            reader.read()?;
         }
         Ok(())
     }
 
     /// Publishes at a fixed rate. Every message is stamped with its due time, however late it is
     /// sent.
-    fn keep_rate(&mut self, schedule: &Schedule, started_ns: u64) -> Result<(), PerfError> {
-        while !self.run.producing_stopped() && self.left() > 0 {
+    fn publish_at_rate(&mut self, schedule: &Schedule, started_ns: u64) -> Result<(), PerfError> {
+        while !self.run.producing_stopped() && self.remaining() > 0 {
             self.run.sleep_until(started_ns + schedule.due_at_ns(self.sent));
             let now_ns = self.run.clock.now_ns();
             let due = schedule.due(now_ns - started_ns).saturating_sub(self.sent);
-            let n = self.at_most(due.min(self.left()).min(self.wait_for_room()));
+            let n = self.clamp_to_batch(due.min(self.remaining()).min(self.wait_for_capacity()));
             if n == 0 {
                 continue;
             }
@@ -181,17 +181,17 @@ impl Producer<'_> {
         Ok(())
     }
 
-    /// Returns the free slots in the confirm window, waiting up to [`SOCKET_TICK`] if there are
+    /// Returns the free slots in the confirm window, waiting up to [`POLL_INTERVAL`] if there are
     /// none. Unlimited without confirms.
-    fn wait_for_room(&self) -> u64 {
+    fn wait_for_capacity(&self) -> u64 {
         if self.run.plan.confirms == 0 {
             return u64::MAX;
         }
         let mut window = self.state.window.lock();
-        if window.room() == 0 {
-            self.state.room.wait_for(&mut window, SOCKET_TICK);
+        if window.capacity() == 0 {
+            self.state.capacity_freed.wait_for(&mut window, POLL_INTERVAL);
         }
-        window.room()
+        window.capacity()
     }
 
     /// Stamps the next `n` messages, adds them to the window and records their send lag.
@@ -219,17 +219,17 @@ impl Producer<'_> {
     }
 
     /// Returns the number of messages still to be sent.
-    fn left(&self) -> u64 {
+    fn remaining(&self) -> u64 {
         self.run.plan.messages.map_or(u64::MAX, |n| n - self.sent)
     }
 
     /// Limits `wanted` to the messages left before the batch wraps around.
-    fn at_most(&self, wanted: u64) -> usize {
+    fn clamp_to_batch(&self, wanted: u64) -> usize {
         (self.batch.len() - self.next).min(usize::try_from(wanted).unwrap_or(usize::MAX))
     }
 
     /// Writes `n` messages, stamping only the first with the current time.
-    fn write_timed_by_one(&mut self, n: usize) -> Result<(), PerfError> {
+    fn write_sampled(&mut self, n: usize) -> Result<(), PerfError> {
         let first = self.next;
         let now_ns = self.run.clock.now_ns();
         self.batch.stamp(first, self.stamp(now_ns, self.sent));
@@ -246,10 +246,11 @@ impl Producer<'_> {
         while at < end {
             match (&self.stream).write(&self.batch.bytes()[at..end]) {
                 Ok(written) => at += written,
-                Err(error) if timed_out(&error) => {
+                Err(error) if is_timeout(&error) => {
                     if self.run.producing_stopped() {
-                        end = self.batch.whole_before(at).1;
-                        let deadline = *deadline.get_or_insert_with(|| Instant::now() + GRACE);
+                        end = self.batch.boundary_at(at).1;
+                        let deadline =
+                            *deadline.get_or_insert_with(|| Instant::now() + GRACE_PERIOD);
                         if Instant::now() > deadline {
                             break;
                         }
@@ -258,51 +259,53 @@ impl Producer<'_> {
                 Err(error) => return Err(error.into()),
             }
         }
-        let whole = self.batch.whole_before(at).0 - self.next;
-        self.sent += whole as u64;
+        let complete = self.batch.boundary_at(at).0 - self.next;
+        self.sent += complete as u64;
         self.state.sent.store(self.sent, Relaxed);
-        self.next = (self.next + whole) % self.batch.len();
+        self.next = (self.next + complete) % self.batch.len();
         if at < end {
-            return Err(
-                ClientError::NoAnswer { what: "a write", seconds: GRACE.as_secs() }.into()
-            );
+            return Err(ClientError::Timeout {
+                request: "a write",
+                seconds: GRACE_PERIOD.as_secs(),
+            }
+            .into());
         }
         Ok(())
     }
 
     fn wait_for_confirms(&self) {
-        let deadline = Instant::now() + GRACE;
+        let deadline = Instant::now() + GRACE_PERIOD;
         let mut window = self.state.window.lock();
         while !window.is_empty() && !self.state.closed.load(Relaxed) && Instant::now() < deadline {
-            self.state.room.wait_for(&mut window, SOCKET_TICK);
+            self.state.capacity_freed.wait_for(&mut window, POLL_INTERVAL);
         }
     }
 
     /// Sends `connection.close`. The response proves that the broker has read all earlier messages.
-    fn say_goodbye(&mut self) -> Result<(), PerfError> {
+    fn send_close(&mut self) -> Result<(), PerfError> {
         let mut bytes = BytesMut::new();
-        put_method(&mut bytes, 0, &close_method());
-        let deadline = Instant::now() + GRACE;
+        put_method(&mut bytes, 0, &connection_close());
+        let deadline = Instant::now() + GRACE_PERIOD;
         while !bytes.is_empty() {
             match (&self.stream).write(&bytes) {
                 Ok(n) => drop(bytes.split_to(n)),
-                Err(error) if timed_out(&error) && Instant::now() < deadline => {}
-                Err(error) if timed_out(&error) => {
-                    return Err(ClientError::NoAnswer {
-                        what: "a write",
-                        seconds: GRACE.as_secs(),
+                Err(error) if is_timeout(&error) && Instant::now() < deadline => {}
+                Err(error) if is_timeout(&error) => {
+                    return Err(ClientError::Timeout {
+                        request: "a write",
+                        seconds: GRACE_PERIOD.as_secs(),
                     }
                     .into());
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        self.state.said_goodbye.store(true, Relaxed);
+        self.state.close_sent.store(true, Relaxed);
         Ok(())
     }
 
-    fn close(&mut self, answers: &mut Answers<'_>) -> Result<(), PerfError> {
-        self.say_goodbye()?;
-        answers.read_to_the_end()
+    fn close(&mut self, reader: &mut Reader<'_>) -> Result<(), PerfError> {
+        self.send_close()?;
+        reader.read_until_closed()
     }
 }

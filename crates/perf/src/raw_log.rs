@@ -60,13 +60,13 @@ pub(super) fn run(dir: &Path, args: &PerfArgs) -> Result<(), PerfError> {
         each.extend(slice.each);
     }
     each.sort_unstable();
-    show(&Summary::of(args.size, in_flight, took, &each), args.json)?;
+    print_summary(&Summary::new(args.size, in_flight, took, &each), args.json)?;
     Ok(())
 }
 
 impl Summary {
     /// Computes the results. `each` holds the durations of the appends, sorted.
-    fn of(size: usize, in_flight: u32, took: Duration, each: &[Duration]) -> Self {
+    fn new(size: usize, in_flight: u32, took: Duration, each: &[Duration]) -> Self {
         let at = |part: f64| {
             let index = ((each.len() as f64 * part) as usize).min(each.len().saturating_sub(1));
             each.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e6)
@@ -86,7 +86,7 @@ impl Summary {
     }
 }
 
-fn show(summary: &Summary, json: bool) -> io::Result<()> {
+fn print_summary(summary: &Summary, json: bool) -> io::Result<()> {
     let mut out = io::stdout().lock();
     if json {
         serde_json::to_writer(&mut out, summary)?;
@@ -113,9 +113,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_figures_follow_from_the_times() {
+    fn summary_is_computed_from_append_times() {
         let each: Vec<_> = (1..=100).map(Duration::from_micros).collect();
-        let summary = Summary::of(10, 7, Duration::from_secs(2), &each);
+        let summary = Summary::new(10, 7, Duration::from_secs(2), &each);
         assert_eq!(summary.messages, 700);
         assert!((summary.bytes_per_second - 3500.0).abs() < 1e-6);
         assert!((summary.sync_us.p50 - 51.0).abs() < 1e-6, "{summary:?}");

@@ -26,7 +26,7 @@ use super::error::PerfError;
 /// Interval between checks whether to stop.
 const TICK: Duration = Duration::from_millis(100);
 /// Stack size of a connection thread; its call depth is small.
-const STACK: usize = 256 * 1024;
+const STACK_BYTES: usize = 256 * 1024;
 
 /// A listening relay.
 pub(super) struct Relay {
@@ -100,7 +100,7 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
             continue;
         };
         let state = Arc::clone(state);
-        let started = thread::Builder::new().stack_size(STACK).spawn(move || {
+        let started = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
             let peer = stream.peer_addr();
             if let Err(error) = Connection::serve(stream, &state)
                 && let Ok(peer) = peer

@@ -45,7 +45,7 @@ pub(super) struct Summary {
 }
 
 /// Formats the progress line for one second of a run.
-pub(super) fn live_line(plan: &Plan, tick: &Tick) -> String {
+pub(super) fn progress_line(plan: &Plan, tick: &Tick) -> String {
     let mut line = format!("{:>5.0} s", tick.elapsed.as_secs_f64());
     // Writing to a String cannot fail.
     if plan.producers > 0 {
@@ -112,7 +112,7 @@ impl Display for Summary {
                 writeln!(f, "{name:<11} {percentiles}")?;
             }
         }
-        self.fmt_oddities(f)?;
+        self.fmt_anomalies(f)?;
         if let Some(cpu) = self.cpu_seconds {
             let cores = cpu / self.measured_seconds;
             writeln!(f, "{:<11} {cores:.2} cores used by this load generator", "cpu")?;
@@ -165,7 +165,7 @@ impl Summary {
     }
 
     /// Writes the lines for reordered messages and blocked time, if there were any.
-    fn fmt_oddities(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt_anomalies(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.out_of_order > 0 {
             writeln!(f, "{:<11} {} messages", "out of order", Count(self.out_of_order as f64))?;
         }
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_for_people() {
+    fn formats_counts_and_times() {
         assert_eq!(Count(0.4).to_string(), "0");
         assert_eq!(Count(999.0).to_string(), "999");
         assert_eq!(Count(9_812_345.2).to_string(), "9,812,345");

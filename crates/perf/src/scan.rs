@@ -14,9 +14,9 @@ use super::options::STAMP_BYTES;
 use leveret_client::ClientError;
 
 /// Bytes of a method frame up to the consumer tag: frame head, class, method, and the tag's length.
-const FRONT: usize = 12;
+const DELIVER_PREFIX: usize = 12;
 /// Bytes of the delivery tag and the redelivered flag.
-const TAG_AND_BIT: usize = 9;
+const TAG_AND_FLAG: usize = 9;
 /// Bytes of the deliver frame's end octet and the content header up to its properties.
 const HEADER: usize = 20;
 /// Bytes of the content header's end octet and the body frame's header.
@@ -35,7 +35,7 @@ const BODY_HEAD: usize = FRAME_OVERHEAD;
 #[derive(Debug, Clone)]
 pub(super) struct Shape {
     len: usize,
-    front: [u8; FRONT],
+    front: [u8; DELIVER_PREFIX],
     tag_at: usize,
     exchange_len: u8,
     header_at: usize,
@@ -47,7 +47,7 @@ pub(super) struct Shape {
 impl Shape {
     /// Returns the shape of the delivery at the start of `bytes`, or `None` unless it is complete
     /// and has a single body frame.
-    fn learn(bytes: &[u8], splitter: Splitter) -> Option<Self> {
+    fn parse(bytes: &[u8], splitter: Splitter) -> Option<Self> {
         let (method, method_len) = splitter.split(bytes).ok()??;
         let deliver = decode_deliver(method.payload).ok()?;
         let (header, header_len) = splitter.split(&bytes[method_len..]).ok()??;
@@ -63,7 +63,7 @@ impl Shape {
         Some(Self {
             len,
             front: *bytes.first_chunk()?,
-            tag_at: FRONT + deliver.consumer_tag.len(),
+            tag_at: DELIVER_PREFIX + deliver.consumer_tag.len(),
             exchange_len: *deliver.address.first()?,
             header_at,
             header: *bytes[header_at..].first_chunk()?,
@@ -74,8 +74,8 @@ impl Shape {
 
     #[inline]
     fn matches(&self, message: &[u8]) -> bool {
-        message[..FRONT] == self.front
-            && message[self.tag_at + TAG_AND_BIT] == self.exchange_len
+        message[..DELIVER_PREFIX] == self.front
+            && message[self.tag_at + TAG_AND_FLAG] == self.exchange_len
             && self.has_heads(message)
             && message[self.len - 1] == FRAME_END
     }
@@ -87,9 +87,9 @@ impl Shape {
     }
 
     /// Returns whether `bytes` is a delivery of this shape that lacks only part of its body.
-    fn waits_for(&self, bytes: &[u8]) -> bool {
+    fn is_incomplete(&self, bytes: &[u8]) -> bool {
         (self.body_at..self.len).contains(&bytes.len())
-            && bytes[..FRONT] == self.front
+            && bytes[..DELIVER_PREFIX] == self.front
             && self.has_heads(bytes)
     }
 
@@ -130,14 +130,14 @@ impl<'a> Deliveries<'a> {
 }
 
 /// Receives the deliveries and methods found by a [`Scanner`].
-pub(super) trait Sink {
+pub(super) trait FrameHandler {
     /// Handles consecutive deliveries of one shape.
-    fn run(&mut self, deliveries: Deliveries<'_>);
+    fn on_run(&mut self, deliveries: Deliveries<'_>);
     /// Handles a single delivery. `head` holds the first [`STAMP_BYTES`] of its body, or all of a
     /// shorter body.
-    fn one(&mut self, tag: u64, redelivered: bool, head: &[u8]);
+    fn on_delivery(&mut self, tag: u64, redelivered: bool, head: &[u8]);
     /// Handles a method other than `basic.deliver`.
-    fn method(&mut self, frame: Frame<'_>) -> Result<(), PerfError>;
+    fn on_method(&mut self, frame: Frame<'_>) -> Result<(), PerfError>;
 }
 
 /// A partly received delivery.
@@ -163,8 +163,12 @@ impl Scanner {
         Self { splitter: Splitter::new(frame_max), shape: None, partial: None }
     }
 
-    /// Passes the complete frames in `bytes` to `sink` and returns the number of bytes consumed.
-    pub(super) fn scan(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, PerfError> {
+    /// Passes the complete frames in `bytes` to `handler` and returns the number of bytes consumed.
+    pub(super) fn scan(
+        &mut self,
+        bytes: &[u8],
+        handler: &mut impl FrameHandler,
+    ) -> Result<usize, PerfError> {
         let mut at = 0;
         loop {
             if self.partial.is_none()
@@ -173,24 +177,28 @@ impl Scanner {
                 let run = shape.run(&bytes[at..]);
                 if !run.bytes.is_empty() {
                     at += run.bytes.len();
-                    sink.run(run);
+                    handler.on_run(run);
                 }
-                if shape.waits_for(&bytes[at..]) {
+                if shape.is_incomplete(&bytes[at..]) {
                     return Ok(at);
                 }
             }
             let Some((frame, len)) = self.splitter.split(&bytes[at..])? else { return Ok(at) };
             if self.partial.is_none() && is_deliver(&frame) {
                 self.shape =
-                    Shape::learn(&bytes[at..], self.splitter).or_else(|| self.shape.take());
+                    Shape::parse(&bytes[at..], self.splitter).or_else(|| self.shape.take());
             }
-            self.frame(frame, sink)?;
+            self.frame(frame, handler)?;
             at += len;
         }
     }
 
     /// Slow path: handles one frame.
-    fn frame(&mut self, frame: Frame<'_>, sink: &mut impl Sink) -> Result<(), PerfError> {
+    fn frame(
+        &mut self,
+        frame: Frame<'_>,
+        handler: &mut impl FrameHandler,
+    ) -> Result<(), PerfError> {
         match (frame.kind, &mut self.partial) {
             (FrameKind::METHOD, None) if is_deliver(&frame) => {
                 let Deliver { delivery_tag: tag, redelivered, .. } = decode_deliver(frame.payload)?;
@@ -198,29 +206,28 @@ impl Scanner {
             }
             // Methods on channel 0 may be interleaved with the frames of a message.
             (FrameKind::METHOD, partial) if partial.is_none() || frame.channel == 0 => {
-                return sink.method(frame);
+                return handler.on_method(frame);
             }
             (FrameKind::HEADER, Some(Partial { missing: missing @ None, .. })) => {
                 let header = decode_content_header(frame.payload)?;
                 if header.class_id != BASIC_CLASS {
-                    return Err(
-                        ClientError::Protocol("content header with the wrong class".into()).into()
-                    );
+                    return Err(ClientError::Protocol(
+                        "content header with the wrong class".into(),
+                    )
+                    .into());
                 }
                 *missing = Some(header.body_size);
             }
             (FrameKind::BODY, Some(partial)) => partial.body(frame.payload)?,
             (FrameKind::HEARTBEAT, _) => return Ok(()),
             (kind, _) => {
-                return Err(ClientError::Protocol(format!(
-                    "unexpected frame of type {}",
-                    kind.0
-                ))
-                .into());
+                return Err(
+                    ClientError::Protocol(format!("unexpected frame of type {}", kind.0)).into()
+                );
             }
         }
         if let Some(whole) = self.partial.take_if(|partial| partial.missing == Some(0)) {
-            sink.one(whole.tag, whole.redelivered, &whole.head);
+            handler.on_delivery(whole.tag, whole.redelivered, &whole.head);
         }
         Ok(())
     }
@@ -230,9 +237,10 @@ impl Partial {
     fn body(&mut self, payload: &[u8]) -> Result<(), PerfError> {
         let left = self.missing.and_then(|missing| missing.checked_sub(payload.len() as u64));
         if left.is_none() {
-            return Err(
-                ClientError::Protocol("body exceeds the size in its content header".into()).into()
-            );
+            return Err(ClientError::Protocol(
+                "body exceeds the size in its content header".into(),
+            )
+            .into());
         }
         self.missing = left;
         let room = STAMP_BYTES - self.head.len();
@@ -245,7 +253,7 @@ fn is_deliver(frame: &Frame<'_>) -> bool {
     frame.kind == FrameKind::METHOD && frame.payload.starts_with(&[0, 60, 0, 60])
 }
 
-const _: () = assert!(FRONT == FRAME_OVERHEAD - 1 + 4 + 1);
+const _: () = assert!(DELIVER_PREFIX == FRAME_OVERHEAD - 1 + 4 + 1);
 
 #[cfg(test)]
 mod tests;

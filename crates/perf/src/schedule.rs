@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_high_rate_is_due_in_ticks() {
+    fn high_rate_is_batched_into_ticks() {
         let schedule = Schedule::new(1_000_000.0, 0, 1);
         assert_eq!(schedule.due(0), 100);
         assert_eq!(schedule.due(99_999), 100);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn producers_take_turns() {
+    fn producers_are_staggered() {
         assert_eq!(Schedule::new(1_000.0, 1, 4).due_at_ns(0), 250_000);
         assert_eq!(Schedule::new(1_000.0, 1, 4).due(249_999), 0);
     }

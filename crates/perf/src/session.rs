@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 use super::error::PerfError;
 use super::measure::Meter;
 use super::options::Plan;
-use super::report::{Summary, live_line};
-use super::shared::{Event, GRACE, Run, report_end};
+use super::report::{Summary, progress_line};
+use super::shared::{Event, GRACE_PERIOD, Run, run_and_report};
 use super::topology::Topology;
 use super::{consumer, idle, producer};
-use leveret_client::ClientError;
-use leveret_client::connection::SOCKET_TICK;
+use leveret_client::{ClientError, POLL_INTERVAL};
 
 /// Bytes that a thread reads or writes at once. Holds thousands of small messages, yet stays in the
 /// L2 cache after the kernel has copied it.
@@ -25,22 +24,22 @@ const BUFFERS_TOTAL: usize = 512 * 1024 * 1024;
 /// Minimum buffer size per thread.
 const BUFFER_MIN: usize = 16 * 1024;
 /// Stack size per thread. The call depth is small, and there may be thousands of threads.
-const STACK: usize = 256 * 1024;
+const STACK_BYTES: usize = 256 * 1024;
 /// The final drain ends when no message arrives for this long.
-const STALL: Duration = Duration::from_secs(1);
+const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A run with `--messages` and no `--duration` is aborted after this long without progress.
-const STALL_MESSAGES: Duration = Duration::from_secs(10);
+const RUN_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between counter checks during the final drain.
-const DRAIN_TICK: Duration = Duration::from_millis(5);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time allowed for the producers to stop; longer than the sum of their own timeouts.
-const STOP_WAIT: Duration = GRACE.saturating_mul(4);
+const STOP_TIMEOUT: Duration = GRACE_PERIOD.saturating_mul(4);
 
 /// Runs a plan. Setting `interrupt` stops it gracefully. Progress lines and notes are written to
-/// `live`.
+/// `progress_out`.
 pub(super) fn run(
     plan: Plan,
     interrupt: &AtomicBool,
-    live: &mut dyn Write,
+    progress_out: &mut dyn Write,
 ) -> Result<Summary, PerfError> {
     let mut topology = Topology::declare(&plan)?;
     let notes = std::mem::take(&mut topology.notes);
@@ -48,11 +47,11 @@ pub(super) fn run(
     let run = Run::new(plan);
     // Each thread sends at most two events; the idle connections count as one thread.
     let (sender, events) = sync_channel(2 * (run.producers.len() + run.consumers.len() + 1));
-    let mut session = Session::new(&run, events, interrupt, live);
+    let mut session = Session::new(&run, events, interrupt, progress_out);
     notes.into_iter().for_each(|note| session.note(note));
     let result = thread::scope(|scope| {
         let result = session.start(scope, &sender);
-        let result = result.and_then(|()| session.watch()).and_then(|()| session.finish());
+        let result = result.and_then(|()| session.monitor()).and_then(|()| session.finish());
         run.stop_producing();
         run.stop_consuming();
         result
@@ -78,7 +77,7 @@ struct Session<'r> {
     run: &'r Run,
     events: Receiver<Event>,
     interrupt: &'r AtomicBool,
-    live: &'r mut dyn Write,
+    progress_out: &'r mut dyn Write,
     meter: Meter<'r>,
     ready: usize,
     producing: usize,
@@ -96,14 +95,14 @@ impl<'r> Session<'r> {
         run: &'r Run,
         events: Receiver<Event>,
         interrupt: &'r AtomicBool,
-        live: &'r mut dyn Write,
+        progress_out: &'r mut dyn Write,
     ) -> Self {
         let now = Instant::now();
         Self {
             run,
             events,
             interrupt,
-            live,
+            progress_out,
             meter: Meter::new(run),
             ready: 0,
             producing: 0,
@@ -117,7 +116,7 @@ impl<'r> Session<'r> {
     }
 
     fn note(&mut self, note: String) {
-        let _ = writeln!(self.live, "{note}");
+        let _ = writeln!(self.progress_out, "{note}");
         self.notes.push(note);
     }
 
@@ -130,15 +129,15 @@ impl<'r> Session<'r> {
         let (run, size) = (self.run, buffer(&self.run.plan));
         let spawn = |done: Event, work: Work<'r>| {
             let events = events.clone();
-            let thread = thread::Builder::new().stack_size(STACK);
-            thread.spawn_scoped(scope, move || report_end(&events, done, || work(&events))).map_err(
-                |source| {
+            let thread = thread::Builder::new().stack_size(STACK_BYTES);
+            thread
+                .spawn_scoped(scope, move || run_and_report(&events, done, || work(&events)))
+                .map_err(|source| {
                     PerfError::Client(ClientError::Resources {
                         what: "cannot start a thread".into(),
                         source,
                     })
-                },
-            )
+                })
         };
         for index in 0..run.consumers.len() {
             spawn(
@@ -170,7 +169,7 @@ impl<'r> Session<'r> {
     /// fails.
     fn wait_until_ready(&mut self, n: usize) -> Result<(), PerfError> {
         while self.ready < n {
-            self.receive(SOCKET_TICK)?;
+            self.receive(POLL_INTERVAL)?;
             if self.interrupt.load(Relaxed) {
                 return Err(PerfError::Interrupted);
             }
@@ -184,7 +183,7 @@ impl<'r> Session<'r> {
             Ok(Event::Ready) => self.ready += 1,
             Ok(Event::ProducerDone) => self.producing -= 1,
             Ok(Event::ConsumerDone) => self.consuming -= 1,
-            Ok(Event::Failed(error)) if self.stopping && error.is_silence() => {
+            Ok(Event::Failed(error)) if self.stopping && error.is_timeout() => {
                 self.producing = self.producing.saturating_sub(1);
                 self.note(format!("while stopping: {error}"));
             }
@@ -195,13 +194,13 @@ impl<'r> Session<'r> {
     }
 
     /// Runs until the duration has elapsed, all messages are sent, or Ctrl-C is pressed.
-    fn watch(&mut self) -> Result<(), PerfError> {
-        let began = Instant::now();
-        let warm = began + self.run.plan.warmup;
+    fn monitor(&mut self) -> Result<(), PerfError> {
+        let started = Instant::now();
+        let warm = started + self.run.plan.warmup;
         let end = self.run.plan.duration.map(|duration| warm + duration);
-        (self.next_line, self.last_step) = (began + Duration::from_secs(1), began);
-        let mut warming = warm > began;
-        let mut moved = (began, self.meter.moved());
+        (self.next_line, self.last_step) = (started + Duration::from_secs(1), started);
+        let mut warming = warm > started;
+        let mut last_progress = (started, self.meter.progress_counter());
         loop {
             let now = Instant::now();
             if warming && now >= warm {
@@ -209,13 +208,13 @@ impl<'r> Session<'r> {
                 self.meter.restart();
                 self.next_line = now + Duration::from_secs(1);
             }
-            if self.meter.moved() != moved.1 {
-                moved = (now, self.meter.moved());
+            if self.meter.progress_counter() != last_progress.1 {
+                last_progress = (now, self.meter.progress_counter());
             }
-            if end.is_none() && now - moved.0 > STALL_MESSAGES {
+            if end.is_none() && now - last_progress.0 > RUN_STALL_TIMEOUT {
                 self.note(format!(
                     "no progress for {} s; stopping the run",
-                    STALL_MESSAGES.as_secs()
+                    RUN_STALL_TIMEOUT.as_secs()
                 ));
                 break;
             }
@@ -224,7 +223,7 @@ impl<'r> Session<'r> {
                 break;
             }
             let wake = if warming { Some(warm) } else { end };
-            self.step(wake.map_or(SOCKET_TICK, |wake| wake - now).min(SOCKET_TICK))?;
+            self.step(wake.map_or(POLL_INTERVAL, |wake| wake - now).min(POLL_INTERVAL))?;
         }
         Ok(())
     }
@@ -247,7 +246,7 @@ impl<'r> Session<'r> {
             self.next_line += Duration::from_secs(1);
             let tick = self.meter.tick();
             if !self.run.plan.quiet {
-                let _ = writeln!(self.live, "{}", live_line(&self.run.plan, &tick));
+                let _ = writeln!(self.progress_out, "{}", progress_line(&self.run.plan, &tick));
             }
         }
         Ok(())
@@ -260,17 +259,17 @@ impl<'r> Session<'r> {
         self.meter.end_receiving();
         self.stopping = true;
         self.run.stop_producing();
-        let deadline = Instant::now() + STOP_WAIT;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         while self.producing > 0 && Instant::now() < deadline {
-            self.step(SOCKET_TICK)?;
+            self.step(POLL_INTERVAL)?;
         }
         if !self.run.producers.is_empty() && !self.run.consumers.is_empty() {
             self.drain(by_count)?;
         }
         self.run.stop_consuming();
-        let deadline = Instant::now() + GRACE;
+        let deadline = Instant::now() + GRACE_PERIOD;
         while self.consuming > 0 && Instant::now() < deadline {
-            self.step(SOCKET_TICK)?;
+            self.step(POLL_INTERVAL)?;
         }
         self.meter.collect();
         Ok(())
@@ -279,26 +278,26 @@ impl<'r> Session<'r> {
     /// Waits until every sent message is received or deliveries stall. Only a run limited by
     /// `--messages` waits for a long backlog.
     fn drain(&mut self, by_count: bool) -> Result<(), PerfError> {
-        let began = Instant::now();
-        let mut progress = (began, 0);
+        let started = Instant::now();
+        let mut progress = (started, 0);
         loop {
             let (received, now) = (self.meter.received(), Instant::now());
             if received != progress.1 {
                 progress = (now, received);
             }
-            let expired = !by_count && now - began > GRACE;
-            let missing = self.meter.expected().saturating_sub(received);
+            let expired = !by_count && now - started > GRACE_PERIOD;
+            let missing = self.meter.expected_deliveries().saturating_sub(received);
             if missing == 0 {
                 return Ok(());
             }
-            if now - progress.0 > STALL || expired {
+            if now - progress.0 > DRAIN_STALL_TIMEOUT || expired {
                 self.note(format!(
                     "{missing} messages had not arrived {} s after the last was sent",
-                    (now - began).as_secs()
+                    (now - started).as_secs()
                 ));
                 return Ok(());
             }
-            self.step(DRAIN_TICK)?;
+            self.step(DRAIN_POLL_INTERVAL)?;
         }
     }
 

@@ -12,10 +12,10 @@ use super::error::PerfError;
 use super::latency::{Clock, Latency};
 use super::options::Plan;
 use super::window::Window;
-use leveret_client::connection::SOCKET_TICK;
+use leveret_client::POLL_INTERVAL;
 
 /// Time allowed after the end of a run for operations in flight to complete.
-pub(super) const GRACE: Duration = Duration::from_secs(5);
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// A notification from a worker thread to the session.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Run {
             if self.producing_stopped() {
                 return None;
             }
-            self.started.wait_for(&mut started_ns, SOCKET_TICK);
+            self.started.wait_for(&mut started_ns, POLL_INTERVAL);
         }
         Some(*started_ns)
     }
@@ -106,17 +106,17 @@ impl Run {
             if left == 0 {
                 return;
             }
-            thread::sleep(Duration::from_nanos(left).min(SOCKET_TICK));
+            thread::sleep(Duration::from_nanos(left).min(POLL_INTERVAL));
         }
     }
 
     /// Sums one counter over all producers.
-    pub(super) fn produced(&self, counter: impl Fn(&ProducerState) -> &AtomicU64) -> u64 {
+    pub(super) fn producer_total(&self, counter: impl Fn(&ProducerState) -> &AtomicU64) -> u64 {
         self.producers.iter().map(|producer| counter(producer).load(Relaxed)).sum()
     }
 
     /// Sums one counter over all consumers.
-    pub(super) fn consumed(&self, counter: impl Fn(&ConsumerState) -> &AtomicU64) -> u64 {
+    pub(super) fn consumer_total(&self, counter: impl Fn(&ConsumerState) -> &AtomicU64) -> u64 {
         self.consumers.iter().map(|consumer| counter(consumer).load(Relaxed)).sum()
     }
 
@@ -135,12 +135,12 @@ pub(super) struct ProducerState {
     pub(super) nacked: AtomicU64,
     pub(super) blocked: AtomicBool,
     /// Whether `connection.close` was sent.
-    pub(super) said_goodbye: AtomicBool,
+    pub(super) close_sent: AtomicBool,
     /// Whether `connection.close-ok` was received, which means the broker has read every message.
     pub(super) closed: AtomicBool,
     pub(super) window: Mutex<Window>,
     /// Signalled when a slot in `window` becomes free.
-    pub(super) room: Condvar,
+    pub(super) capacity_freed: Condvar,
     pub(super) confirm_latency: Mutex<Latency>,
     /// Delay between a message's due time and its write: the generator's own share of the latency.
     pub(super) send_lag: Mutex<Latency>,
@@ -148,16 +148,16 @@ pub(super) struct ProducerState {
 
 impl ProducerState {
     fn new(plan: &Plan) -> Self {
-        let latency = || Mutex::new(Latency::one_of(plan.producers as usize));
+        let latency = || Mutex::new(Latency::per_thread(plan.producers as usize));
         Self {
             sent: AtomicU64::new(0),
             confirmed: AtomicU64::new(0),
             nacked: AtomicU64::new(0),
             blocked: AtomicBool::new(false),
-            said_goodbye: AtomicBool::new(false),
+            close_sent: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             window: Mutex::new(Window::new(plan.confirms)),
-            room: Condvar::new(),
+            capacity_freed: Condvar::new(),
             confirm_latency: latency(),
             send_lag: latency(),
         }
@@ -177,28 +177,28 @@ impl ConsumerState {
         Self {
             received: AtomicU64::new(0),
             out_of_order: AtomicU64::new(0),
-            latency: Mutex::new(Latency::one_of(plan.consumers as usize)),
+            latency: Mutex::new(Latency::per_thread(plan.consumers as usize)),
         }
     }
 }
 
 /// Runs `work` and sends its final event, even if it panics.
-pub(super) fn report_end(
+pub(super) fn run_and_report(
     events: &SyncSender<Event>,
     done: Event,
     work: impl FnOnce() -> Result<(), PerfError>,
 ) {
-    let mut end = End { events, event: Some(Event::Failed(PerfError::Thread)) };
+    let mut end = FinalEventGuard { events, event: Some(Event::Failed(PerfError::Thread)) };
     end.event = Some(work().map_or_else(Event::Failed, |()| done));
 }
 
 /// Sends its event when dropped.
-struct End<'a> {
+struct FinalEventGuard<'a> {
     events: &'a SyncSender<Event>,
     event: Option<Event>,
 }
 
-impl Drop for End<'_> {
+impl Drop for FinalEventGuard<'_> {
     fn drop(&mut self) {
         if let Some(event) = self.event.take() {
             // The session may already have ended.

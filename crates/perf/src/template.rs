@@ -87,7 +87,7 @@ impl Batch {
 
     /// Returns the number of messages that end at or before `offset`, and the first message
     /// boundary at or after it.
-    pub(super) fn whole_before(&self, offset: usize) -> (usize, usize) {
+    pub(super) fn boundary_at(&self, offset: usize) -> (usize, usize) {
         let after = self.starts.partition_point(|&start| start <= offset);
         if self.starts[after - 1] == offset {
             return (after - 1, offset);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_is_whole_and_keys_take_turns() {
+    fn messages_decode_and_cycle_through_routing_keys() {
         for size in [0, 1, 16, 100, 4_088, 4_089, 20_000] {
             let keys = keys(3);
             let batch = Batch::new(&publish(&keys, size), 50_000).unwrap();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_lands_in_its_body_alone() {
+    fn stamp_changes_only_its_own_message() {
         let keys = keys(1);
         let mut batch = Batch::new(&publish(&keys, 64), 1_000).unwrap();
         let stamp = Stamp { due_ns: 5, run: 1, producer: 2, sequence: 3 };
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_below_the_stamp_are_left_alone() {
+    fn short_bodies_are_not_stamped() {
         let keys = keys(1);
         let mut batch = Batch::new(&publish(&keys, 15), 1_000).unwrap();
         let before = batch.bytes().to_vec();
@@ -230,11 +230,11 @@ mod tests {
         let keys = keys(1);
         let batch = Batch::new(&publish(&keys, 64), 1_000).unwrap();
         let one = batch.range(0, 1).end;
-        assert_eq!(batch.whole_before(0), (0, 0));
-        assert_eq!(batch.whole_before(1), (0, one));
-        assert_eq!(batch.whole_before(one), (1, one));
-        assert_eq!(batch.whole_before(2 * one + 5), (2, 3 * one));
+        assert_eq!(batch.boundary_at(0), (0, 0));
+        assert_eq!(batch.boundary_at(1), (0, one));
+        assert_eq!(batch.boundary_at(one), (1, one));
+        assert_eq!(batch.boundary_at(2 * one + 5), (2, 3 * one));
         let all = batch.bytes().len();
-        assert_eq!(batch.whole_before(all), (batch.len(), all));
+        assert_eq!(batch.boundary_at(all), (batch.len(), all));
     }
 }

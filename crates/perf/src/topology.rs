@@ -6,9 +6,7 @@ use leveret_codec::amqp_types::{AMQPValue, FieldTable};
 
 use super::error::PerfError;
 use super::options::{ArgValue, Plan};
-use leveret_client::ClientError;
-use leveret_client::Uri;
-use leveret_client::connection::Client;
+use leveret_client::{Client, ClientError, Uri};
 
 /// The name of the control connection.
 const CONTROL: &str = "leveret perf control";
@@ -137,7 +135,7 @@ impl Topology {
         let bind = AMQPClass::Queue(queue::AMQPMethod::Bind(queue::Bind {
             queue: name.into(),
             exchange: plan.exchange.as_str().into(),
-            routing_key: plan.routing_key_of(name).into(),
+            routing_key: plan.routing_key_for(name).into(),
             nowait: false,
             arguments: FieldTable::default(),
         }));

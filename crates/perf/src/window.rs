@@ -25,7 +25,7 @@ impl Window {
     }
 
     /// Returns the number of messages that may be sent now.
-    pub(super) fn room(&self) -> u64 {
+    pub(super) fn capacity(&self) -> u64 {
         self.limit - self.in_flight
     }
 
@@ -36,35 +36,39 @@ impl Window {
 
     /// Adds `n` messages that are about to be sent.
     pub(super) fn sent(&mut self, n: u64, due_ns: u64) {
-        debug_assert!(n <= self.room());
+        debug_assert!(n <= self.capacity());
         self.runs.push_back(Run { first_tag: self.next_tag, n, due_ns });
         self.next_tag += n;
         self.in_flight += n;
     }
 
-    /// Applies an ack or nack. Calls `each(due_ns, n)` for the messages that it confirms and
+    /// Applies an ack or nack. Calls `on_confirmed(due_ns, n)` for the messages that it confirms and
     /// returns their number. Ignores tags that are already confirmed or were never sent.
     // rabbitmq: confirms, the meaning of multiple
     pub(super) fn confirmed(
         &mut self,
         tag: u64,
         multiple: bool,
-        mut each: impl FnMut(u64, u64),
+        mut on_confirmed: impl FnMut(u64, u64),
     ) -> u64 {
-        let settled = if multiple { self.up_to(tag, &mut each) } else { self.one(tag, &mut each) };
-        self.in_flight -= settled;
-        settled
+        let n_confirmed = if multiple {
+            self.confirm_up_to(tag, &mut on_confirmed)
+        } else {
+            self.confirm_one(tag, &mut on_confirmed)
+        };
+        self.in_flight -= n_confirmed;
+        n_confirmed
     }
 
-    fn up_to(&mut self, tag: u64, each: &mut impl FnMut(u64, u64)) -> u64 {
-        let mut settled = 0;
+    fn confirm_up_to(&mut self, tag: u64, on_confirmed: &mut impl FnMut(u64, u64)) -> u64 {
+        let mut n_confirmed = 0;
         while let Some(run) = self.runs.front_mut() {
             if run.first_tag > tag {
                 break;
             }
             let n = run.n.min(tag - run.first_tag + 1);
-            each(run.due_ns, n);
-            settled += n;
+            on_confirmed(run.due_ns, n);
+            n_confirmed += n;
             if n == run.n {
                 self.runs.pop_front();
             } else {
@@ -72,17 +76,17 @@ impl Window {
                 run.n -= n;
             }
         }
-        settled
+        n_confirmed
     }
 
     /// Confirms a single tag. Confirms may arrive in any order, so its run is split at the tag.
-    fn one(&mut self, tag: u64, each: &mut impl FnMut(u64, u64)) -> u64 {
+    fn confirm_one(&mut self, tag: u64, on_confirmed: &mut impl FnMut(u64, u64)) -> u64 {
         let at = self.runs.partition_point(|run| run.first_tag + run.n <= tag);
         let Some(run) = self.runs.get_mut(at) else { return 0 };
         if tag < run.first_tag {
             return 0;
         }
-        each(run.due_ns, 1);
+        on_confirmed(run.due_ns, 1);
         let before = tag - run.first_tag;
         let after = Run { first_tag: tag + 1, n: run.n - before - 1, due_ns: run.due_ns };
         run.n = before;
@@ -107,31 +111,31 @@ mod tests {
     }
 
     #[test]
-    fn room_shrinks_and_comes_back() {
+    fn confirms_restore_capacity() {
         let mut window = Window::new(10);
         window.sent(4, 100);
         window.sent(6, 200);
-        assert_eq!(window.room(), 0);
+        assert_eq!(window.capacity(), 0);
         assert_eq!(confirm(&mut window, 5, true), (5, vec![(100, 4), (200, 1)]));
-        assert_eq!(window.room(), 5);
+        assert_eq!(window.capacity(), 5);
         assert_eq!(confirm(&mut window, 10, true), (5, vec![(200, 5)]));
         assert!(window.is_empty());
     }
 
     #[test]
-    fn single_confirms_in_any_order() {
+    fn single_confirms_may_arrive_in_any_order() {
         let mut window = Window::new(5);
         window.sent(5, 7);
         for tag in [3, 1, 5, 2] {
             assert_eq!(confirm(&mut window, tag, false), (1, vec![(7, 1)]));
         }
-        assert_eq!(window.room(), 4);
+        assert_eq!(window.capacity(), 4);
         assert_eq!(confirm(&mut window, 5, true), (1, vec![(7, 1)]));
         assert!(window.is_empty());
     }
 
     #[test]
-    fn a_confirm_counts_once_and_only_for_what_was_sent() {
+    fn duplicate_and_unknown_tags_are_ignored() {
         let mut window = Window::new(5);
         window.sent(3, 7);
         assert_eq!(confirm(&mut window, 2, false).0, 1);
@@ -140,12 +144,12 @@ mod tests {
         assert_eq!(confirm(&mut window, 0, false).0, 0);
         assert_eq!(confirm(&mut window, 3, true).0, 2);
         assert_eq!(confirm(&mut window, 3, true).0, 0);
-        assert_eq!(window.room(), 5);
+        assert_eq!(window.capacity(), 5);
     }
 
     /// Compares the window with a plain set of tags over many random operations.
     #[test]
-    fn agrees_with_a_set_of_tags() {
+    fn matches_a_reference_model() {
         let mut seed = 1u64;
         let mut next = |below: u64| {
             seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -155,7 +159,7 @@ mod tests {
         let (mut open, mut sent) = (std::collections::BTreeSet::new(), 0u64);
         for _ in 0..20_000 {
             if next(2) == 0 {
-                let n = next(10).min(window.room());
+                let n = next(10).min(window.capacity());
                 if n > 0 {
                     window.sent(n, 1);
                     open.extend(sent + 1..=sent + n);
@@ -171,7 +175,7 @@ mod tests {
                 }
                 assert_eq!(confirm(&mut window, tag, multiple).0 as usize, before - open.len());
             }
-            assert_eq!(window.room(), 50 - open.len() as u64);
+            assert_eq!(window.capacity(), 50 - open.len() as u64);
         }
     }
 }

@@ -7,9 +7,7 @@ use anyhow::bail;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
-use leveret_client::ClientError;
-use leveret_client::Uri;
-use leveret_client::connection::{Client, SOCKET_TICK, tcp_connect};
+use leveret_client::{Client, ClientError, POLL_INTERVAL, Uri, tcp_connect};
 use leveret_codec::amqp::{AMQPClass, basic};
 use leveret_codec::{Frame, FrameKind, Method, decode_content_header, decode_method, put_method};
 use serde_json::{Value, json};
@@ -26,11 +24,11 @@ pub(super) const CHANNEL: u16 = 1;
 const BUFFER: usize = 1024 * 1024;
 
 /// Timeout for each step of the TLS handshake.
-const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A queue's migration fails if the old broker sends nothing for this long. A slow transfer has no
 /// time limit.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A socket with or without TLS.
 trait Stream: Read + Write {}
@@ -78,7 +76,7 @@ pub(super) enum Event {
     Refused,
     /// Any other method.
     Method(AMQPClass),
-    /// No data arrived for [`SOCKET_TICK`], and no message is partly received.
+    /// No data arrived for [`POLL_INTERVAL`], and no message is partly received.
     Idle,
 }
 
@@ -95,18 +93,21 @@ pub(super) struct Connection {
     client: Client<Box<dyn Stream>>,
     /// The message that is being received, with its body size once the header has arrived.
     partial: Option<(Message, Option<u64>)>,
-    silence: Duration,
+    idle_time: Duration,
 }
 
 impl Connection {
     pub(super) fn open(Endpoint { uri, trust }: &Endpoint<'_>) -> anyhow::Result<Self> {
         let stream = tcp_connect(uri)?;
-        let stream: Box<dyn Stream> =
-            if uri.secure { Box::new(secure(stream, uri, trust)?) } else { Box::new(stream) };
+        let stream: Box<dyn Stream> = if uri.secure {
+            Box::new(tls_handshake(stream, uri, trust)?)
+        } else {
+            Box::new(stream)
+        };
         // No heartbeats: nothing would send them while a request to the target is in progress.
-        let mut client = Client::over(stream, uri, "leveret migrate", 0, BUFFER)?;
+        let mut client = Client::from_stream(stream, uri, "leveret migrate", 0, BUFFER)?;
         client.open_channel(CHANNEL)?;
-        Ok(Self { client, partial: None, silence: Duration::ZERO })
+        Ok(Self { client, partial: None, idle_time: Duration::ZERO })
     }
 
     pub(super) fn send(&mut self, method: &AMQPClass) -> Result<(), ClientError> {
@@ -126,20 +127,20 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if the broker closes the channel or the connection, or sends nothing for
-    /// [`SILENCE_MAX`].
-    pub(super) fn event(&mut self) -> anyhow::Result<Event> {
+    /// [`READ_TIMEOUT`].
+    pub(super) fn next_event(&mut self) -> anyhow::Result<Event> {
         loop {
             let Some(event) = self.client.poll(|frame| assemble(&mut self.partial, frame))? else {
-                self.silence += SOCKET_TICK;
-                if self.silence >= SILENCE_MAX {
-                    bail!("the old broker sent nothing for {} s", SILENCE_MAX.as_secs());
+                self.idle_time += POLL_INTERVAL;
+                if self.idle_time >= READ_TIMEOUT {
+                    bail!("the old broker sent nothing for {} s", READ_TIMEOUT.as_secs());
                 }
                 if self.partial.is_some() {
                     continue;
                 }
                 return Ok(Event::Idle);
             };
-            self.silence = Duration::ZERO;
+            self.idle_time = Duration::ZERO;
             if let Some(event) = event {
                 return Ok(event);
             }
@@ -192,15 +193,15 @@ fn assemble(
 }
 
 /// Performs the TLS handshake, using the URI's host as the server name.
-fn secure(
+fn tls_handshake(
     mut stream: TcpStream,
     uri: &Uri,
-    trusting: &Target,
+    target: &Target,
 ) -> anyhow::Result<StreamOwned<ClientConnection, TcpStream>> {
     let name = ServerName::try_from(uri.host.clone())?;
-    let mut session = ClientConnection::new(trusting.tls()?, name)?;
+    let mut session = ClientConnection::new(target.tls_config()?, name)?;
     let tick = stream.read_timeout()?;
-    stream.set_read_timeout(Some(HANDSHAKE_WAIT))?;
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     while session.is_handshaking() {
         session.complete_io(&mut stream)?;
     }

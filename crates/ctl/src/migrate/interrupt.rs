@@ -56,7 +56,7 @@ impl Interrupt {
     }
 
     /// Runs `transfer`, and abandons it [`GRACE_PERIOD`] after a stop was requested.
-    pub(super) async fn bound(
+    pub(super) async fn run_with_grace_period(
         &self,
         transfer: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {

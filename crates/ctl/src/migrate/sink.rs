@@ -5,7 +5,7 @@
 
 use super::connection::Message;
 use crate::target::Target;
-use crate::verbs::segment;
+use crate::verbs::path_segment;
 use anyhow::{Context as _, bail};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ pub(super) struct Sink<'a> {
 
 /// The capacity left before a queue reaches its length limits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct Room {
+struct Capacity {
     n_messages: u64,
     bytes: u64,
     /// Whether properties count towards `bytes` in addition to the body, as in a quorum queue.
@@ -44,26 +44,26 @@ impl<'a> Sink<'a> {
     pub(super) async fn open(target: &'a Target, vhost: &str, queue: &str) -> anyhow::Result<Self> {
         let alarms = target.get("/api/health/checks/alarms").await;
         alarms.context("the target is not ready for messages")?;
-        let queue_path = format!("{}/{}", segment(vhost), segment(queue));
+        let queue_path = format!("{}/{}", path_segment(vhost), path_segment(queue));
         let mut sink = Self { target, queue_path, request_bytes: 0, has_length_limit: true };
         let limit = sink.post(&[]).await?["request_bytes_max"].as_u64();
         let limit = limit.map_or(REQUEST_BYTES_ASSUMED, |bytes| bytes as usize);
         sink.request_bytes = limit.saturating_sub(ENVELOPE_BYTES);
-        let room = sink.room().await?;
-        if room.n_messages == 0 || room.bytes == 0 {
+        let capacity = sink.capacity().await?;
+        if capacity.n_messages == 0 || capacity.bytes == 0 {
             bail!(FULL);
         }
-        sink.has_length_limit = room.n_messages < u64::MAX || room.bytes < u64::MAX;
+        sink.has_length_limit = capacity.n_messages < u64::MAX || capacity.bytes < u64::MAX;
         Ok(sink)
     }
 
     /// Stores the longest prefix of `messages` that fits, at least one message. Returns its length
     /// once the target has confirmed it.
     pub(super) async fn store(&self, messages: &[Message]) -> anyhow::Result<usize> {
-        let n = fitting(messages, self.request_bytes, self.room().await?)?;
-        let answer = self.post(&messages[..n]).await?;
+        let n = batch_len(messages, self.request_bytes, self.capacity().await?)?;
+        let response = self.post(&messages[..n]).await?;
         // A proxy or a login page may answer 200 as well, and the caller deletes the originals.
-        if answer["put"] != n {
+        if response["put"] != n {
             bail!("the target did not confirm the messages");
         }
         Ok(n)
@@ -76,19 +76,19 @@ impl<'a> Sink<'a> {
         self.target.call(Method::POST, &path, Some(&body)).await.context("the target")
     }
 
-    async fn room(&self) -> anyhow::Result<Room> {
+    async fn capacity(&self) -> anyhow::Result<Capacity> {
         if !self.has_length_limit {
-            return Ok(Room::UNLIMITED);
+            return Ok(Capacity::UNLIMITED);
         }
         let queue = self.target.get(&format!("/api/queues/{}", self.queue_path)).await;
-        Ok(Room::of(&queue.context("the target")?))
+        Ok(Capacity::of(&queue.context("the target")?))
     }
 }
 
 const FULL: &str =
     "the queue at the target is at its length limit; consume from it or raise the limit";
 
-impl Room {
+impl Capacity {
     const UNLIMITED: Self =
         Self { n_messages: u64::MAX, bytes: u64::MAX, counts_properties: false };
 
@@ -112,16 +112,20 @@ impl Room {
 }
 
 /// Returns how many messages from the front fit into the next request.
-fn fitting(messages: &[Message], request_bytes: usize, room: Room) -> anyhow::Result<usize> {
+fn batch_len(
+    messages: &[Message],
+    request_bytes: usize,
+    capacity: Capacity,
+) -> anyhow::Result<usize> {
     let (mut json_bytes, mut queue_bytes) = (0, 0);
     for (n, message) in messages.iter().enumerate() {
         json_bytes += message.json_bytes();
-        queue_bytes += room.cost(message);
-        let has_room = (n as u64) < room.n_messages && queue_bytes <= room.bytes;
-        if n > 0 && (!has_room || json_bytes > request_bytes.min(BATCH_BYTES)) {
+        queue_bytes += capacity.cost(message);
+        let fits = (n as u64) < capacity.n_messages && queue_bytes <= capacity.bytes;
+        if n > 0 && (!fits || json_bytes > request_bytes.min(BATCH_BYTES)) {
             return Ok(n);
         }
-        if !has_room {
+        if !fits {
             bail!(FULL);
         }
         if json_bytes > request_bytes {
@@ -143,16 +147,18 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_ends_at_the_first_limit_and_a_large_message_goes_alone() {
-        let fit = |sizes: &[usize], request, room| fitting(&messages(sizes), request, room).ok();
-        let any = Room::UNLIMITED;
+    fn batch_respects_limits_and_sends_a_large_message_alone() {
+        let fit = |sizes: &[usize], request, capacity| {
+            batch_len(&messages(sizes), request, capacity).ok()
+        };
+        let any = Capacity::UNLIMITED;
         assert_eq!(fit(&[3000; 5], 10_000, any), Some(2));
         assert_eq!(fit(&[1, BATCH_BYTES], usize::MAX, any), Some(1));
         assert_eq!(fit(&[BATCH_BYTES, 1], usize::MAX, any), Some(1));
         assert_eq!(fit(&[9000], 10_000, any), None);
-        assert_eq!(fit(&[1; 5], 10_000, Room { n_messages: 3, ..any }), Some(3));
-        assert_eq!(fit(&[10; 5], 10_000, Room { bytes: 25, ..any }), Some(2));
-        assert_eq!(fit(&[10], 10_000, Room { bytes: 9, ..any }), None);
+        assert_eq!(fit(&[1; 5], 10_000, Capacity { n_messages: 3, ..any }), Some(3));
+        assert_eq!(fit(&[10; 5], 10_000, Capacity { bytes: 25, ..any }), Some(2));
+        assert_eq!(fit(&[10], 10_000, Capacity { bytes: 9, ..any }), None);
     }
 
     #[test]

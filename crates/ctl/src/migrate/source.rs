@@ -8,7 +8,7 @@
 use super::connection::{CHANNEL, Connection, Endpoint, Event, Message};
 use super::interrupt::Interrupt;
 use anyhow::bail;
-use leveret_client::connection::SOCKET_TICK;
+use leveret_client::POLL_INTERVAL;
 use leveret_codec::amqp::{AMQPClass, basic, queue};
 use leveret_codec::{put_ack, put_method, put_nack, short_string};
 use serde_json::Value;
@@ -26,7 +26,7 @@ const PREFETCH_UNKNOWN_SIZE: u16 = 100;
 const PREFETCH_BYTES: u64 = 16 * 1024 * 1024;
 
 /// How long a queue may report ready messages without delivering one before its migration fails.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// After a signal, how long a prefetch window that is not full must stay idle before the consumer is cancelled.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
@@ -83,7 +83,7 @@ impl Source {
         connection.send(&passive_declare(queue))?;
         let counts = loop {
             if let Event::Method(AMQPClass::Queue(queue::AMQPMethod::DeclareOk(counts))) =
-                connection.event()?
+                connection.next_event()?
             {
                 break counts;
             }
@@ -110,17 +110,17 @@ impl Source {
         self.n_consumers
     }
 
-    /// Starts consuming. `listed` is the queue's entry in the old broker's HTTP API.
-    pub(super) fn start(&mut self, listed: &Value) -> anyhow::Result<()> {
-        self.prefetch = prefetch(listed);
-        let (is_quorum, is_used) = (listed["type"] == "quorum", self.n_consumers > 0);
-        if is_quorum && is_used && listed["arguments"]["x-single-active-consumer"] == true {
+    /// Starts consuming. `queue_info` is the queue's entry in the old broker's HTTP API.
+    pub(super) fn start(&mut self, queue_info: &Value) -> anyhow::Result<()> {
+        self.prefetch = prefetch(queue_info);
+        let (is_quorum, is_used) = (queue_info["type"] == "quorum", self.n_consumers > 0);
+        if is_quorum && is_used && queue_info["arguments"]["x-single-active-consumer"] == true {
             bail!("its single active consumer is still connected to the old broker; stop it");
         }
         // Cancelling the last consumer would delete an auto-delete queue with its remaining
         // messages. On a classic queue, an exclusive or single active consumer blocks other
         // consumers, but not `basic.get`.
-        if listed["auto_delete"] == true || (is_used && !is_quorum) {
+        if queue_info["auto_delete"] == true || (is_used && !is_quorum) {
             self.state = State::Getting(0);
             return Ok(());
         }
@@ -160,7 +160,7 @@ impl Source {
                 State::Getting(0) => self.send_gets()?,
                 _ => {}
             }
-            let event = self.connection.event()?;
+            let event = self.connection.next_event()?;
             if let Some(message) = self.handle(event)? {
                 return Ok(Next::Message(message));
             }
@@ -182,7 +182,7 @@ impl Source {
             }
             // The expected messages may have expired or gone to another consumer.
             (Event::Idle, State::Consuming(_)) => {
-                self.stalled += SOCKET_TICK;
+                self.stalled += POLL_INTERVAL;
                 self.state = State::Consuming(0);
             }
             (
@@ -190,7 +190,7 @@ impl Source {
                 State::Counting,
             ) => match counts.message_count {
                 0 => self.stop()?,
-                n if self.stalled >= STALL_MAX => bail!(
+                n if self.stalled >= STALL_TIMEOUT => bail!(
                     "the old broker has {n} ready messages and delivers none; another consumer may be the active one"
                 ),
                 n => self.state = State::Consuming(n),
@@ -272,10 +272,9 @@ fn passive_declare(queue: &str) -> AMQPClass {
     AMQPClass::Queue(queue::AMQPMethod::Declare(declare))
 }
 
-fn prefetch(listed: &Value) -> u16 {
-    let figures = listed["message_bytes"].as_u64().zip(listed["messages"].as_u64());
-    let Some(average) = figures.and_then(|(bytes, n_messages)| bytes.checked_div(n_messages))
-    else {
+fn prefetch(queue_info: &Value) -> u16 {
+    let totals = queue_info["message_bytes"].as_u64().zip(queue_info["messages"].as_u64());
+    let Some(average) = totals.and_then(|(bytes, n_messages)| bytes.checked_div(n_messages)) else {
         return PREFETCH_UNKNOWN_SIZE;
     };
     (PREFETCH_BYTES / average.max(1)).clamp(1, PREFETCH_MAX.into()) as u16

@@ -13,31 +13,31 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 /// The system CA bundle on most Linux distributions.
-const AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
+const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Certificate verification options, named as in rabbitmqadmin.
 #[derive(Clone, Debug, clap::Args)]
-pub(super) struct Trust {
+pub(super) struct TlsOptions {
     /// PEM file with the CA certificates that verify the broker's TLS certificate.
     #[arg(
         long = "tls-ca-cert-file",
         alias = "ssl-ca-cert-file",
         value_name = "FILE",
-        default_value = AUTHORITIES,
+        default_value = SYSTEM_CA_BUNDLE,
         global = true
     )]
-    authorities: PathBuf,
+    ca_file: PathBuf,
     /// Skip TLS certificate verification. An attacker on the network path can read the password.
     #[arg(short = 'k', long, alias = "ssl-insecure", global = true)]
     insecure: bool,
 }
 
-impl Trust {
+impl TlsOptions {
     pub(super) fn connector(&self) -> Result<TlsConnector, TlsError> {
         if self.insecure {
             return tls::insecure::connector();
         }
-        tls::connector(&self.authorities, "--tls-ca-cert-file")
+        tls::connector(&self.ca_file, "--tls-ca-cert-file")
     }
 }
 
@@ -87,10 +87,10 @@ impl Remote {
     }
 
     /// Performs the TLS handshake, using the URL's host as the server name.
-    pub(super) async fn shake_hands(
+    pub(super) async fn tls_handshake(
         &self,
         stream: TcpStream,
-        trust: &Trust,
+        trust: &TlsOptions,
     ) -> anyhow::Result<TlsStream<TcpStream>> {
         let host = self.address.rsplit_once(':').map_or(&*self.address, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_has_a_user_a_port_and_a_default() {
+    fn parses_credentials_port_and_prefix() {
         let full = Remote::parse("http://a%40b:c:d@broker:1/").unwrap();
         assert_eq!(full.address, "broker:1");
         assert_eq!(full.login.as_deref(), Some(&*STANDARD.encode("a@b:c:d")));

@@ -1,6 +1,6 @@
 //! The two lists of `leveret top`, queues and connections: their requests, columns and sort orders.
 
-use crate::verbs::{bytes, segment};
+use crate::verbs::{format_bytes, path_segment};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ const CONNECTIONS: &str = "name,user_provided_name,vhost,user,state,channels,\
 const USER_WIDTH: usize = 10;
 
 impl Sort {
-    pub(super) fn of_key(key: u8) -> Option<Self> {
+    pub(super) fn from_key(key: u8) -> Option<Self> {
         match key {
             b'm' => Some(Self::Messages),
             b'r' => Some(Self::Rate),
@@ -60,7 +60,7 @@ impl List {
 
     /// Returns the API path for the first `rows` rows.
     pub(super) fn path(self, vhost: Option<&str>, sort: Sort, rows: usize) -> String {
-        let (list, columns) = match (self, vhost.map(segment)) {
+        let (list, columns) = match (self, vhost.map(path_segment)) {
             (Self::Queues, None) => ("queues".to_owned(), QUEUES),
             (Self::Queues, Some(vhost)) => (format!("queues/{vhost}"), QUEUES),
             (Self::Connections, None) => ("connections".to_owned(), CONNECTIONS),
@@ -80,7 +80,7 @@ impl List {
         format!("/api/{list}?page=1&page_size={rows}&sort={sort}&columns={columns}")
     }
 
-    pub(super) fn heads(self) -> [&'static str; 6] {
+    pub(super) fn headers(self) -> [&'static str; 6] {
         match self {
             Self::Queues => ["queue", "ready", "unacked", "in /s", "out /s", "consumers"],
             Self::Connections => ["client", "user", "state", "in /s", "out /s", "channels"],
@@ -88,7 +88,7 @@ impl List {
     }
 
     /// Returns the label of a sort order for this list.
-    pub(super) fn sorted_by(self, sort: Sort) -> &'static str {
+    pub(super) fn sort_label(self, sort: Sort) -> &'static str {
         match (sort, self) {
             (Sort::Name, _) => "name",
             (Sort::Messages, Self::Queues) => "messages",
@@ -104,9 +104,9 @@ impl List {
     pub(super) fn cells(self, item: &Value, name_width: usize) -> [String; 6] {
         let name = match self {
             Self::Queues => item["name"].as_str().unwrap_or_default(),
-            Self::Connections => client(item),
+            Self::Connections => client_name(item),
         };
-        let name = cut(&in_vhost(name, item), name_width);
+        let name = truncate(&qualify_with_vhost(name, item), name_width);
         match self {
             Self::Queues => [
                 name,
@@ -118,8 +118,8 @@ impl List {
             ],
             Self::Connections => [
                 name,
-                cut(item["user"].as_str().unwrap_or_default(), USER_WIDTH),
-                cut(item["state"].as_str().unwrap_or_default(), USER_WIDTH),
+                truncate(item["user"].as_str().unwrap_or_default(), USER_WIDTH),
+                truncate(item["state"].as_str().unwrap_or_default(), USER_WIDTH),
                 byte_rate(&item["recv_oct_details"]["rate"]),
                 byte_rate(&item["send_oct_details"]["rate"]),
                 count(&item["channels"]),
@@ -129,14 +129,14 @@ impl List {
 }
 
 /// Returns the client-provided connection name, or else the peer address.
-fn client(connection: &Value) -> &str {
+fn client_name(connection: &Value) -> &str {
     let name = connection["name"].as_str().unwrap_or_default();
     let peer = name.split_once(" -> ").map_or(name, |(peer, _)| peer);
     connection["user_provided_name"].as_str().unwrap_or(peer)
 }
 
 /// Prefixes a name with its vhost, unless that is `/`.
-fn in_vhost(name: &str, item: &Value) -> String {
+fn qualify_with_vhost(name: &str, item: &Value) -> String {
     match item["vhost"].as_str() {
         Some("/") | None => name.to_owned(),
         Some(vhost) => format!("{vhost}: {name}"),
@@ -144,7 +144,7 @@ fn in_vhost(name: &str, item: &Value) -> String {
 }
 
 /// Truncates text to `width` characters and replaces control characters.
-fn cut(text: &str, width: usize) -> String {
+fn truncate(text: &str, width: usize) -> String {
     let printable = text.chars().map(|c| if c.is_control() { '?' } else { c });
     let mut shown: String = printable.take(width).collect();
     if text.chars().count() > width {
@@ -163,7 +163,7 @@ pub(super) fn rate(value: &Value) -> String {
 }
 
 fn byte_rate(value: &Value) -> String {
-    bytes(&json!(value.as_f64().unwrap_or(0.0).round() as u64))
+    format_bytes(&json!(value.as_f64().unwrap_or(0.0).round() as u64))
 }
 
 #[cfg(test)]
@@ -171,14 +171,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_names_are_cut() {
-        let name = cut(&"x".repeat(50), 16);
+    fn long_names_are_truncated() {
+        let name = truncate(&"x".repeat(50), 16);
         assert_eq!((name.chars().count(), name.ends_with('…')), (16, true));
-        assert_eq!(cut("a\u{1b}[2J", 16), "a?[2J");
+        assert_eq!(truncate("a\u{1b}[2J", 16), "a?[2J");
     }
 
     #[test]
-    fn a_connection_goes_by_the_name_that_its_client_gives() {
+    fn client_provided_name_replaces_the_peer_address() {
         let mut item = json!({
             "name": "10.0.0.7:5000 -> 10.0.0.1:5672", "vhost": "shop", "user": "warehouse-robots",
             "state": "flow", "channels": 3, "recv_oct_details": {"rate": 1_500_000.4},

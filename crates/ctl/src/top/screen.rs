@@ -8,33 +8,33 @@ use tokio::sync::mpsc::{Receiver, channel};
 const SIZE_DEFAULT: (usize, usize) = (100, 30);
 
 /// Capacity of the queue of unread key presses.
-const KEYS_WAITING: usize = 16;
+const KEY_QUEUE_CAPACITY: usize = 16;
 
-/// Switches to the alternate screen and hides the cursor; `GIVE_BACK` reverts both.
-const TAKE: &str = "\x1b[?1049h\x1b[?25l";
-const GIVE_BACK: &str = "\x1b[?25h\x1b[?1049l";
+/// Switches to the alternate screen and hides the cursor; `LEAVE_SCREEN` reverts both.
+const ENTER_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
 /// The terminal in full-screen mode. Dropping it restores the previous state.
 pub(super) struct Screen {
-    before: Option<Termios>,
+    saved_termios: Option<Termios>,
 }
 
 impl Screen {
     /// Enters full-screen mode. If standard input is not a terminal, only Ctrl-C quits.
-    pub(super) fn take() -> io::Result<Self> {
-        let before = tcgetattr(io::stdin()).ok();
-        if let Some(before) = &before {
-            let mut raw = before.clone();
+    pub(super) fn enter() -> io::Result<Self> {
+        let saved_termios = tcgetattr(io::stdin()).ok();
+        if let Some(saved_termios) = &saved_termios {
+            let mut raw = saved_termios.clone();
             raw.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
             tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
         }
-        print(TAKE);
-        Ok(Self { before })
+        print(ENTER_SCREEN);
+        Ok(Self { saved_termios })
     }
 
     /// Returns a stream of key presses. The reader thread runs until the process exits.
     pub(super) fn keys(&self) -> Receiver<u8> {
-        let (send, keys) = channel(KEYS_WAITING);
+        let (send, keys) = channel(KEY_QUEUE_CAPACITY);
         std::thread::spawn(move || {
             let mut key = [0];
             while matches!(io::stdin().read(&mut key), Ok(1)) {
@@ -73,9 +73,9 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        print(GIVE_BACK);
-        if let Some(before) = &self.before {
-            let _as_it_is = tcsetattr(io::stdin(), OptionalActions::Now, before);
+        print(LEAVE_SCREEN);
+        if let Some(saved_termios) = &self.saved_termios {
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, saved_termios);
         }
     }
 }
@@ -83,5 +83,5 @@ impl Drop for Screen {
 /// Writes to standard output, ignoring a closed terminal.
 pub(super) fn print(text: &str) {
     let mut out = io::stdout();
-    let _unseen = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }

@@ -59,7 +59,7 @@ const KNOWN: [(&str, &str); 7] = [
 ];
 
 /// Returns the requested columns that are neither in [`KNOWN`] nor present in any row.
-pub(super) fn unknown<'a>(path: &str, wanted: &[&'a str], rows: &Value) -> Vec<&'a str> {
+pub(super) fn unknown<'a>(path: &str, requested: &[&'a str], rows: &Value) -> Vec<&'a str> {
     let mut parts = path.trim_start_matches("/api/").split('/');
     let list = parts.next().unwrap_or_default();
     let of_vhost = parts.nth(1).is_none();
@@ -73,7 +73,7 @@ pub(super) fn unknown<'a>(path: &str, wanted: &[&'a str], rows: &Value) -> Vec<&
         known.split_whitespace().any(|name| name == first)
             || rows.iter().any(|row| row.get(first).is_some())
     };
-    wanted.iter().copied().filter(|column| !is_known(column)).collect()
+    requested.iter().copied().filter(|column| !is_known(column)).collect()
 }
 
 #[cfg(test)]
@@ -82,13 +82,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_column_is_rabbitmqs_or_one_of_the_api_or_a_mistake() {
+    fn only_columns_unknown_to_rabbitmqctl_and_the_api_are_rejected() {
         let rows = json!([{"name": "a", "message_stats": {"publish": 1}}, {"idle_since": null}]);
-        let wanted =
+        let requested =
             ["name", "owner_pid", "idle_since", "message_stats.publish", "leader=node", "bogus"];
-        assert_eq!(unknown("/api/queues/%2F", &wanted, &rows), ["bogus"]);
-        assert_eq!(unknown("/api/queues", &wanted, &json!([])), ["bogus"]);
-        assert!(unknown("/api/users", &wanted, &rows).is_empty());
+        assert_eq!(unknown("/api/queues/%2F", &requested, &rows), ["bogus"]);
+        assert_eq!(unknown("/api/queues", &requested, &json!([])), ["bogus"]);
+        assert!(unknown("/api/users", &requested, &rows).is_empty());
         assert!(unknown("/api/vhosts/%2F/permissions", &["user"], &json!([])).is_empty());
     }
 }

@@ -2,7 +2,7 @@
 
 use super::node::node_name;
 use super::table::{Format, Table};
-use super::{Options, columns, print, segment};
+use super::{Options, columns, path_segment, print};
 use crate::failure::Failure;
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
 #[expect(clippy::enum_variant_names, reason = "they are rabbitmqctl's names")]
-pub(super) enum Look {
+pub(super) enum ListVerb {
     /// List the queues of a virtual host.
     ListQueues {
         /// Columns to print, such as `type`, `state`, `consumers`, `messages_ready`,
         /// `messages_unacknowledged`, `leader` or `policy` [default: name messages].
         columns: Vec<String>,
         #[command(flatten)]
-        which: Which,
+        filter: QueueFilter,
     },
     /// List the exchanges of a virtual host.
     ListExchanges {
@@ -114,7 +114,7 @@ pub(super) enum Look {
 
 /// The filters of `list_queues`.
 #[derive(Debug, Default, clap::Args)]
-pub(super) struct Which {
+pub(super) struct QueueFilter {
     /// List only queues that have a leader.
     #[arg(long)]
     online: bool,
@@ -126,8 +126,8 @@ pub(super) struct Which {
     local: bool,
 }
 
-impl Which {
-    fn has(&self, queue: &Value, own: &str) -> bool {
+impl QueueFilter {
+    fn matches(&self, queue: &Value, own: &str) -> bool {
         let online = queue["state"] != "down";
         (!self.online || online)
             && (!self.offline || !online)
@@ -136,13 +136,13 @@ impl Which {
 }
 
 /// The title, API path and columns of a listing.
-struct Source<'a> {
+struct Listing<'a> {
     title: String,
     path: String,
     columns: Vec<&'a str>,
 }
 
-impl Source<'_> {
+impl Listing<'_> {
     fn titled(self, title: String) -> Self {
         Self { title, ..self }
     }
@@ -150,20 +150,20 @@ impl Source<'_> {
 
 /// Returns a connection name without spaces, `HOST:PORT->HOST:PORT`, which stands in for RabbitMQ's
 /// process id in scripts.
-fn one_word(name: &str) -> String {
+fn connection_pid(name: &str) -> String {
     name.replace(' ', "")
 }
 
-/// Restores a connection name from the result of [`one_word`].
+/// Restores a connection name from the result of [`connection_pid`].
 pub(super) fn connection_name(given: &str) -> String {
-    one_word(given).replace("->", " -> ")
+    connection_pid(given).replace("->", " -> ")
 }
 
 /// Default columns. In these lists, `a=b` maps the rabbitmqctl name `a` to the API key `b`.
 const QUEUES: &[&str] = &["name", "messages"];
 
 /// Non-default queue columns whose API key differs from their rabbitmqctl name.
-const QUEUES_ALSO: &[&str] = &[
+const QUEUE_ALIASES: &[&str] = &[
     "leader=node",
     "mirrors=slave_nodes",
     "slave_pids=slave_nodes",
@@ -195,11 +195,11 @@ const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition"
 
 /// Resolves the requested columns by rabbitmqctl or API name. Returns the defaults if none were
 /// requested.
-fn wanted<'a>(given: &'a [String], usual: &[&'a str]) -> Vec<&'a str> {
+fn resolve_columns<'a>(given: &'a [String], defaults: &[&'a str]) -> Vec<&'a str> {
     if given.is_empty() {
-        return usual.to_vec();
+        return defaults.to_vec();
     }
-    let all = usual.iter().chain(QUEUES_ALSO);
+    let all = defaults.iter().chain(QUEUE_ALIASES);
     let known = |name: &str| {
         let shown = |column: &&str| column.split_once('=').is_some_and(|(shown, _)| shown == name);
         all.clone().copied().find(shown)
@@ -207,129 +207,129 @@ fn wanted<'a>(given: &'a [String], usual: &[&'a str]) -> Vec<&'a str> {
     given.iter().map(|name| known(name).unwrap_or(name)).collect()
 }
 
-impl Look {
+impl ListVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let source = self.source(&options.vhost);
-        let mut list = options.target.get(&source.path).await?;
+        let listing = self.listing(&options.vhost);
+        let mut list = options.target.get(&listing.path).await?;
         self.adapt(&mut list, options).await?;
-        let unknown = columns::unknown(&source.path, &source.columns, &list);
+        let unknown = columns::unknown(&listing.path, &listing.columns, &list);
         if !unknown.is_empty() {
             let unknown = unknown.join(",");
             return Err(Failure::usage(format!("Info key(s) {unknown} are not supported")).into());
         }
-        options.say(&format!("{} ...", source.title));
-        if self.is_of_one() && options.formatter == Format::Table {
+        options.print_info(&format!("{} ...", listing.title));
+        if self.is_single_limits() && options.formatter == Format::Table {
             // rabbitmq: the limits of one vhost or user, as JSON
             let limits = list[0].get("value").map_or_else(|| "{}".to_owned(), Value::to_string);
             print(&format!("{limits}\n"));
             return Ok(());
         }
-        options.show(&Table::of(&list, &source.columns));
+        options.print_table(&Table::from_json(&list, &listing.columns));
         Ok(())
     }
 
-    fn source<'a>(&'a self, vhost: &str) -> Source<'a> {
-        let v = segment(vhost);
-        let of_vhost = |what: &str, resource: &str, columns: Vec<&'a str>| Source {
+    fn listing<'a>(&'a self, vhost: &str) -> Listing<'a> {
+        let v = path_segment(vhost);
+        let in_vhost = |what: &str, resource: &str, columns: Vec<&'a str>| Listing {
             title: format!("Listing {what} for vhost {vhost}"),
             path: format!("/api/{resource}/{v}"),
             columns,
         };
-        let of_all = |what: &str, resource: String, columns: Vec<&'a str>| Source {
+        let global = |what: &str, resource: String, columns: Vec<&'a str>| Listing {
             title: format!("Listing {what}"),
             path: format!("/api/{resource}"),
             columns,
         };
         match self {
             Self::ListQueues { columns, .. } => {
-                of_vhost("queues", "queues", wanted(columns, QUEUES))
+                in_vhost("queues", "queues", resolve_columns(columns, QUEUES))
             }
             Self::ListUnresponsiveQueues { columns } => {
-                of_vhost("unresponsive queues", "queues", wanted(columns, &["name"]))
+                in_vhost("unresponsive queues", "queues", resolve_columns(columns, &["name"]))
             }
             Self::ListDeprecatedFeatures { columns } => {
-                let columns = wanted(columns, &["name", "deprecation_phase", "state"]);
-                of_all("deprecated features", "deprecated-features".into(), columns)
+                let columns = resolve_columns(columns, &["name", "deprecation_phase", "state"]);
+                global("deprecated features", "deprecated-features".into(), columns)
             }
             Self::ListExchanges { columns } => {
-                of_vhost("exchanges", "exchanges", wanted(columns, EXCHANGES))
+                in_vhost("exchanges", "exchanges", resolve_columns(columns, EXCHANGES))
             }
             Self::ListBindings { columns } => {
-                of_vhost("bindings", "bindings", wanted(columns, BINDINGS))
+                in_vhost("bindings", "bindings", resolve_columns(columns, BINDINGS))
             }
             Self::ListConsumers { columns } => {
-                of_vhost("", "consumers", wanted(columns, CONSUMERS))
+                in_vhost("", "consumers", resolve_columns(columns, CONSUMERS))
                     .titled(format!("Listing consumers in vhost {vhost}"))
             }
             Self::ListConnections { columns } => {
-                of_all("connections", "connections".into(), wanted(columns, CONNECTIONS))
+                global("connections", "connections".into(), resolve_columns(columns, CONNECTIONS))
             }
             Self::ListChannels { columns } => {
-                of_all("channels", "channels".into(), wanted(columns, CHANNELS))
+                global("channels", "channels".into(), resolve_columns(columns, CHANNELS))
             }
             Self::ListVhosts { columns } => {
-                of_all("vhosts", "vhosts".into(), wanted(columns, &["name"]))
+                global("vhosts", "vhosts".into(), resolve_columns(columns, &["name"]))
             }
-            Self::ListUsers => of_all("users", "users".into(), vec!["user=name", "tags"]),
-            Self::ListPermissions => Source {
+            Self::ListUsers => global("users", "users".into(), vec!["user=name", "tags"]),
+            Self::ListPermissions => Listing {
                 title: format!("Listing permissions for vhost \"{vhost}\""),
                 path: format!("/api/vhosts/{v}/permissions"),
                 columns: PERMISSIONS.to_vec(),
             },
-            Self::ListUserPermissions { user } => of_all(
+            Self::ListUserPermissions { user } => global(
                 &format!("permissions for user \"{user}\""),
-                format!("users/{}/permissions", segment(user)),
+                format!("users/{}/permissions", path_segment(user)),
                 vec!["vhost", "configure", "write", "read"],
             ),
-            Self::ListTopicPermissions => Source {
+            Self::ListTopicPermissions => Listing {
                 title: format!("Listing topic permissions for vhost \"{vhost}\""),
                 path: format!("/api/vhosts/{v}/topic-permissions"),
                 columns: vec!["user", "exchange", "write", "read"],
             },
-            Self::ListUserTopicPermissions { user } => of_all(
+            Self::ListUserTopicPermissions { user } => global(
                 &format!("topic permissions for user \"{user}\""),
-                format!("users/{}/topic-permissions", segment(user)),
+                format!("users/{}/topic-permissions", path_segment(user)),
                 vec!["vhost", "exchange", "write", "read"],
             ),
-            Self::ListPolicies => of_vhost("", "policies", POLICIES.to_vec())
+            Self::ListPolicies => in_vhost("", "policies", POLICIES.to_vec())
                 .titled(format!("Listing policies for vhost \"{vhost}\"")),
-            Self::ListOperatorPolicies => of_vhost("", "operator-policies", POLICIES.to_vec())
+            Self::ListOperatorPolicies => in_vhost("", "operator-policies", POLICIES.to_vec())
                 .titled(format!("Listing operator policy overrides for vhost \"{vhost}\"")),
-            Self::ListParameters => of_all(
+            Self::ListParameters => global(
                 &format!("runtime parameters for vhost \"{vhost}\""),
                 "parameters".into(),
                 vec!["component", "name", "value"],
             ),
             Self::ListGlobalParameters => {
                 let columns = vec!["name", "value"];
-                of_all("global runtime parameters", "global-parameters".into(), columns)
+                global("global runtime parameters", "global-parameters".into(), columns)
             }
             Self::ListFeatureFlags { columns } => {
-                let columns = wanted(columns, &["name", "state"]);
-                of_all("feature flags", "feature-flags".into(), columns)
+                let columns = resolve_columns(columns, &["name", "state"]);
+                global("feature flags", "feature-flags".into(), columns)
             }
             Self::ListVhostLimits { all: true } => {
                 let columns = vec!["vhost", "limits=value"];
-                of_all("limits for all vhosts", "vhost-limits".into(), columns)
+                global("limits for all vhosts", "vhost-limits".into(), columns)
             }
-            Self::ListVhostLimits { .. } => Source {
+            Self::ListVhostLimits { .. } => Listing {
                 title: format!("Listing limits for vhost \"{vhost}\""),
                 path: format!("/api/vhost-limits/{v}"),
                 columns: vec!["vhost", "limits=value"],
             },
             Self::ListUserLimits { all: true, .. } => {
-                of_all("limits for all users", "user-limits".into(), vec!["user", "limits=value"])
+                global("limits for all users", "user-limits".into(), vec!["user", "limits=value"])
             }
-            Self::ListUserLimits { user, .. } => of_all(
+            Self::ListUserLimits { user, .. } => global(
                 &format!("limits for user \"{user}\""),
-                format!("user-limits/{}", segment(user)),
+                format!("user-limits/{}", path_segment(user)),
                 vec!["user", "limits=value"],
             ),
         }
     }
 
     /// Returns whether the verb lists the limits of a single vhost or user.
-    fn is_of_one(&self) -> bool {
+    fn is_single_limits(&self) -> bool {
         matches!(
             self,
             Self::ListVhostLimits { all: false } | Self::ListUserLimits { all: false, .. }
@@ -340,9 +340,9 @@ impl Look {
     async fn adapt(&self, list: &mut Value, options: &Options) -> anyhow::Result<()> {
         let Some(list) = list.as_array_mut() else { return Ok(()) };
         match self {
-            Self::ListQueues { which, .. } => {
-                let own = if which.local { node_name(options).await? } else { String::new() };
-                list.retain(|queue| which.has(queue, &own));
+            Self::ListQueues { filter, .. } => {
+                let own = if filter.local { node_name(options).await? } else { String::new() };
+                list.retain(|queue| filter.matches(queue, &own));
             }
             Self::ListParameters => {
                 list.retain(|parameter| parameter["vhost"] == *options.vhost);
@@ -352,7 +352,7 @@ impl Look {
             }
             Self::ListConnections { .. } => list.iter_mut().for_each(|connection| {
                 let name = connection["name"].as_str().unwrap_or_default();
-                connection["pid"] = json!(one_word(name));
+                connection["pid"] = json!(connection_pid(name));
             }),
             Self::ListUnresponsiveQueues { .. } => list.retain(|queue| queue["state"] == "down"),
             _ => {}

@@ -1,7 +1,7 @@
 //! Verbs that publish, read and cancel individual messages.
 
 use super::table::Table;
-use super::{Options, segment};
+use super::{Options, path_segment};
 use anyhow::{Context, bail};
 use clap::{Subcommand, ValueEnum};
 use hyper::Method;
@@ -97,49 +97,51 @@ impl AckMode {
 
 impl MessageVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let vhost = segment(&options.vhost);
+        let vhost = path_segment(&options.vhost);
         match self {
             Self::Publish { exchange, routing_key, payload, properties } => {
-                let properties = super::request::json_of("properties", properties)?;
+                let properties = super::request::parse_json("properties", properties)?;
                 let body = json!({
                     "properties": properties, "routing_key": routing_key,
                     "payload": payload, "payload_encoding": "string",
                 });
-                let path = format!("/api/exchanges/{vhost}/{}/publish", segment(exchange));
-                let answer = options.target.call(Method::POST, &path, Some(&body)).await?;
-                if answer["routed"] != true {
+                let path = format!("/api/exchanges/{vhost}/{}/publish", path_segment(exchange));
+                let response = options.target.call(Method::POST, &path, Some(&body)).await?;
+                if response["routed"] != true {
                     bail!(
                         "the message reached no queue: no binding matches {routing_key}, or it is \
                          waiting in a delayed message exchange (see list_delayed)"
                     );
                 }
-                options.say("Message published");
+                options.print_info("Message published");
                 Ok(())
             }
             Self::PublishFile { queue, file } => publish_file(options, queue, file).await,
             Self::Peek { queue, count } => {
-                options.say(&format!("Peeking at messages in queue {queue} ..."));
-                let path = format!("/api/leveret/queues/{vhost}/{}/messages", segment(queue));
-                let seen = options.target.get(&format!("{path}?count={count}")).await?;
-                options.show(&Table::of(&seen, &COLUMNS));
+                options.print_info(&format!("Peeking at messages in queue {queue} ..."));
+                let path = format!("/api/leveret/queues/{vhost}/{}/messages", path_segment(queue));
+                let messages = options.target.get(&format!("{path}?count={count}")).await?;
+                options.print_table(&Table::from_json(&messages, &COLUMNS));
                 Ok(())
             }
             Self::Get { queue, count, ackmode } => {
                 let body = json!({"count": count, "ackmode": ackmode.name(), "encoding": "auto"});
-                let path = format!("/api/queues/{vhost}/{}/get", segment(queue));
-                let got = options.target.call(Method::POST, &path, Some(&body)).await?;
-                options.show(&Table::of(&got, &COLUMNS));
+                let path = format!("/api/queues/{vhost}/{}/get", path_segment(queue));
+                let messages = options.target.call(Method::POST, &path, Some(&body)).await?;
+                options.print_table(&Table::from_json(&messages, &COLUMNS));
                 Ok(())
             }
             Self::ListDelayed { exchange } => {
-                options.say(&format!("Listing delayed messages in exchange {exchange} ..."));
+                options.print_info(&format!("Listing delayed messages in exchange {exchange} ..."));
                 let waiting = options.target.get(&delayed(&vhost, exchange)).await?;
                 let columns = ["id", "due=due_at", "routing_key", "payload_bytes", "properties"];
-                options.show(&Table::of(&waiting, &columns));
+                options.print_table(&Table::from_json(&waiting, &columns));
                 Ok(())
             }
             Self::CancelDelayed { exchange, id } => {
-                options.say(&format!("Cancelling delayed message {id} in exchange {exchange} ..."));
+                options.print_info(&format!(
+                    "Cancelling delayed message {id} in exchange {exchange} ..."
+                ));
                 let path = format!("{}/{id}", delayed(&vhost, exchange));
                 options.target.call(Method::DELETE, &path, None).await.map(drop)
             }
@@ -156,14 +158,14 @@ async fn publish_file(options: &Options, queue: &str, file: &Path) -> anyhow::Re
             || format!("line {n} of {} failed; the earlier lines were published", file.display());
         publish_line(options, queue, &line.with_context(failed)?).await.with_context(failed)?;
     }
-    options.say(&format!("{n} messages published"));
+    options.print_info(&format!("{n} messages published"));
     Ok(())
 }
 
 async fn publish_line(options: &Options, queue: &str, line: &str) -> anyhow::Result<()> {
     let mut message: Map<String, Value> = serde_json::from_str(line)?;
     message.insert("routing_key".into(), queue.into());
-    let path = format!("/api/exchanges/{}/amq.default/publish", segment(&options.vhost));
+    let path = format!("/api/exchanges/{}/amq.default/publish", path_segment(&options.vhost));
     if options.target.call(Method::POST, &path, Some(&message.into())).await?["routed"] != true {
         bail!("no queue {queue} in vhost {}; see list_queues", options.vhost);
     }
@@ -171,7 +173,7 @@ async fn publish_line(options: &Options, queue: &str, line: &str) -> anyhow::Res
 }
 
 fn delayed(vhost: &str, exchange: &str) -> String {
-    format!("/api/leveret/exchanges/{vhost}/{}/delayed", segment(exchange))
+    format!("/api/leveret/exchanges/{vhost}/{}/delayed", path_segment(exchange))
 }
 
 // rabbitmq: rabbitmqadmin get

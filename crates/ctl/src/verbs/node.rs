@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Interval between polls while waiting for a condition.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Verbs for node status and health checks.
 #[derive(Debug, Subcommand)]
@@ -105,7 +105,7 @@ impl NodeVerb {
             Self::Status => status(options).await,
             Self::Ping => {
                 options.target.get("/api/overview").await?;
-                options.say("Ping succeeded");
+                options.print_info("Ping succeeded");
                 Ok(())
             }
             Self::CheckAlarms => check(options, "alarms").await,
@@ -115,7 +115,8 @@ impl NodeVerb {
             }
             Self::CheckPortConnectivity => check_ports(options).await,
             Self::CheckProtocolListener { protocol } => {
-                check(options, &format!("protocol-listener/{}", super::segment(protocol))).await
+                check(options, &format!("protocol-listener/{}", super::path_segment(protocol)))
+                    .await
             }
             Self::CheckCertificateExpiration { within, unit } => {
                 check(options, &format!("certificate-expiration/{within}/{unit}")).await
@@ -135,27 +136,27 @@ impl NodeVerb {
             Self::AwaitOnlineQuorumPlusOne => {
                 let critical = "/api/health/checks/node-is-quorum-critical";
                 while options.target.get(critical).await.is_err() {
-                    tokio::time::sleep(ASK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Ok(())
             }
             Self::ListNodeAuthAttemptStats => login_attempts(options).await,
             Self::ResetStatsDb { .. } => {
                 let node = node_name(options).await?;
-                options.say(&format!("Resetting statistics database on node {node}"));
+                options.print_info(&format!("Resetting statistics database on node {node}"));
                 options.target.call(Method::DELETE, "/api/reset", None).await.map(drop)
             }
             Self::Listeners => listeners(options).await,
             Self::EnableFeatureFlag { name } if name == "all" => Ok(()),
             Self::EnableFeatureFlag { name } => {
-                let path = format!("/api/feature-flags/{}/enable", super::segment(name));
+                let path = format!("/api/feature-flags/{}/enable", super::path_segment(name));
                 options.target.call(Method::PUT, &path, Some(&json!({}))).await?;
                 Ok(())
             }
             Self::HashPassword { password } => {
-                let path = format!("/api/auth/hash_password/{}", super::segment(password));
-                let answer = options.target.get(&path).await?;
-                print(&format!("{}\n", text(&answer["ok"])));
+                let path = format!("/api/auth/hash_password/{}", super::path_segment(password));
+                let response = options.target.get(&path).await?;
+                print(&format!("{}\n", text(&response["ok"])));
                 Ok(())
             }
         }
@@ -175,7 +176,7 @@ impl NodeVerb {
 /// Runs one of the API's health checks.
 pub(super) async fn check(options: &Options, what: &str) -> anyhow::Result<()> {
     options.target.get(&format!("/api/health/checks/{what}")).await?;
-    options.say(&format!("{what}: passed"));
+    options.print_info(&format!("{what}: passed"));
     Ok(())
 }
 
@@ -214,15 +215,15 @@ fn alarms_of(node: &Value) -> impl Iterator<Item = &'static str> {
 async fn memory(options: &Options) -> anyhow::Result<()> {
     let overview = options.target.get("/api/overview").await?;
     let name = text(&overview["node"]);
-    let path = format!("/api/nodes/{}/memory", super::segment(&name));
+    let path = format!("/api/nodes/{}/memory", super::path_segment(&name));
     let memory = options.target.get(&path).await?;
-    options.say(&format!("Reporting memory breakdown on node {name}..."));
+    options.print_info(&format!("Reporting memory breakdown on node {name}..."));
     let parts = memory["memory"].as_object().into_iter().flatten();
     let mut parts: Vec<(&String, u64)> =
         parts.filter_map(|(part, n)| Some((part, n.as_u64()?))).filter(|(_, n)| *n > 0).collect();
     parts.sort_by_key(|(_, n)| std::cmp::Reverse(*n));
     for (part, n) in parts {
-        print(&format!("{part}: {}\n", bytes(&json!(n))));
+        print(&format!("{part}: {}\n", format_bytes(&json!(n))));
     }
     Ok(())
 }
@@ -241,18 +242,18 @@ async fn check_ports(options: &Options) -> anyhow::Result<()> {
             .await
             .with_context(|| format!("cannot connect to {host}, port {port}"))?;
     }
-    options.say("Connection to every listener succeeded");
+    options.print_info("Connection to every listener succeeded");
     Ok(())
 }
 
 async fn await_startup(options: &Options) {
     while options.target.get("/api/overview").await.is_err() {
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn await_nodes(options: &Options, count: usize) -> anyhow::Result<()> {
-    options.say(&format!(
+    options.print_info(&format!(
         "Will wait for at least {count} nodes to join the cluster. Timeout: {} seconds.",
         options.timeout
     ));
@@ -261,7 +262,7 @@ async fn await_nodes(options: &Options, count: usize) -> anyhow::Result<()> {
         Some(nodes.as_array()?.iter().filter(|node| node["running"] == true).count())
     };
     while running().await.is_none_or(|running| running < count) {
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -273,10 +274,10 @@ pub(super) async fn node_name(options: &Options) -> anyhow::Result<String> {
 
 async fn login_attempts(options: &Options) -> anyhow::Result<()> {
     let name = node_name(options).await?;
-    options.say(&format!("Listing authentication attempts for node \"{name}\" ..."));
-    let path = format!("/api/auth/attempts/{}", super::segment(&name));
+    options.print_info(&format!("Listing authentication attempts for node \"{name}\" ..."));
+    let path = format!("/api/auth/attempts/{}", super::path_segment(&name));
     let columns = ["protocol", "auth_attempts", "auth_attempts_failed", "auth_attempts_succeeded"];
-    options.show(&Table::of(&options.target.get(&path).await?, &columns));
+    options.print_table(&Table::from_json(&options.target.get(&path).await?, &columns));
     Ok(())
 }
 
@@ -293,7 +294,7 @@ async fn listeners(options: &Options) -> anyhow::Result<()> {
 fn listener_lines(overview: &Value) -> String {
     let mut lines = String::new();
     for listener in overview["listeners"].as_array().into_iter().flatten() {
-        let _infallible = writeln!(
+        let _ = writeln!(
             lines,
             "Interface: {}, port: {}, protocol: {}",
             text(&listener["ip_address"]),
@@ -307,12 +308,12 @@ fn listener_lines(overview: &Value) -> String {
 async fn status(options: &Options) -> anyhow::Result<()> {
     let overview = options.target.get("/api/overview").await?;
     let name = text(&overview["node"]);
-    let node = options.target.get(&format!("/api/nodes/{}", super::segment(&name))).await?;
+    let node = options.target.get(&format!("/api/nodes/{}", super::path_segment(&name))).await?;
     if options.formatter == Format::Json {
         print(&format!("{:#}\n", json!({"overview": overview, "node": node})));
         return Ok(());
     }
-    options.say(&format!("Status of node {name} ..."));
+    options.print_info(&format!("Status of node {name} ..."));
     print(&status_text(&overview, &node));
     Ok(())
 }
@@ -320,9 +321,9 @@ async fn status(options: &Options) -> anyhow::Result<()> {
 fn status_text(overview: &Value, node: &Value) -> String {
     let mut out = String::new();
     let mut section = |title: &str, lines: &[(&str, String)]| {
-        let _infallible = writeln!(out, "{title}\n");
+        let _ = writeln!(out, "{title}\n");
         for (name, value) in lines {
-            let _infallible = writeln!(out, "{name}: {value}");
+            let _ = writeln!(out, "{name}: {value}");
         }
         out.push('\n');
     };
@@ -343,13 +344,13 @@ fn status_text(overview: &Value, node: &Value) -> String {
         "Resources",
         &[
             ("Alarms", alarms),
-            ("Memory used", of(node, "mem_used", "mem_limit")),
+            ("Memory used", format_usage(node, "mem_used", "mem_limit")),
             (
                 "Disk free",
                 format!(
                     "{}, alarm below {}",
-                    bytes(&node["disk_free"]),
-                    bytes(&node["disk_free_limit"])
+                    format_bytes(&node["disk_free"]),
+                    format_bytes(&node["disk_free_limit"])
                 ),
             ),
             ("File descriptors", format!("{} of {}", node["fd_used"], node["fd_total"])),
@@ -378,23 +379,23 @@ fn status_text(overview: &Value, node: &Value) -> String {
                     "In the log",
                     format!(
                         "{} in {} records",
-                        bytes(&store["window_bytes"]),
+                        format_bytes(&store["window_bytes"]),
                         store["window_records"]
                     ),
                 ),
                 ("Chunks", text(&store["chunks"])),
-                ("On disk", bytes(&store["disk_bytes"])),
-                ("Memory of the database", bytes(&store["memory_bytes"])),
+                ("On disk", format_bytes(&store["disk_bytes"])),
+                ("Memory of the database", format_bytes(&store["memory_bytes"])),
                 ("Slow writes", text(&store["slow_writes"])),
             ],
         );
     }
-    let _infallible = writeln!(out, "Listeners\n\n{}", listener_lines(overview));
+    let _ = writeln!(out, "Listeners\n\n{}", listener_lines(overview));
     out
 }
 
-fn of(node: &Value, used: &str, limit: &str) -> String {
-    format!("{} of {}", bytes(&node[used]), bytes(&node[limit]))
+fn format_usage(node: &Value, used: &str, limit: &str) -> String {
+    format!("{} of {}", format_bytes(&node[used]), format_bytes(&node[limit]))
 }
 
 fn text(value: &Value) -> String {
@@ -402,7 +403,7 @@ fn text(value: &Value) -> String {
 }
 
 /// Formats a byte count with a decimal unit.
-pub(crate) fn bytes(value: &Value) -> String {
+pub(crate) fn format_bytes(value: &Value) -> String {
     let n = value.as_f64().unwrap_or(0.0);
     for (unit, size) in [("GB", 1e9), ("MB", 1e6), ("kB", 1e3)] {
         if n >= size {
@@ -417,7 +418,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_says_what_is_wrong_and_what_is_there() {
+    fn status_shows_alarms_totals_and_listeners() {
         let overview = json!({
             "node": "rabbit@a", "cluster_name": "c", "rabbitmq_version": "4.1.0",
             "object_totals": {"queues": 3}, "queue_totals": {"messages_ready": 7},
@@ -444,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn alarm_of_a_node_that_does_not_answer_is_listed_once() {
+    fn alarm_of_an_unreachable_node_is_listed_once() {
         let peer = |node| serde_json::json!({"node": node, "resource": "memory"});
         let nodes = serde_json::json!([
             {"name": "a", "mem_alarm": true, "leveret_peer_alarms": [peer("c")]},

@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 
 /// Returns `given`, or else the next line of standard input. On a terminal, prompts with echo
 /// disabled.
-pub(super) fn given_or_read(given: Option<&str>) -> anyhow::Result<String> {
+pub(super) fn password_or_stdin(given: Option<&str>) -> anyhow::Result<String> {
     if let Some(password) = given {
         return Ok(password.to_owned());
     }
@@ -17,13 +17,13 @@ pub(super) fn given_or_read(given: Option<&str>) -> anyhow::Result<String> {
         hidden.local_modes.remove(LocalModes::ECHO);
         tcsetattr(io::stdin(), OptionalActions::Now, &hidden)?;
         // A closed terminal is not an error.
-        let _unheard = io::stderr().write_all(b"Password: ");
+        let _ = io::stderr().write_all(b"Password: ");
     }
     let mut line = String::new();
     let read = io::stdin().read_line(&mut line);
     if let Some(before) = &before {
         tcsetattr(io::stdin(), OptionalActions::Now, before)?;
-        let _unheard = io::stderr().write_all(b"\n");
+        let _ = io::stderr().write_all(b"\n");
     }
     read.context("cannot read the password from standard input")?;
     let password = line.trim_end_matches(['\r', '\n']);

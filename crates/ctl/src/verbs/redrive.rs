@@ -14,7 +14,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
 /// Interval between progress requests.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Maximum number of failures printed. `list_redrives --formatter json` shows all that the broker
 /// retains.
@@ -75,9 +75,9 @@ impl RedriveVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
         match self {
             Self::Redrive { detach, .. } => {
-                let begun =
+                let started =
                     options.target.call(Method::POST, PATH, Some(&self.body(options))).await?;
-                let Some(id) = begun["id"].as_u64() else {
+                let Some(id) = started["id"].as_u64() else {
                     bail!("the broker returned no redrive id")
                 };
                 if *detach {
@@ -87,7 +87,7 @@ impl RedriveVerb {
                 finish(options, watch(options, id).await?)
             }
             Self::ListRedrives => {
-                options.say("Listing redrives ...");
+                options.print_info("Listing redrives ...");
                 let columns = [
                     "id", "vhost", "queue", "to", "state", "looked", "total", "moved", "passed",
                     "failed",
@@ -97,11 +97,11 @@ impl RedriveVerb {
                     print(&format!("{list}\n"));
                     return Ok(());
                 }
-                options.show(&Table::of(&list, &columns));
+                options.print_table(&Table::from_json(&list, &columns));
                 Ok(())
             }
             Self::CancelRedrive { id } => {
-                options.say(&format!("Cancelling redrive {id} ..."));
+                options.print_info(&format!("Cancelling redrive {id} ..."));
                 options.target.call(Method::DELETE, &format!("{PATH}/{id}"), None).await.map(drop)
             }
         }
@@ -136,25 +136,25 @@ impl RedriveVerb {
 /// Waits for a redrive to finish, showing progress on a terminal. Ctrl-C cancels the redrive.
 async fn watch(options: &Options, id: u64) -> anyhow::Result<Value> {
     let path = format!("{PATH}/{id}");
-    let live = std::io::stderr().is_terminal() && !options.quiet && !options.silent;
-    let mut told = false;
+    let is_interactive = std::io::stderr().is_terminal() && !options.quiet && !options.silent;
+    let mut is_cancelled = false;
     loop {
         let view = options.target.get(&path).await?;
-        if live {
+        if is_interactive {
             let line = format!("\r{} of {} examined ", view["looked"], view["total"]);
             // A closed terminal is not an error.
-            let _unseen = std::io::stderr().write_all(line.as_bytes());
+            let _ = std::io::stderr().write_all(line.as_bytes());
         }
         if view["state"] != "running" {
-            if live {
-                let _unseen = std::io::stderr().write_all(b"\n");
+            if is_interactive {
+                let _ = std::io::stderr().write_all(b"\n");
             }
             return Ok(view);
         }
         tokio::select! {
-            () = tokio::time::sleep(ASK_EVERY) => {}
-            _ = tokio::signal::ctrl_c(), if !told => {
-                told = true;
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            _ = tokio::signal::ctrl_c(), if !is_cancelled => {
+                is_cancelled = true;
                 options.target.call(Method::DELETE, &path, None).await?;
             }
         }
@@ -186,13 +186,13 @@ fn summary(view: &Value) -> String {
         view["failed"]
     );
     for (queue, n) in view["moved_to"].as_object().into_iter().flatten() {
-        let _infallible = writeln!(text, "  to {queue}: {n}");
+        let _ = writeln!(text, "  to {queue}: {n}");
     }
     let failures = view["failures"].as_array().map(Vec::as_slice).unwrap_or_default();
     for failure in failures.iter().take(FAILURES_SHOWN) {
         let id = failure["message_id"].as_str().map(|id| format!(" ({id})")).unwrap_or_default();
         let reason = failure["reason"].as_str().unwrap_or_default();
-        let _infallible = writeln!(text, "  message {}{id}: {reason}", failure["position"]);
+        let _ = writeln!(text, "  message {}{id}: {reason}", failure["position"]);
     }
     text
 }
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_says_what_was_moved_and_what_was_not() {
+    fn summary_lists_destinations_and_failures() {
         let view = json!({
             "state": "done", "dry_run": false, "looked": 3, "total": 3, "moved": 1, "passed": 1,
             "failed": 1, "moved_to": {"jobs": 1},

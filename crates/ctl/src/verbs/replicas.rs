@@ -1,8 +1,8 @@
 //! Verbs for cluster status and queue replicas, from rabbitmqctl and rabbitmq-queues.
 
-use super::request::{Request, carry_out, delete_with, post};
+use super::request::{Request, delete_with_body, post, send_all};
 use super::table::{Format, Table};
-use super::{Options, print, segment};
+use super::{Options, path_segment, print};
 use crate::failure::Failure;
 use crate::progress;
 use clap::{Subcommand, ValueEnum};
@@ -11,12 +11,12 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 /// Interval between polls while mirrors synchronise.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Verbs for the cluster and queue replicas.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
-pub(super) enum Replicas {
+pub(super) enum ReplicaVerb {
     /// Show the cluster's nodes, alarms and network partitions.
     ClusterStatus,
     /// Synchronise the mirrors of a mirrored queue.
@@ -123,7 +123,7 @@ pub(super) enum Strategy {
 }
 
 /// The terms that the status table of a queue type uses.
-struct Kind {
+struct StatusTerms {
     name: &'static str,
     /// Headers of the node and role columns.
     columns: [&'static str; 2],
@@ -132,7 +132,7 @@ struct Kind {
 }
 
 // rabbitmq: rabbitmq-queues quorum_status
-const QUORUM: Kind = Kind {
+const QUORUM: StatusTerms = StatusTerms {
     name: "quorum",
     columns: ["Node Name", "Raft State"],
     leader: "leader",
@@ -140,34 +140,38 @@ const QUORUM: Kind = Kind {
 };
 
 // rabbitmq: rabbitmq-streams stream_status
-const STREAM: Kind =
-    Kind { name: "stream", columns: ["node", "role"], leader: "writer", follower: "replica" };
+const STREAM: StatusTerms = StatusTerms {
+    name: "stream",
+    columns: ["node", "role"],
+    leader: "writer",
+    follower: "replica",
+};
 
-impl Replicas {
+impl ReplicaVerb {
     /// Returns whether the result depends on which node of the cluster handles the verb.
-    pub(super) fn is_about_one_node(&self) -> bool {
+    pub(super) fn is_node_specific(&self) -> bool {
         matches!(self, Self::CheckIfNodeIsQuorumCritical | Self::CheckIfNodeIsMirrorSyncCritical)
     }
 
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, v) = (&options.vhost, segment(&options.vhost));
+        let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
         let action = |queue: &str, action: &str| {
-            let path = format!("/api/queues/{v}/{}/actions", segment(queue));
+            let path = format!("/api/queues/{v}/{}/actions", path_segment(queue));
             post(path, json!({"action": action}))
         };
         let quorum = |queue: &str, what: &str| {
-            format!("/api/queues/quorum/{v}/{}/replicas/{what}", segment(queue))
+            format!("/api/queues/quorum/{v}/{}/replicas/{what}", path_segment(queue))
         };
         let lead = |queue: &str, how: &str, node: &str| {
-            let path = format!("/api/leveret/queues/{v}/{}/{how}", segment(queue));
+            let path = format!("/api/leveret/queues/{v}/{}/{how}", path_segment(queue));
             post(path, json!({"node": node}))
         };
-        let (says, request) = match self {
+        let (message, request) = match self {
             Self::ClusterStatus => return cluster_status(options).await,
             Self::SyncQueue { queue } => {
-                let says = format!("Synchronising queue '{queue}' in vhost '{vhost}' ...");
-                carry_out(options, &says, vec![action(queue, "sync")]).await?;
-                if progress::is_watched() && !options.quiet && !options.silent {
+                let message = format!("Synchronising queue '{queue}' in vhost '{vhost}' ...");
+                send_all(options, &message, vec![action(queue, "sync")]).await?;
+                if progress::is_interactive() && !options.quiet && !options.silent {
                     watch_sync(options, queue, action(queue, "cancel_sync")).await?;
                 }
                 return Ok(());
@@ -176,15 +180,15 @@ impl Replicas {
                 format!("Stopping synchronising queue '{queue}' in vhost '{vhost}' ..."),
                 action(queue, "cancel_sync"),
             ),
-            Self::QuorumStatus { queue } => return copies_of(options, queue, &QUORUM).await,
-            Self::StreamStatus { queue } => return copies_of(options, queue, &STREAM).await,
+            Self::QuorumStatus { queue } => return print_replicas(options, queue, &QUORUM).await,
+            Self::StreamStatus { queue } => return print_replicas(options, queue, &STREAM).await,
             Self::AddMember { queue, node } => (
                 format!("Adding a replica for queue {queue} on node {node}..."),
                 post(quorum(queue, "add"), json!({"node": node})),
             ),
             Self::DeleteMember { queue, node } => (
                 format!("Removing a replica of queue {queue} on node {node}..."),
-                delete_with(quorum(queue, "delete"), json!({"node": node})),
+                delete_with_body(quorum(queue, "delete"), json!({"node": node})),
             ),
             Self::Grow { node, strategy, vhost_pattern, queue_pattern } => {
                 let strategy = match strategy {
@@ -194,14 +198,14 @@ impl Replicas {
                 let body = json!({
                     "strategy": strategy, "vhost_pattern": vhost_pattern, "queue_pattern": queue_pattern,
                 });
-                let path = format!("/api/leveret/replicas/on/{}", segment(node));
-                options.say(&format!("Growing quorum queues on {node}..."));
-                return each(options, post(path, body)).await;
+                let path = format!("/api/leveret/replicas/on/{}", path_segment(node));
+                options.print_info(&format!("Growing quorum queues on {node}..."));
+                return print_results(options, post(path, body)).await;
             }
             Self::Shrink { node } => {
-                let path = format!("/api/leveret/replicas/on/{}", segment(node));
-                options.say(&format!("Shrinking quorum queues on {node}..."));
-                return each(options, delete_with(path, json!({}))).await;
+                let path = format!("/api/leveret/replicas/on/{}", path_segment(node));
+                options.print_info(&format!("Shrinking quorum queues on {node}..."));
+                return print_results(options, delete_with_body(path, json!({}))).await;
             }
             Self::Rebalance { kind: _ } => (
                 "Rebalancing leaders of queues ...".to_owned(),
@@ -224,29 +228,29 @@ impl Replicas {
                 return super::node::check(options, "node-is-mirror-sync-critical").await;
             }
         };
-        carry_out(options, &says, vec![request]).await
+        send_all(options, &message, vec![request]).await
     }
 }
 
 /// Prints the replicas of a queue. Fails if the queue has another type.
-async fn copies_of(options: &Options, name: &str, kind: &Kind) -> anyhow::Result<()> {
-    let path = format!("/api/queues/{}/{}", segment(&options.vhost), segment(name));
+async fn print_replicas(options: &Options, name: &str, kind: &StatusTerms) -> anyhow::Result<()> {
+    let path = format!("/api/queues/{}/{}", path_segment(&options.vhost), path_segment(name));
     let queue = options.target.get(&path).await?;
     if queue["type"] != kind.name {
         let text = format!("'{name}' is not a {} queue: its type is {}", kind.name, queue["type"]);
         return Err(Failure::usage(text).into());
     }
-    options.say(&format!("Status of queue {name} ..."));
+    options.print_info(&format!("Status of queue {name} ..."));
     // rabbitmq: quorum_status and stream_status default to pretty_table
     let formatter = match options.formatter {
         Format::Table => Format::PrettyTable,
         other => other,
     };
-    Options { formatter, ..options.clone() }.show(&copies(&queue, kind));
+    Options { formatter, ..options.clone() }.print_table(&replica_table(&queue, kind));
     Ok(())
 }
 
-fn copies(queue: &Value, kind: &Kind) -> Table {
+fn replica_table(queue: &Value, kind: &StatusTerms) -> Table {
     let online = queue["online"].as_array().map(Vec::as_slice).unwrap_or_default();
     let row = |node: &Value| {
         let state = match node {
@@ -264,31 +268,31 @@ fn copies(queue: &Value, kind: &Kind) -> Table {
 
 /// Waits until all mirrors are in sync. Ctrl-C sends `cancel`.
 async fn watch_sync(options: &Options, queue: &str, cancel: Request) -> anyhow::Result<()> {
-    let path = format!("/api/queues/{}/{}", segment(&options.vhost), segment(queue));
+    let path = format!("/api/queues/{}/{}", path_segment(&options.vhost), path_segment(queue));
     loop {
         let queue = options.target.get(&path).await?;
         let count = |key: &str| queue[key].as_array().map_or(0, Vec::len);
         let (ready, all) = (count("synchronised_slave_nodes"), count("slave_nodes"));
-        progress::write_over(&format!("{ready} of {all} mirrors are in sync "));
+        progress::overwrite_line(&format!("{ready} of {all} mirrors are in sync "));
         if ready >= all {
-            progress::write_over("");
+            progress::overwrite_line("");
             return Ok(());
         }
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => {
-                progress::write_over("");
-                return cancel.make(options).await.map(drop);
+                progress::overwrite_line("");
+                return cancel.send(options).await.map(drop);
             }
         }
     }
 }
 
 /// Sends a request and prints the per-queue results in its response.
-async fn each(options: &Options, request: Request) -> anyhow::Result<()> {
-    let done = request.make(options).await?;
+async fn print_results(options: &Options, request: Request) -> anyhow::Result<()> {
+    let done = request.send(options).await?;
     let columns = ["vhost", "name", "result", "reason"];
-    options.show(&Table::of(&done, &columns));
+    options.print_table(&Table::from_json(&done, &columns));
     Ok(())
 }
 
@@ -299,7 +303,7 @@ async fn cluster_status(options: &Options) -> anyhow::Result<()> {
         print(&format!("{:#}\n", status_json(&nodes, &name)));
         return Ok(());
     }
-    options.say("Cluster status of node ...");
+    options.print_info("Cluster status of node ...");
     print(&status_text(&nodes, &name));
     Ok(())
 }
@@ -331,8 +335,8 @@ fn status_json(nodes: &Value, name: &Value) -> Value {
         "ram_nodes": [],
         "running_nodes": running,
         "partitions": of(&|node| {
-            let cut = &node["partitions"];
-            if cut.as_array().is_some_and(|all| !all.is_empty()) { cut.clone() } else { Value::Null }
+            let unreachable = &node["partitions"];
+            if unreachable.as_array().is_some_and(|all| !all.is_empty()) { unreachable.clone() } else { Value::Null }
         }),
         "alarms": of(&|node| {
             let on = alarms(node);
@@ -351,7 +355,7 @@ fn status_text(nodes: &Value, name: &Value) -> String {
     let mut out = String::new();
     let mut section = |title: &str, lines: Vec<String>| {
         let lines = if lines.is_empty() { vec!["(none)".to_owned()] } else { lines };
-        let _infallible = writeln!(out, "{title}\n\n{}\n", lines.join("\n"));
+        let _ = writeln!(out, "{title}\n\n{}\n", lines.join("\n"));
     };
     let all = || nodes.as_array().into_iter().flatten();
     let name = name["name"].as_str().unwrap_or_default();
@@ -384,12 +388,13 @@ fn status_text(nodes: &Value, name: &Value) -> String {
         (!on.is_empty()).then(|| format!("{}: {}", text(&node["name"]), on.join(", ")))
     };
     section("Alarms", all().filter_map(alarm).collect());
-    let cut = |node: &Value| {
-        let cut: Vec<_> = node["partitions"].as_array().into_iter().flatten().map(text).collect();
-        (!cut.is_empty())
-            .then(|| format!("{} cannot reach {}", text(&node["name"]), cut.join(", ")))
+    let unreachable = |node: &Value| {
+        let unreachable: Vec<_> =
+            node["partitions"].as_array().into_iter().flatten().map(text).collect();
+        (!unreachable.is_empty())
+            .then(|| format!("{} cannot reach {}", text(&node["name"]), unreachable.join(", ")))
     };
-    section("Network Partitions", all().filter_map(cut).collect());
+    section("Network Partitions", all().filter_map(unreachable).collect());
     out
 }
 
@@ -398,14 +403,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_copies_of_a_queue_lead_follow_or_are_not_there() {
+    fn replicas_are_leader_follower_or_noproc() {
         let queue = json!({"leader": "b", "members": ["a", "b", "c"], "online": ["a", "b"]});
-        let table = copies(&queue, &QUORUM).show(Format::Table, false);
+        let table = replica_table(&queue, &QUORUM).render(Format::Table, false);
         assert_eq!(table, "a\tfollower\nb\tleader\nc\tnoproc\n");
     }
 
     #[test]
-    fn the_status_of_a_cluster_says_who_runs_who_leads_and_what_is_wrong() {
+    fn cluster_status_shows_roles_alarms_and_partitions() {
         let nodes = json!([
             {"name": "rabbit@a", "running": true, "mem_alarm": true, "partitions": ["rabbit@b"],
              "leveret_cluster": {"state": "up", "role": "data", "votes": true, "leads_agreement": true,

@@ -1,9 +1,9 @@
 //! `leveret ctl report`: runs the status and list verbs in sequence to produce a diagnostic report.
 
-use super::list::{Look, Which};
-use super::machine::MachineVerb;
+use super::list::{ListVerb, QueueFilter};
+use super::local::LocalVerb;
 use super::node::NodeVerb;
-use super::replicas::Replicas;
+use super::replicas::ReplicaVerb;
 use super::{Options, print};
 
 /// Prints the report. A failed section prints its error and does not stop the rest: a vhost may
@@ -12,12 +12,12 @@ use super::{Options, print};
 pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     let all = Vec::new;
     NodeVerb::Status.run(options).await?;
-    tell(Replicas::ClusterStatus.run(options).await);
-    tell(MachineVerb::Environment.run(options).await);
+    print_error(ReplicaVerb::ClusterStatus.run(options).await);
+    print_error(LocalVerb::Environment.run(options).await);
     for list in [
-        Look::ListConnections { columns: all() },
-        Look::ListChannels { columns: all() },
-        Look::ListGlobalParameters,
+        ListVerb::ListConnections { columns: all() },
+        ListVerb::ListChannels { columns: all() },
+        ListVerb::ListGlobalParameters,
     ] {
         section(&list, options).await;
     }
@@ -26,12 +26,12 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     for vhost in names {
         let options = Options { vhost: vhost.to_owned(), ..options.clone() };
         for list in [
-            Look::ListQueues { columns: all(), which: Which::default() },
-            Look::ListExchanges { columns: all() },
-            Look::ListBindings { columns: all() },
-            Look::ListPermissions,
-            Look::ListPolicies,
-            Look::ListParameters,
+            ListVerb::ListQueues { columns: all(), filter: QueueFilter::default() },
+            ListVerb::ListExchanges { columns: all() },
+            ListVerb::ListBindings { columns: all() },
+            ListVerb::ListPermissions,
+            ListVerb::ListPolicies,
+            ListVerb::ListParameters,
         ] {
             section(&list, &options).await;
         }
@@ -39,13 +39,13 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn section(list: &Look, options: &Options) {
+async fn section(list: &ListVerb, options: &Options) {
     print("\n");
-    tell(list.run(options).await);
+    print_error(list.run(options).await);
 }
 
-fn tell(told: anyhow::Result<()>) {
-    if let Err(error) = told {
+fn print_error(result: anyhow::Result<()>) {
+    if let Err(error) = result {
         print(&format!("{error:#}\n"));
     }
 }

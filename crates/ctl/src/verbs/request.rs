@@ -22,15 +22,19 @@ pub(super) fn post(path: String, body: Value) -> Request {
     Request { method: Method::POST, path, body: Some(body), optional: false }
 }
 
-pub(super) fn delete_with(path: String, body: Value) -> Request {
+pub(super) fn delete_with_body(path: String, body: Value) -> Request {
     Request { method: Method::DELETE, path, body: Some(body), optional: false }
 }
 
 impl Request {
     /// Sends the request and returns the response body.
-    pub(super) async fn make(self, options: &Options) -> anyhow::Result<Value> {
+    pub(super) async fn send(self, options: &Options) -> anyhow::Result<Value> {
         if self.optional {
-            return Ok(options.target.find(self.method, &self.path).await?.unwrap_or_default());
+            return Ok(options
+                .target
+                .call_optional(self.method, &self.path)
+                .await?
+                .unwrap_or_default());
         }
         options.target.call(self.method, &self.path, self.body.as_ref()).await
     }
@@ -41,24 +45,24 @@ pub(super) fn delete(path: String) -> Request {
 }
 
 /// Builds a DELETE request that also succeeds if the object does not exist.
-pub(super) fn delete_if_there(path: String) -> Request {
+pub(super) fn delete_if_exists(path: String) -> Request {
     Request { optional: true, ..delete(path) }
 }
 
-/// Prints `says`, then sends the requests in order. Stops at the first failure.
-pub(super) async fn carry_out(
+/// Prints `message`, then sends the requests in order. Stops at the first failure.
+pub(super) async fn send_all(
     options: &Options,
-    says: &str,
+    message: &str,
     requests: Vec<Request>,
 ) -> anyhow::Result<()> {
-    options.say(says);
+    options.print_info(message);
     for request in requests {
-        request.make(options).await?;
+        request.send(options).await?;
     }
     Ok(())
 }
 
 /// Parses a JSON argument. `what` names it in the error.
-pub(super) fn json_of(what: &str, text: &str) -> anyhow::Result<Value> {
+pub(super) fn parse_json(what: &str, text: &str) -> anyhow::Result<Value> {
     serde_json::from_str(text).with_context(|| format!("invalid JSON in the {what}: {text}"))
 }

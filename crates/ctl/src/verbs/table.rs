@@ -30,11 +30,11 @@ pub(crate) struct Table {
 impl Table {
     /// Builds one row per object of a JSON array. A column is a key, or `header=key` if the two
     /// differ. A key may be a dotted path, `a.b`.
-    pub(crate) fn of(list: &Value, columns: &[&str]) -> Self {
+    pub(crate) fn from_json(list: &Value, columns: &[&str]) -> Self {
         let split: Vec<(&str, &str)> =
             columns.iter().map(|c| c.split_once('=').unwrap_or((c, c))).collect();
         let objects = list.as_array().map(Vec::as_slice).unwrap_or_default();
-        let row = |object| split.iter().map(|(_, key)| at(object, key)).collect();
+        let row = |object| split.iter().map(|(_, key)| lookup(object, key)).collect();
         Self {
             columns: split.iter().map(|(shown, _)| (*shown).to_owned()).collect(),
             rows: objects.iter().map(row).collect(),
@@ -42,7 +42,7 @@ impl Table {
     }
 
     /// Renders the table in the given format.
-    pub(crate) fn show(&self, format: Format, headers: bool) -> String {
+    pub(crate) fn render(&self, format: Format, headers: bool) -> String {
         match format {
             Format::Json => {
                 let object = |row: &Vec<Value>| {
@@ -55,7 +55,7 @@ impl Table {
             }
             Format::Table => self.lines("\t", headers, plain),
             Format::Csv => self.lines(",", headers, quoted),
-            Format::PrettyTable => self.drawn(headers),
+            Format::PrettyTable => self.bordered(headers),
             Format::Erlang => {
                 let pairs = |row: &Vec<Value>| {
                     let pairs = self.columns.iter().zip(row);
@@ -69,7 +69,7 @@ impl Table {
 
     /// Renders the table with borders around all cells.
     // rabbitmq: rabbitmqctl --formatter pretty_table
-    fn drawn(&self, headers: bool) -> String {
+    fn bordered(&self, headers: bool) -> String {
         let mut rows: Vec<Vec<String>> =
             self.rows.iter().map(|row| row.iter().map(plain).collect()).collect();
         if rows.is_empty() {
@@ -82,9 +82,9 @@ impl Table {
             rows.iter().map(|row: &Vec<String>| row[column].chars().count()).max().unwrap_or(0)
         };
         let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
-        let line = |[left, between, right]: [&str; 3]| {
+        let line = |[left, separator, right]: [&str; 3]| {
             let parts: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-            format!("{left}{}{right}\n", parts.join(between))
+            format!("{left}{}{right}\n", parts.join(separator))
         };
         let cells = |row: &Vec<String>| {
             let cells = row.iter().zip(&widths).map(|(cell, width)| format!(" {cell:<width$} "));
@@ -94,20 +94,20 @@ impl Table {
         format!("{}{rows}{}", line(["┌", "┬", "┐"]), line(["└", "┴", "┘"]))
     }
 
-    fn lines(&self, between: &str, headers: bool, cell: impl Fn(&Value) -> String) -> String {
+    fn lines(&self, separator: &str, headers: bool, cell: impl Fn(&Value) -> String) -> String {
         let mut text = String::new();
         if headers && !self.rows.is_empty() {
-            let _infallible = writeln!(text, "{}", self.columns.join(between));
+            let _ = writeln!(text, "{}", self.columns.join(separator));
         }
         for row in &self.rows {
             let cells: Vec<String> = row.iter().map(&cell).collect();
-            let _infallible = writeln!(text, "{}", cells.join(between));
+            let _ = writeln!(text, "{}", cells.join(separator));
         }
         text
     }
 }
 
-fn at(object: &Value, key: &str) -> Value {
+fn lookup(object: &Value, key: &str) -> Value {
     key.split('.').fold(object, |value, part| &value[part]).clone()
 }
 
@@ -179,24 +179,24 @@ mod tests {
             {"name": "a\tb", "n": 1, "arguments": {"x-max-length": 5, "x-overflow": "drop-head"}, "d": {"rate": 0.5}},
             {"name": "c,\"d\"", "n": null, "tags": ["x", "y"]},
         ]);
-        Table::of(&list, &["queue=name", "n", "arguments", "rate=d.rate", "tags"])
+        Table::from_json(&list, &["queue=name", "n", "arguments", "rate=d.rate", "tags"])
     }
 
     #[test]
-    fn a_table_has_tabs_between_columns_and_nowhere_else() {
+    fn tabs_appear_only_between_columns() {
         let lines = "queue\tn\targuments\trate\ttags\n\
             a\\tb\t1\t[{\"x-max-length\",5},{\"x-overflow\",\"drop-head\"}]\t0.5\t\n\
             c,\"d\"\t\t\t\t[x, y]\n";
-        assert_eq!(sample().show(Format::Table, true), lines);
-        assert!(sample().show(Format::Table, false).starts_with("a\\tb\t"));
-        assert_eq!(Table::of(&json!([]), &["name"]).show(Format::Table, true), "");
+        assert_eq!(sample().render(Format::Table, true), lines);
+        assert!(sample().render(Format::Table, false).starts_with("a\\tb\t"));
+        assert_eq!(Table::from_json(&json!([]), &["name"]).render(Format::Table, true), "");
     }
 
     #[test]
-    fn a_table_is_drawn_and_terms_are_erlangs() {
+    fn renders_pretty_tables_and_erlang_terms() {
         let list = json!([{"name": "a", "n": 10}, {"name": "b \"c\"", "tags": ["x"]}]);
-        let table = Table::of(&list, &["name", "n", "tags"]);
-        let drawn = "\
+        let table = Table::from_json(&list, &["name", "n", "tags"]);
+        let bordered = "\
 ┌───────┬────┬──────┐
 │ name  │ n  │ tags │
 ├───────┼────┼──────┤
@@ -205,19 +205,19 @@ mod tests {
 │ b \"c\" │    │ [x]  │
 └───────┴────┴──────┘
 ";
-        assert_eq!(table.show(Format::PrettyTable, true), drawn);
+        assert_eq!(table.render(Format::PrettyTable, true), bordered);
         assert_eq!(
-            table.show(Format::Erlang, true),
+            table.render(Format::Erlang, true),
             "[[{name,<<\"a\">>},{n,10},{tags,undefined}],\n [{name,<<\"b \\\"c\\\"\">>},{n,undefined},{tags,[<<\"x\">>]}]]\n"
         );
     }
 
     #[test]
-    fn json_and_csv_are_those_of_other_programs() {
-        let json: Value = serde_json::from_str(&sample().show(Format::Json, true)).unwrap();
+    fn renders_valid_json_and_csv() {
+        let json: Value = serde_json::from_str(&sample().render(Format::Json, true)).unwrap();
         assert_eq!(json[0]["queue"], "a\tb");
         assert_eq!(json[1]["tags"], json!(["x", "y"]));
-        let csv = sample().show(Format::Csv, true);
+        let csv = sample().render(Format::Csv, true);
         assert_eq!(csv.lines().nth(2), Some("\"c,\"\"d\"\"\",,,,\"[x, y]\""));
     }
 }

@@ -1,8 +1,8 @@
 //! Verbs for users, permissions and user limits.
 
-use super::password::given_or_read;
-use super::request::{carry_out, delete, delete_if_there, put};
-use super::{Options, names_of, segment};
+use super::password::password_or_stdin;
+use super::request::{delete, delete_if_exists, put, send_all};
+use super::{Options, names_of, path_segment};
 use crate::failure::Failure;
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 /// Verbs for users and their permissions.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
-pub(super) enum Users {
+pub(super) enum UserVerb {
     /// Create a user without tags or permissions.
     AddUser {
         /// Name of the user.
@@ -116,23 +116,23 @@ pub(super) enum Users {
     },
 }
 
-impl Users {
+impl UserVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, v) = (&options.vhost, segment(&options.vhost));
-        let (says, requests) = match self {
+        let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
+        let (message, requests) = match self {
             Self::AddUser { user, password, hashed } => {
                 return add(options, user, password.as_deref(), *hashed).await;
             }
             // rabbitmq: deleting a user that does not exist succeeds
             Self::DeleteUser { user } => (
                 format!("Deleting user \"{user}\" ..."),
-                vec![delete_if_there(path("users", user))],
+                vec![delete_if_exists(path("users", user))],
             ),
             Self::AuthenticateUser { user, password } => {
-                return authenticate(options, user, &given_or_read(password.as_deref())?).await;
+                return authenticate(options, user, &password_or_stdin(password.as_deref())?).await;
             }
             Self::ChangePassword { .. } | Self::ClearPassword { .. } | Self::SetUserTags { .. } => {
-                return self.change(options).await;
+                return self.update(options).await;
             }
             Self::SetPermissions { user, configure, write, read } => (
                 format!("Setting permissions for user \"{user}\" in vhost \"{vhost}\" ..."),
@@ -144,7 +144,8 @@ impl Users {
             Self::SetPermissionsGlobally { user, configure, write, read } => {
                 let body = json!({"configure": configure, "write": write, "read": read});
                 let vhosts = names_of(&options.target.get("/api/vhosts?columns=name").await?);
-                let of = |vhost: &String| path(&format!("permissions/{}", segment(vhost)), user);
+                let of =
+                    |vhost: &String| path(&format!("permissions/{}", path_segment(vhost)), user);
                 (
                     format!("Setting permissions for user \"{user}\" in all virtual hosts ..."),
                     vhosts.iter().map(|vhost| put(of(vhost), body.clone())).collect(),
@@ -166,39 +167,40 @@ impl Users {
             Self::ClearTopicPermissions { user, exchange } => {
                 let of = path(&format!("topic-permissions/{v}"), user);
                 let of = match exchange {
-                    Some(exchange) => format!("{of}/{}", segment(exchange)),
+                    Some(exchange) => format!("{of}/{}", path_segment(exchange)),
                     None => of,
                 };
-                let says = format!(
+                let message = format!(
                     "Clearing topic permissions for user \"{user}\" in vhost \"{vhost}\" ..."
                 );
-                (says, vec![delete(of)])
+                (message, vec![delete(of)])
             }
             Self::SetUserLimits { user, definition } => (
                 format!("Setting user limits to \"{definition}\" for user \"{user}\" ..."),
-                super::rules::limits(definition, &path("user-limits", user))?,
+                super::policies::limits(definition, &path("user-limits", user))?,
             ),
             Self::ClearUserLimits { user, limit } => {
                 let all = ["max-connections", "max-channels"];
-                let those = all.iter().filter(|name| limit == "all" || **name == limit);
+                let selected = all.iter().filter(|name| limit == "all" || **name == limit);
                 let of = path("user-limits", user);
-                let those: Vec<_> = those.map(|name| delete(format!("{of}/{name}"))).collect();
-                if those.is_empty() {
+                let selected: Vec<_> =
+                    selected.map(|name| delete(format!("{of}/{name}"))).collect();
+                if selected.is_empty() {
                     bail!("unknown limit {limit}; expected {} or all", all.join(", "));
                 }
-                (format!("Clearing \"{limit}\" limits for user \"{user}\" ..."), those)
+                (format!("Clearing \"{limit}\" limits for user \"{user}\" ..."), selected)
             }
         };
-        carry_out(options, &says, requests).await
+        send_all(options, &message, requests).await
     }
 
     /// Updates one attribute of a user and preserves the others.
-    async fn change(&self, options: &Options) -> anyhow::Result<()> {
-        let (says, user, changed) = match self {
+    async fn update(&self, options: &Options) -> anyhow::Result<()> {
+        let (message, user, changed) = match self {
             Self::ChangePassword { user, password } => (
                 format!("Changing password for user \"{user}\" ..."),
                 user,
-                ("password", json!(given_or_read(password.as_deref())?)),
+                ("password", json!(password_or_stdin(password.as_deref())?)),
             ),
             Self::ClearPassword { user } => (
                 format!("Clearing password for user \"{user}\" ..."),
@@ -212,11 +214,11 @@ impl Users {
             ),
             _ => return Ok(()),
         };
-        options.say(&says);
+        options.print_info(&message);
         let path = path("users", user);
-        let shown = options.target.get(&path).await?;
-        let fields = shown.as_object().context("the broker's response is not a user object")?;
-        let body = Value::Object(changed_user(fields, changed));
+        let current = options.target.get(&path).await?;
+        let fields = current.as_object().context("the broker's response is not a user object")?;
+        let body = Value::Object(updated_user(fields, changed));
         options.target.call(Method::PUT, &path, Some(&body)).await.map(drop)
     }
 }
@@ -228,32 +230,33 @@ async fn add(
     password: Option<&str>,
     hashed: bool,
 ) -> anyhow::Result<()> {
-    options.say(&format!("Adding user \"{user}\" ..."));
+    options.print_info(&format!("Adding user \"{user}\" ..."));
     let path = path("users", user);
     let key = if hashed { "password_hash" } else { "password" };
-    let body = json!({key: given_or_read(password)?, "tags": ""});
-    if options.target.find(Method::GET, &path).await?.is_some() {
+    let body = json!({key: password_or_stdin(password)?, "tags": ""});
+    if options.target.call_optional(Method::GET, &path).await?.is_some() {
         return Err(Failure::refused(format!("User \"{user}\" already exists")).into());
     }
     options.target.call(Method::PUT, &path, Some(&body)).await?;
-    options.say(
+    options.print_info(
         "Done. Don't forget to grant the user permissions to some virtual hosts! See 'leveret ctl help set_permissions' to learn more.",
     );
     Ok(())
 }
 
 async fn authenticate(options: &Options, user: &str, password: &str) -> anyhow::Result<()> {
-    options.say(&format!("Authenticating user \"{user}\" ..."));
+    options.print_info(&format!("Authenticating user \"{user}\" ..."));
     let body = json!({"name": user, "password": password});
-    let answer = options.target.call(Method::POST, "/api/leveret/authenticate", Some(&body)).await;
-    answer.with_context(|| format!("failed to authenticate user \"{user}\""))?;
-    options.say("Success");
+    let response =
+        options.target.call(Method::POST, "/api/leveret/authenticate", Some(&body)).await;
+    response.with_context(|| format!("failed to authenticate user \"{user}\""))?;
+    options.print_info("Success");
     Ok(())
 }
 
 /// Builds the PUT body that changes one of a user's current fields.
-fn changed_user(shown: &Map<String, Value>, (key, value): (&str, Value)) -> Map<String, Value> {
-    let mut fields = shown.clone();
+fn updated_user(current: &Map<String, Value>, (key, value): (&str, Value)) -> Map<String, Value> {
+    let mut fields = current.clone();
     fields.retain(|name, _| matches!(&**name, "password_hash" | "hashing_algorithm" | "tags"));
     if let Some(tags) = fields.get("tags").and_then(Value::as_array) {
         let tags: Vec<&str> = tags.iter().filter_map(Value::as_str).collect();
@@ -268,7 +271,7 @@ fn changed_user(shown: &Map<String, Value>, (key, value): (&str, Value)) -> Map<
 }
 
 fn path(of: &str, user: &str) -> String {
-    format!("/api/{of}/{}", segment(user))
+    format!("/api/{of}/{}", path_segment(user))
 }
 
 #[cfg(test)]
@@ -276,15 +279,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_thing_of_a_user_changes_and_the_rest_stays() {
-        let shown = json!({"name": "u", "password_hash": "h", "hashing_algorithm": "a", "tags": ["x", "y"], "limits": {}});
-        let shown = shown.as_object().unwrap();
-        let fields = changed_user(shown, ("password", json!("new")));
+    fn update_preserves_the_other_user_fields() {
+        let current = json!({"name": "u", "password_hash": "h", "hashing_algorithm": "a", "tags": ["x", "y"], "limits": {}});
+        let current = current.as_object().unwrap();
+        let fields = updated_user(current, ("password", json!("new")));
         assert_eq!(
             Value::Object(fields),
             json!({"hashing_algorithm": "a", "tags": "x,y", "password": "new"})
         );
-        let fields = changed_user(shown, ("tags", json!("z")));
+        let fields = updated_user(current, ("tags", json!("z")));
         assert_eq!(fields["password_hash"], "h");
     }
 }

@@ -18,9 +18,7 @@ use super::publish::Publisher;
 use super::routes::Consumer;
 use super::sink::Sink;
 use crate::error::PerfError;
-use leveret_client::connection::SOCKET_TICK;
-use leveret_client::socket;
-use leveret_client::wire::{self, ReadBuffer, timed_out};
+use leveret_client::{POLL_INTERVAL, ReadBuffer, decode_method_frame, is_timeout, socket};
 
 /// The offered frame size; RabbitMQ's default.
 pub(super) const FRAME_MAX: u32 = 131_072;
@@ -52,8 +50,8 @@ impl Connection {
     /// Serves the connection until the client closes it or the relay stops.
     pub(super) fn serve(stream: TcpStream, state: &Arc<State>) -> Result<(), PerfError> {
         socket::prepare(&stream)?;
-        stream.set_read_timeout(Some(SOCKET_TICK))?;
-        stream.set_write_timeout(Some(SOCKET_TICK))?;
+        stream.set_read_timeout(Some(POLL_INTERVAL))?;
+        stream.set_write_timeout(Some(POLL_INTERVAL))?;
         let sink = Arc::new(Sink::new(stream.try_clone()?, Arc::clone(state)));
         let mut connection = Self {
             state: Arc::clone(state),
@@ -65,17 +63,17 @@ impl Connection {
             closed: false,
         };
         let result = connection.run();
-        connection.sink.leave();
-        let gone = &connection.sink;
-        state.routes.remove_consumers(|consumer| Arc::ptr_eq(&consumer.sink, gone));
+        connection.sink.close();
+        let own = &connection.sink;
+        state.routes.remove_consumers(|consumer| Arc::ptr_eq(&consumer.sink, own));
         result
     }
 
     fn run(&mut self) -> Result<(), PerfError> {
         let mut input = ReadBuffer::new(READ_BYTES);
-        while self.fill(&mut input)? && !self.greet(&mut input) {}
+        while self.fill(&mut input)? && !self.read_protocol_header(&mut input) {}
         while !self.closed && self.fill(&mut input)? {
-            let taken = self.frames(input.unread())?;
+            let taken = self.process_frames(input.unread())?;
             input.consume(taken);
             self.publisher.flush();
             self.confirm();
@@ -85,10 +83,10 @@ impl Connection {
 
     /// Blocks until data arrives. Returns `false` when the connection has ended.
     fn fill(&mut self, input: &mut ReadBuffer) -> Result<bool, PerfError> {
-        while !self.sink.is_gone() && !self.state.stopping() {
+        while !self.sink.is_closed() && !self.state.stopping() {
             match input.fill(&mut self.stream) {
                 Ok(n) => return Ok(n > 0),
-                Err(error) if timed_out(&error) => {}
+                Err(error) if is_timeout(&error) => {}
                 Err(_) => return Ok(false),
             }
         }
@@ -96,12 +94,12 @@ impl Connection {
     }
 
     /// Handles the protocol header. Returns `false` if it is still incomplete.
-    fn greet(&mut self, input: &mut ReadBuffer) -> bool {
+    fn read_protocol_header(&mut self, input: &mut ReadBuffer) -> bool {
         match ProtocolHeader::recognise(input.unread()) {
             None => return false,
             Some(ProtocolHeader::Supported) => {
                 input.consume(ProtocolHeader::LEN);
-                self.answer(0, &start());
+                self.respond(0, &start());
             }
             Some(ProtocolHeader::Unsupported) => {
                 self.sink.send(|out| out.extend_from_slice(&REFUSAL));
@@ -112,22 +110,22 @@ impl Connection {
     }
 
     /// Processes the complete frames in `bytes` and returns the number of bytes consumed.
-    fn frames(&mut self, bytes: &[u8]) -> Result<usize, PerfError> {
+    fn process_frames(&mut self, bytes: &[u8]) -> Result<usize, PerfError> {
         let mut at = 0;
         while at < bytes.len() && !self.closed {
             let rest = &bytes[at..];
             if let Some((channel, n, taken)) = self.publisher.run(rest, self.splitter) {
-                self.count(channel, n as u64);
+                self.count_publishes(channel, n as u64);
                 at += taken;
                 continue;
             }
-            if self.publisher.waits_for(rest) {
+            if self.publisher.is_incomplete(rest) {
                 break;
             }
             let Some((frame, len)) = self.splitter.split(rest)? else { break };
             at += len;
             match self.publisher.frame(&frame)? {
-                Some(channel) => self.count(channel, 1),
+                Some(channel) => self.count_publishes(channel, 1),
                 None if frame.kind == FrameKind::METHOD => self.method(&frame)?,
                 None => {}
             }
@@ -135,7 +133,7 @@ impl Connection {
         Ok(at)
     }
 
-    fn count(&mut self, channel: u16, n: u64) {
+    fn count_publishes(&mut self, channel: u16, n: u64) {
         if let Some(Channel { published: Some(published), .. }) = self.channels.get_mut(&channel) {
             *published += n;
         }
@@ -154,21 +152,21 @@ impl Connection {
         }
     }
 
-    fn answer(&self, channel: u16, method: &AMQPClass) {
+    fn respond(&self, channel: u16, method: &AMQPClass) {
         self.sink.send(|out| put_method(out, channel, method));
     }
 
     /// Sends a response unless the client set `nowait`.
-    fn answer_unless(&self, nowait: bool, channel: u16, method: &AMQPClass) {
+    fn respond_unless(&self, nowait: bool, channel: u16, method: &AMQPClass) {
         if !nowait {
-            self.answer(channel, method);
+            self.respond(channel, method);
         }
     }
 
     fn method(&mut self, frame: &Frame<'_>) -> Result<(), PerfError> {
         let number = frame.channel;
         // Acks and publishes need no response here.
-        let Method::Other(class) = wire::method(frame)? else { return Ok(()) };
+        let Method::Other(class) = decode_method_frame(frame)? else { return Ok(()) };
         match class {
             AMQPClass::Connection(method) => self.connection_method(&method),
             AMQPClass::Channel(method) => self.channel_method(number, &method),
@@ -178,7 +176,7 @@ impl Connection {
             AMQPClass::Confirm(confirm::AMQPMethod::Select(select)) => {
                 self.channels.entry(number).or_default().published.get_or_insert(0);
                 let ok = AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(confirm::SelectOk {}));
-                self.answer_unless(select.nowait, number, &ok);
+                self.respond_unless(select.nowait, number, &ok);
             }
             _ => self.close(ReplyCode::NOT_IMPLEMENTED, "the null relay has no transactions"),
         }
@@ -195,14 +193,14 @@ impl Connection {
                     frame_max: FRAME_MAX,
                     heartbeat: 0,
                 };
-                self.answer(0, &AMQPClass::Connection(M::Tune(tune)));
+                self.respond(0, &AMQPClass::Connection(M::Tune(tune)));
             }
-            M::Open(_) => self.answer(0, &AMQPClass::Connection(M::OpenOk(connection::OpenOk {}))),
+            M::Open(_) => self.respond(0, &AMQPClass::Connection(M::OpenOk(connection::OpenOk {}))),
             M::Close(_) => {
-                let gone = &self.sink;
-                self.state.routes.remove_consumers(|consumer| Arc::ptr_eq(&consumer.sink, gone));
+                let own = &self.sink;
+                self.state.routes.remove_consumers(|consumer| Arc::ptr_eq(&consumer.sink, own));
                 self.publisher.flush();
-                self.answer(0, &AMQPClass::Connection(M::CloseOk(connection::CloseOk {})));
+                self.respond(0, &AMQPClass::Connection(M::CloseOk(connection::CloseOk {})));
                 self.closed = true;
             }
             M::CloseOk(_) => self.closed = true,
@@ -216,7 +214,7 @@ impl Connection {
         match method {
             M::Open(_) => {
                 self.channels.insert(number, Channel::default());
-                self.answer(number, &AMQPClass::Channel(M::OpenOk(channel::OpenOk {})));
+                self.respond(number, &AMQPClass::Channel(M::OpenOk(channel::OpenOk {})));
             }
             M::Close(_) => {
                 self.channels.remove(&number);
@@ -224,11 +222,11 @@ impl Connection {
                 self.state.routes.remove_consumers(|consumer| {
                     consumer.channel == number && Arc::ptr_eq(&consumer.sink, own)
                 });
-                self.answer(number, &AMQPClass::Channel(M::CloseOk(channel::CloseOk {})));
+                self.respond(number, &AMQPClass::Channel(M::CloseOk(channel::CloseOk {})));
             }
             M::Flow(flow) => {
                 let ok = channel::FlowOk { active: flow.active };
-                self.answer(number, &AMQPClass::Channel(M::FlowOk(ok)));
+                self.respond(number, &AMQPClass::Channel(M::FlowOk(ok)));
             }
             _ => {}
         }
@@ -257,7 +255,7 @@ impl Connection {
             M::Unbind(unbind) => (unbind.nowait, M::UnbindOk(exchange::UnbindOk {})),
             _ => return,
         };
-        self.answer_unless(nowait, number, &AMQPClass::Exchange(ok));
+        self.respond_unless(nowait, number, &AMQPClass::Exchange(ok));
     }
 
     // spec: 1.5 the queue class
@@ -288,7 +286,7 @@ impl Connection {
             }
             _ => return,
         };
-        self.answer_unless(nowait, number, &AMQPClass::Queue(ok));
+        self.respond_unless(nowait, number, &AMQPClass::Queue(ok));
     }
 
     /// Declares a queue. Returns `None` for a passive declare of a missing queue.
@@ -326,7 +324,7 @@ impl Connection {
             M::Recover(_) => (false, M::RecoverOk(basic::RecoverOk {})),
             _ => return,
         };
-        self.answer_unless(nowait, number, &AMQPClass::Basic(ok));
+        self.respond_unless(nowait, number, &AMQPClass::Basic(ok));
     }
 
     /// Registers a consumer, after sending `consume-ok` so that no delivery can precede it.
@@ -337,7 +335,7 @@ impl Connection {
         };
         let ok = basic::ConsumeOk { consumer_tag: tag.as_str().into() };
         let ok = AMQPClass::Basic(basic::AMQPMethod::ConsumeOk(ok));
-        self.answer_unless(consume.nowait, number, &ok);
+        self.respond_unless(consume.nowait, number, &ok);
         let delivered = Arc::clone(&self.channels.entry(number).or_default().delivered);
         let consumer = Consumer { sink: Arc::clone(&self.sink), channel: number, tag, delivered };
         self.state.routes.add_consumer(consume.queue.as_str(), consumer);
@@ -350,7 +348,7 @@ impl Connection {
             class_id: 0,
             method_id: 0,
         };
-        self.answer(number, &AMQPClass::Channel(channel::AMQPMethod::Close(close)));
+        self.respond(number, &AMQPClass::Channel(channel::AMQPMethod::Close(close)));
     }
 
     fn close(&mut self, code: ReplyCode, text: &str) {
@@ -360,7 +358,7 @@ impl Connection {
             class_id: 0,
             method_id: 0,
         };
-        self.answer(0, &AMQPClass::Connection(connection::AMQPMethod::Close(close)));
+        self.respond(0, &AMQPClass::Connection(connection::AMQPMethod::Close(close)));
         self.closed = true;
     }
 }

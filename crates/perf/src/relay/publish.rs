@@ -19,15 +19,14 @@ use super::connection::FRAME_MAX;
 use super::routes::{Consumer, Target};
 use super::sink::{Pending, Sink};
 use crate::error::PerfError;
-use leveret_client::ClientError;
-use leveret_client::wire;
+use leveret_client::{ClientError, decode_method_frame};
 
 /// Bodies of at least this many bytes are written directly from the read buffer.
 const BY_REFERENCE: usize = 4 * 1024;
 /// The largest body that is reassembled from frames.
 const BODY_MAX: u64 = 512 * 1024 * 1024;
 /// Bytes of a deliver frame before the consumer tag.
-const FRONT: usize = 12;
+const DELIVER_PREFIX: usize = 12;
 
 /// The forwarding state of one publishing connection.
 pub(super) struct Publisher {
@@ -76,17 +75,17 @@ impl Publisher {
         }
         let known = self.shape.as_ref().is_some_and(|shape| shape.matches(bytes));
         if !known {
-            self.shape = Some(Shape::learn(bytes, splitter)?);
+            self.shape = Some(Shape::parse(bytes, splitter)?);
         }
         let shape = self.shape.as_mut()?;
         shape.refresh(&self.state);
         let n = bytes.chunks_exact(shape.len).take_while(|message| shape.matches(message)).count();
         let taken = n * shape.len;
         for target in &shape.route {
-            let first_turn = target.turn.fetch_add(n, Relaxed);
+            let first_cursor = target.cursor.fetch_add(n, Relaxed);
             let step = target.consumers.len();
             for (i, consumer) in target.consumers.iter().enumerate() {
-                let first = (i + step - first_turn % step) % step;
+                let first = (i + step - first_cursor % step) % step;
                 if first < n {
                     shape.deliver(&bytes[first * shape.len..taken], step, consumer);
                     self.unflushed.push(Arc::clone(&consumer.sink));
@@ -98,7 +97,7 @@ impl Publisher {
 
     /// Returns whether `bytes` is the prefix of a message that [`Self::run`] will handle once it is
     /// complete.
-    pub(super) fn waits_for(&self, bytes: &[u8]) -> bool {
+    pub(super) fn is_incomplete(&self, bytes: &[u8]) -> bool {
         let fits = |shape: &Shape| bytes.len() < shape.len && bytes.starts_with(&shape.prefix);
         self.partial.is_none() && self.shape.as_ref().is_some_and(fits)
     }
@@ -108,16 +107,13 @@ impl Publisher {
     pub(super) fn frame(&mut self, frame: &Frame<'_>) -> Result<Option<u16>, PerfError> {
         match (frame.kind, &mut self.partial) {
             (FrameKind::METHOD, None) => {
-                let Method::Publish(publish) = wire::method(frame)? else { return Ok(None) };
+                let Method::Publish(publish) = decode_method_frame(frame)? else { return Ok(None) };
                 self.partial = Some(Partial::new(frame.channel, &publish));
             }
             (FrameKind::HEADER, Some(partial @ Partial { header: None, .. })) => {
                 let header = decode_content_header(frame.payload)?;
                 if header.class_id != BASIC_CLASS || header.body_size > BODY_MAX {
-                    return Err(ClientError::Protocol(
-                        "invalid content header".into(),
-                    )
-                    .into());
+                    return Err(ClientError::Protocol("invalid content header".into()).into());
                 }
                 partial.header = Some((header.body_size, header.properties.to_vec()));
             }
@@ -133,16 +129,16 @@ impl Publisher {
             partial.header.as_ref().is_some_and(|(size, _)| partial.body.len() as u64 >= *size)
         };
         Ok(self.partial.take_if(whole).map(|partial| {
-            self.deliver_whole(&partial);
+            self.deliver_reassembled(&partial);
             partial.channel
         }))
     }
 
-    fn deliver_whole(&mut self, partial: &Partial) {
+    fn deliver_reassembled(&mut self, partial: &Partial) {
         let Some((_, properties)) = &partial.header else { return };
         for target in self.state.routes.route(&partial.exchange, &partial.routing_key) {
-            let turn = target.turn.fetch_add(1, Relaxed);
-            let consumer = &target.consumers[turn % target.consumers.len()];
+            let cursor = target.cursor.fetch_add(1, Relaxed);
+            let consumer = &target.consumers[cursor % target.consumers.len()];
             let mut bytes = BytesMut::new();
             let mut pending = consumer.sink.lock();
             put_delivery(
@@ -171,7 +167,7 @@ impl Publisher {
 impl Shape {
     /// Returns the shape of the message at the start of `bytes`, or `None` unless it is a complete
     /// publish with a single body frame.
-    fn learn(bytes: &[u8], splitter: Splitter) -> Option<Self> {
+    fn parse(bytes: &[u8], splitter: Splitter) -> Option<Self> {
         let (method, method_len) = splitter.split(bytes).ok()??;
         let Ok(Method::Publish(publish)) = decode_method(method.payload) else { return None };
         let (header, header_len) = splitter.split(&bytes[method_len..]).ok()??;
@@ -232,7 +228,7 @@ impl Shape {
         let n = bytes.len().div_ceil(stride);
         let mut pending = consumer.sink.lock();
         let first_tag = consumer.delivered.fetch_add(n as u64, Relaxed) + 1;
-        let run = Run { head: &head, tag_at: FRONT + consumer.tag.len(), first_tag };
+        let run = Run { head: &head, tag_at: DELIVER_PREFIX + consumer.tag.len(), first_tag };
         let bodies = bytes.chunks(stride).map(|message| &message[self.prefix.len()..self.len]);
         if self.len - self.prefix.len() >= BY_REFERENCE {
             run.write_by_reference(n, bodies, &consumer.sink, &mut pending);
@@ -261,13 +257,13 @@ impl<'a> Run<'a> {
         let (mut bodies, mut tag, mut left) = (bodies.peekable(), self.first_tag, n);
         while let Some(body) = bodies.peek() {
             let len = self.head.len() + body.len();
-            let room = pending.room(left, len);
-            left -= room.len() / len;
-            if room.is_empty() {
+            let space = pending.reserve(left, len);
+            left -= space.len() / len;
+            if space.is_empty() {
                 sink.flush(pending);
                 continue;
             }
-            for (out, body) in room.chunks_exact_mut(len).zip(bodies.by_ref()) {
+            for (out, body) in space.chunks_exact_mut(len).zip(bodies.by_ref()) {
                 let (head, rest) = out.split_at_mut(self.head.len());
                 self.put_head(head, tag);
                 rest.copy_from_slice(body);

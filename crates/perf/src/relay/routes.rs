@@ -22,7 +22,7 @@ pub(super) struct Consumer {
 pub(super) struct Target {
     pub(super) consumers: Vec<Arc<Consumer>>,
     /// The round-robin position, advanced once per message.
-    pub(super) turn: Arc<AtomicUsize>,
+    pub(super) cursor: Arc<AtomicUsize>,
 }
 
 /// The queues, exchanges and bindings of the relay's single vhost.
@@ -42,7 +42,7 @@ struct Tables {
 #[derive(Default)]
 struct Queue {
     consumers: Vec<Arc<Consumer>>,
-    turn: Arc<AtomicUsize>,
+    cursor: Arc<AtomicUsize>,
 }
 
 struct Exchange {
@@ -89,7 +89,7 @@ impl Routes {
             .filter(|queue| !queue.consumers.is_empty())
             .map(|queue| Target {
                 consumers: queue.consumers.clone(),
-                turn: Arc::clone(&queue.turn),
+                cursor: Arc::clone(&queue.cursor),
             })
             .collect()
     }
@@ -166,11 +166,11 @@ impl Routes {
         });
     }
 
-    /// Removes the consumers for which `leaves` is true.
-    pub(super) fn remove_consumers(&self, leaves: impl Fn(&Consumer) -> bool) {
+    /// Removes the consumers for which `should_remove` is true.
+    pub(super) fn remove_consumers(&self, should_remove: impl Fn(&Consumer) -> bool) {
         self.change(|tables| {
             for queue in tables.queues.values_mut() {
-                queue.consumers.retain(|consumer| !leaves(consumer));
+                queue.consumers.retain(|consumer| !should_remove(consumer));
             }
         });
     }

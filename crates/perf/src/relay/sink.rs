@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::State;
-use leveret_client::wire::timed_out;
+use leveret_client::is_timeout;
 
 /// Size of the delivery buffer in bytes.
 const OUT_BYTES: usize = 256 * 1024;
@@ -20,7 +20,7 @@ pub(super) struct Sink {
     stream: TcpStream,
     state: Arc<State>,
     /// Set when the peer has disconnected, so that writers stop waiting.
-    gone: AtomicBool,
+    closed: AtomicBool,
     pending: Mutex<Pending>,
 }
 
@@ -34,34 +34,34 @@ pub(super) struct Pending {
 impl Pending {
     /// Reserves space for up to `n` items of `len` bytes. Returns an empty slice if the buffer must
     /// be flushed first.
-    pub(super) fn room(&mut self, n: usize, len: usize) -> &mut [u8] {
+    pub(super) fn reserve(&mut self, n: usize, len: usize) -> &mut [u8] {
         if self.bytes.is_empty() {
             self.bytes.resize(OUT_BYTES, 0);
         }
         let n = n.min((self.bytes.len() - self.filled) / len);
-        let room = &mut self.bytes[self.filled..self.filled + n * len];
-        self.filled += room.len();
-        room
+        let space = &mut self.bytes[self.filled..self.filled + n * len];
+        self.filled += space.len();
+        space
     }
 }
 
 impl Sink {
     pub(super) fn new(stream: TcpStream, state: Arc<State>) -> Self {
         let pending = Pending { bytes: Vec::new(), filled: 0 };
-        Self { stream, state, gone: AtomicBool::new(false), pending: Mutex::new(pending) }
+        Self { stream, state, closed: AtomicBool::new(false), pending: Mutex::new(pending) }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Pending> {
         self.pending.lock()
     }
 
-    pub(super) fn is_gone(&self) -> bool {
-        self.gone.load(Relaxed)
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Relaxed)
     }
 
     /// Shuts the socket down, which releases all writers.
-    pub(super) fn leave(&self) {
-        self.gone.store(true, Relaxed);
+    pub(super) fn close(&self) {
+        self.closed.store(true, Relaxed);
         // The socket may already be closed.
         let _ = self.stream.shutdown(Shutdown::Both);
     }
@@ -82,11 +82,11 @@ impl Sink {
     }
 
     fn write(&self, mut slices: &mut [IoSlice<'_>]) {
-        while !slices.is_empty() && !self.is_gone() && !self.state.stopping() {
+        while !slices.is_empty() && !self.is_closed() && !self.state.stopping() {
             match (&self.stream).write_vectored(slices) {
                 Ok(n) => IoSlice::advance_slices(&mut slices, n),
-                Err(error) if timed_out(&error) => {}
-                Err(_) => self.leave(),
+                Err(error) if is_timeout(&error) => {}
+                Err(_) => self.close(),
             }
         }
     }

@@ -10,33 +10,33 @@ use super::*;
 const FRAME_MAX: u32 = 4_096;
 
 #[derive(Debug, PartialEq, Eq, Clone)]
-enum Seen {
+enum Scanned {
     Delivery { tag: u64, redelivered: bool, head: Vec<u8> },
     Method,
 }
 
 /// Records the scanner's output and counts the deliveries that took the fast path.
 #[derive(Default)]
-struct Collect {
-    seen: Vec<Seen>,
+struct Recorder {
+    seen: Vec<Scanned>,
     in_runs: usize,
 }
 
-impl Sink for Collect {
-    fn run(&mut self, deliveries: Deliveries<'_>) {
+impl FrameHandler for Recorder {
+    fn on_run(&mut self, deliveries: Deliveries<'_>) {
         self.in_runs += deliveries.len();
         for (i, (redelivered, body)) in deliveries.bodies().enumerate() {
             let head = body[..body.len().min(STAMP_BYTES)].to_vec();
-            self.seen.push(Seen::Delivery { tag: deliveries.tag(i), redelivered, head });
+            self.seen.push(Scanned::Delivery { tag: deliveries.tag(i), redelivered, head });
         }
     }
 
-    fn one(&mut self, tag: u64, redelivered: bool, head: &[u8]) {
-        self.seen.push(Seen::Delivery { tag, redelivered, head: head.to_vec() });
+    fn on_delivery(&mut self, tag: u64, redelivered: bool, head: &[u8]) {
+        self.seen.push(Scanned::Delivery { tag, redelivered, head: head.to_vec() });
     }
 
-    fn method(&mut self, _: Frame<'_>) -> Result<(), PerfError> {
-        self.seen.push(Seen::Method);
+    fn on_method(&mut self, _: Frame<'_>) -> Result<(), PerfError> {
+        self.seen.push(Scanned::Method);
         Ok(())
     }
 }
@@ -45,7 +45,7 @@ impl Sink for Collect {
 #[derive(Default)]
 struct Stream {
     bytes: BytesMut,
-    expected: Vec<Seen>,
+    expected: Vec<Scanned>,
 }
 
 impl Stream {
@@ -72,7 +72,7 @@ impl Stream {
             &body,
         );
         let head = body[..size.min(STAMP_BYTES)].to_vec();
-        self.expected.push(Seen::Delivery { tag, redelivered, head });
+        self.expected.push(Scanned::Delivery { tag, redelivered, head });
     }
 
     fn small(&mut self) {
@@ -82,20 +82,20 @@ impl Stream {
     fn method(&mut self, channel: u16) {
         let method = basic::AMQPMethod::ConsumeOk(basic::ConsumeOk { consumer_tag: "c0".into() });
         put_method(&mut self.bytes, channel, &AMQPClass::Basic(method));
-        self.expected.push(Seen::Method);
+        self.expected.push(Scanned::Method);
     }
 
     /// Scans the stream in reads of `piece` bytes.
-    fn scan(&self, piece: usize) -> Collect {
-        let (mut scanner, mut sink) = (Scanner::new(FRAME_MAX), Collect::default());
+    fn scan(&self, piece: usize) -> Recorder {
+        let (mut scanner, mut handler) = (Scanner::new(FRAME_MAX), Recorder::default());
         let mut unread = Vec::new();
         for part in self.bytes.chunks(piece) {
             unread.extend_from_slice(part);
-            let taken = scanner.scan(&unread, &mut sink).unwrap();
+            let taken = scanner.scan(&unread, &mut handler).unwrap();
             unread.drain(..taken);
         }
         assert!(unread.is_empty(), "{} bytes left with pieces of {piece}", unread.len());
-        sink
+        handler
     }
 
     fn check(&self) {
@@ -106,7 +106,7 @@ impl Stream {
 }
 
 #[test]
-fn equal_deliveries_are_taken_in_runs() {
+fn identical_deliveries_take_the_fast_path() {
     let mut stream = Stream::default();
     (0..1_000).for_each(|_| stream.small());
     stream.check();
@@ -115,7 +115,7 @@ fn equal_deliveries_are_taken_in_runs() {
 }
 
 #[test]
-fn redelivered_bits_do_not_end_a_run() {
+fn redelivered_flag_does_not_end_a_run() {
     let mut stream = Stream::default();
     (0..100).for_each(|i| stream.delivery("c0", i % 3 == 0, b"\x00\x01q", &[0, 0], 16));
     stream.check();
@@ -123,7 +123,7 @@ fn redelivered_bits_do_not_end_a_run() {
 }
 
 #[test]
-fn queues_with_names_of_one_length_share_a_shape() {
+fn queue_names_of_equal_length_share_a_shape() {
     let mut stream = Stream::default();
     for i in 0..100u8 {
         stream.delivery("c0", false, &[0, 2, b'q', b'0' + i % 10], &[0, 0], 16);
@@ -133,7 +133,7 @@ fn queues_with_names_of_one_length_share_a_shape() {
 }
 
 #[test]
-fn messages_of_a_stream_share_a_shape_whatever_their_offset() {
+fn stream_offsets_do_not_change_the_shape() {
     let mut stream = Stream::default();
     for offset in 0..100u8 {
         let properties =
@@ -163,7 +163,7 @@ fn shapes_may_change_at_any_message() {
 }
 
 #[test]
-fn a_smaller_message_behind_a_larger_shape_is_not_waited_for() {
+fn small_message_after_a_large_shape_is_not_delayed() {
     let mut stream = Stream::default();
     stream.delivery("c0", false, b"\x00\x01q", &[0, 0], 1_000);
     stream.delivery("c0", false, b"\x00\x01q", &[0, 0], 0);
@@ -172,7 +172,7 @@ fn a_smaller_message_behind_a_larger_shape_is_not_waited_for() {
 }
 
 #[test]
-fn connection_methods_and_heartbeats_may_stand_between_frames_of_a_message() {
+fn channel_zero_frames_may_interleave_with_a_message() {
     let mut message = Stream::default();
     message.delivery("c0", false, b"\x00\x01q", &[0, 0], 6_000);
     let splitter = Splitter::new(FRAME_MAX);
@@ -190,7 +190,7 @@ fn connection_methods_and_heartbeats_may_stand_between_frames_of_a_message() {
 }
 
 #[test]
-fn damage_is_an_error_and_not_a_delivery() {
+fn corrupt_frames_are_errors() {
     let mut stream = Stream::default();
     (0..3).for_each(|_| stream.small());
     let whole = stream.bytes.to_vec();
@@ -198,11 +198,11 @@ fn damage_is_an_error_and_not_a_delivery() {
     for at in [message - 1, 2 * message - 1, 3 * message - 1] {
         let mut bytes = whole.clone();
         bytes[at] = 0;
-        let mut sink = Collect::default();
-        assert!(Scanner::new(FRAME_MAX).scan(&bytes, &mut sink).is_err(), "byte {at}");
+        let mut handler = Recorder::default();
+        assert!(Scanner::new(FRAME_MAX).scan(&bytes, &mut handler).is_err(), "byte {at}");
     }
-    let mut sink = Collect::default();
+    let mut handler = Recorder::default();
     let header_first = &whole[message - 46..];
-    assert!(Scanner::new(FRAME_MAX).scan(header_first, &mut sink).is_err());
-    assert!(sink.seen.is_empty());
+    assert!(Scanner::new(FRAME_MAX).scan(header_first, &mut handler).is_err());
+    assert!(handler.seen.is_empty());
 }

@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Interval between checks whether a stopping broker still responds.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Verbs that control the broker process.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
-pub(super) enum MachineVerb {
+pub(super) enum LocalVerb {
     /// Print the effective configuration, without secrets.
     ///
     /// Needs the control socket; does not work with --url.
@@ -56,14 +56,14 @@ pub(super) enum MachineVerb {
     Stop,
 }
 
-impl MachineVerb {
+impl LocalVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (says, values) = match self {
+        let (message, values) = match self {
             Self::Environment => return environment(options).await,
             Self::Stop => return stop(options).await,
             Self::SetLogLevel { level } => (
                 format!("Setting log level to \"{level}\" ..."),
-                json!({"log": {"level": own_level(level)}}),
+                json!({"log": {"level": map_log_level(level)}}),
             ),
             Self::SetVmMemoryHighWatermark { share, amount } => {
                 let value = watermark(share, amount.as_deref())?;
@@ -80,13 +80,13 @@ impl MachineVerb {
                 )
             }
         };
-        options.say(&says);
+        options.print_info(&message);
         options.target.call(Method::POST, CONFIGURATION, Some(&values)).await.map(drop)
     }
 }
 
 /// Maps a rabbitmqctl log level to leveret's.
-fn own_level(level: &str) -> &str {
+fn map_log_level(level: &str) -> &str {
     match level {
         "warning" => "warn",
         "notice" => "info",
@@ -127,17 +127,17 @@ async fn environment(options: &Options) -> anyhow::Result<()> {
         print(&format!("{values:#}\n"));
         return Ok(());
     }
-    options.say("Configuration of the broker ...");
+    options.print_info("Configuration of the broker ...");
     let table: toml::Table = serde_json::from_value(values)?;
     print(&toml::to_string(&table)?);
     Ok(())
 }
 
 async fn stop(options: &Options) -> anyhow::Result<()> {
-    options.say("Stopping the broker ...");
+    options.print_info("Stopping the broker ...");
     options.target.call(Method::POST, STOP, None).await?;
     while options.target.get("/api/overview").await.is_ok() {
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_written_as_rabbitmqctl_takes_them() {
+    fn limits_accept_rabbitmqctl_syntax() {
         assert_eq!(watermark("0.4", None).unwrap(), json!(0.4));
         assert_eq!(watermark("absolute", Some("4GB")).unwrap(), json!("4GB"));
         assert!(watermark("absolute", None).is_err() && watermark("0.4", Some("4GB")).is_err());

@@ -2,8 +2,8 @@
 
 use super::list::connection_name;
 use super::node::node_name;
-use super::request::{carry_out, delete, json_of, post, put};
-use super::{Options, segment};
+use super::request::{delete, parse_json, post, put, send_all};
+use super::{Options, path_segment};
 use crate::progress;
 use anyhow::Context as _;
 use clap::Subcommand;
@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 /// Verbs for vhosts, queues, connections and definitions.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
-pub(super) enum Change {
+pub(super) enum ResourceVerb {
     /// Create a virtual host.
     AddVhost {
         /// Name of the virtual host.
@@ -127,55 +127,56 @@ pub(super) enum Change {
     },
 }
 
-impl Change {
+impl ResourceVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, v) = (&options.vhost, segment(&options.vhost));
-        let (says, requests) = match self {
+        let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
+        let (message, requests) = match self {
             Self::AddVhost { name, description, tags, default_queue_type } => {
                 let body = metadata([description, tags, default_queue_type]);
-                let request = put(format!("/api/vhosts/{}", segment(name)), Value::Object(body));
+                let request =
+                    put(format!("/api/vhosts/{}", path_segment(name)), Value::Object(body));
                 (format!("Adding vhost \"{name}\" ..."), vec![request])
             }
             Self::SetVhostTags { name, tags } => {
-                let says = format!(
+                let message = format!(
                     "Setting tags for virtual host \"{name}\" to [{}] ...",
                     tags.join(", ")
                 );
                 let changed = metadata([&None, &Some(tags.join(",")), &None]);
-                return change_vhost(options, &says, name, changed).await;
+                return update_vhost(options, &message, name, changed).await;
             }
             Self::UpdateVhostMetadata { name, description, tags, default_queue_type } => {
-                let says = format!("Updating metadata of vhost \"{name}\" ...");
+                let message = format!("Updating metadata of vhost \"{name}\" ...");
                 let changed = metadata([description, tags, default_queue_type]);
-                return change_vhost(options, &says, name, changed).await;
+                return update_vhost(options, &message, name, changed).await;
             }
             Self::EnableVhostDeletionProtection { name } => (
                 format!(
                     "Protecting virtual host \"{name}\" from removal by updating its metadata..."
                 ),
-                vec![post(protection(name), json!({}))],
+                vec![post(protection_path(name), json!({}))],
             ),
             Self::DisableVhostDeletionProtection { name } => (
                 format!(
                     "Removing deletion protection from virtual host \"{name}\" by updating its metadata..."
                 ),
-                vec![delete(protection(name))],
+                vec![delete(protection_path(name))],
             ),
             Self::RestartVhost => return restart_vhost(options).await,
             Self::DeleteVhost { name } => (
                 format!("Deleting vhost \"{name}\" ..."),
-                vec![delete(format!("/api/vhosts/{}", segment(name)))],
+                vec![delete(format!("/api/vhosts/{}", path_segment(name)))],
             ),
             Self::DeleteQueue { name, if_empty, if_unused } => (
                 format!("Deleting queue '{name}' on vhost '{vhost}' ..."),
                 vec![delete(format!(
                     "/api/queues/{v}/{}?if-empty={if_empty}&if-unused={if_unused}",
-                    segment(name)
+                    path_segment(name)
                 ))],
             ),
             Self::PurgeQueue { name } => (
                 format!("Purging queue '{name}' in vhost '{vhost}' ..."),
-                vec![delete(format!("/api/queues/{v}/{}/contents", segment(name)))],
+                vec![delete(format!("/api/queues/{v}/{}/contents", path_segment(name)))],
             ),
             Self::TraceOn => (
                 format!("Starting tracing for vhost \"{vhost}\" ..."),
@@ -186,28 +187,30 @@ impl Change {
                 vec![put(format!("/api/vhosts/{v}"), json!({"tracing": false}))],
             ),
             Self::CloseConnection { name, reason } => {
-                options.say(&format!("Closing connection {name}, reason: {reason}..."));
+                options.print_info(&format!("Closing connection {name}, reason: {reason}..."));
                 return close(options, &connection_name(name), reason).await;
             }
             Self::CloseAllConnections { reason } => {
-                options
-                    .say(&format!("Closing all connections in vhost {vhost}, reason: {reason}..."));
-                return close_those(options, reason, |c| c["vhost"] == **vhost).await;
+                options.print_info(&format!(
+                    "Closing all connections in vhost {vhost}, reason: {reason}..."
+                ));
+                return close_matching(options, reason, |c| c["vhost"] == **vhost).await;
             }
             Self::CloseAllUserConnections { user, reason } => {
-                options
-                    .say(&format!("Closing all connections of user {user}, reason: {reason}..."));
-                return close_those(options, reason, |c| c["user"] == **user).await;
+                options.print_info(&format!(
+                    "Closing all connections of user {user}, reason: {reason}..."
+                ));
+                return close_matching(options, reason, |c| c["user"] == **user).await;
             }
             Self::ImportDefinitions { file } => return import(options, file).await,
             Self::ExportDefinitions { file } => return export(options, file).await,
         };
-        carry_out(options, &says, requests).await
+        send_all(options, &message, requests).await
     }
 }
 
-fn protection(vhost: &str) -> String {
-    format!("/api/vhosts/{}/deletion/protection", segment(vhost))
+fn protection_path(vhost: &str) -> String {
+    format!("/api/vhosts/{}/deletion/protection", path_segment(vhost))
 }
 
 /// Builds a vhost's metadata from the description, tags and default queue type that were given.
@@ -217,20 +220,20 @@ fn metadata(given: [&Option<String>; 3]) -> Map<String, Value> {
 }
 
 /// Updates the given metadata fields of a vhost and preserves the others.
-async fn change_vhost(
+async fn update_vhost(
     options: &Options,
-    says: &str,
+    message: &str,
     name: &str,
     changed: Map<String, Value>,
 ) -> anyhow::Result<()> {
-    options.say(says);
-    let path = format!("/api/vhosts/{}", segment(name));
-    let shown = options.target.get(&path).await?;
+    options.print_info(message);
+    let path = format!("/api/vhosts/{}", path_segment(name));
+    let current = options.target.get(&path).await?;
     let mut body = Map::new();
     for key in ["description", "default_queue_type"] {
-        body.insert(key.to_owned(), shown[key].clone());
+        body.insert(key.to_owned(), current[key].clone());
     }
-    let tags = shown["tags"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let tags = current["tags"].as_array().into_iter().flatten().filter_map(Value::as_str);
     body.insert("tags".to_owned(), json!(tags.collect::<Vec<_>>().join(",")));
     body.extend(changed);
     options.target.call(Method::PUT, &path, Some(&Value::Object(body))).await.map(drop)
@@ -238,25 +241,25 @@ async fn change_vhost(
 
 async fn restart_vhost(options: &Options) -> anyhow::Result<()> {
     let (vhost, node) = (&options.vhost, node_name(options).await?);
-    options.say(&format!("Trying to restart vhost '{vhost}' on node '{node}' ..."));
-    let path = format!("/api/vhosts/{}/start/{}", segment(vhost), segment(&node));
+    options.print_info(&format!("Trying to restart vhost '{vhost}' on node '{node}' ..."));
+    let path = format!("/api/vhosts/{}/start/{}", path_segment(vhost), path_segment(&node));
     options.target.call(Method::POST, &path, Some(&json!({}))).await?;
-    options.say(&format!("Vhost '{vhost}' is already running on node '{node}'"));
+    options.print_info(&format!("Vhost '{vhost}' is already running on node '{node}'"));
     Ok(())
 }
 
 async fn close(options: &Options, name: &str, reason: &str) -> anyhow::Result<()> {
-    let path = format!("/api/connections/{}", segment(name));
-    options.target.close(&path, reason).await
+    let path = format!("/api/connections/{}", path_segment(name));
+    options.target.close_connection(&path, reason).await
 }
 
-async fn close_those(
+async fn close_matching(
     options: &Options,
     reason: &str,
-    those: impl Fn(&Value) -> bool,
+    is_match: impl Fn(&Value) -> bool,
 ) -> anyhow::Result<()> {
     let connections = options.target.get("/api/connections").await?;
-    let names = connections.as_array().into_iter().flatten().filter(|c| those(c));
+    let names = connections.as_array().into_iter().flatten().filter(|c| is_match(c));
     for name in names.filter_map(|connection| connection["name"].as_str()) {
         close(options, name, reason).await?;
     }
@@ -264,16 +267,18 @@ async fn close_those(
 }
 
 async fn import(options: &Options, file: &str) -> anyhow::Result<()> {
-    options.say(&format!("Importing definitions in JSON from a file at \"{file}\" ..."));
+    options.print_info(&format!("Importing definitions in JSON from a file at \"{file}\" ..."));
     let text = if file == "-" {
         std::io::read_to_string(std::io::stdin()).context("cannot read standard input")?
     } else {
         std::fs::read_to_string(file).with_context(|| format!("cannot read {file}"))?
     };
-    let definitions = json_of("file", &text)?;
+    let definitions = parse_json("file", &text)?;
     let target = &options.target;
     let work = target.call(Method::POST, "/api/definitions", Some(&definitions));
-    progress::shown("Importing", work, async || progress::objects(target).await).await.map(drop)
+    progress::shown("Importing", work, async || progress::object_counts(target).await)
+        .await
+        .map(drop)
 }
 
 async fn export(options: &Options, file: &str) -> anyhow::Result<()> {
@@ -283,6 +288,6 @@ async fn export(options: &Options, file: &str) -> anyhow::Result<()> {
         super::print(&text);
         return Ok(());
     }
-    options.say(&format!("Exporting definitions in JSON to a file at \"{file}\" ..."));
+    options.print_info(&format!("Exporting definitions in JSON to a file at \"{file}\" ..."));
     std::fs::write(file, text).with_context(|| format!("cannot write {file}"))
 }

@@ -1,7 +1,7 @@
 //! Verbs for policies, runtime parameters and vhost limits.
 
-use super::request::{Request, carry_out, delete, json_of, put};
-use super::{Options, segment};
+use super::request::{Request, delete, parse_json, put, send_all};
+use super::{Options, path_segment};
 use anyhow::bail;
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 /// Verbs for policies, parameters and limits.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
-pub(super) enum Rules {
+pub(super) enum PolicyVerb {
     /// Set the connection and queue limits of a virtual host.
     SetVhostLimits {
         /// Limits as JSON, such as `{"max-connections": 10, "max-queues": 100}`.
@@ -18,14 +18,14 @@ pub(super) enum Rules {
     /// Remove all limits of a virtual host.
     ClearVhostLimits,
     /// Create or replace a policy.
-    SetPolicy(Policy),
+    SetPolicy(PolicyArgs),
     /// Delete a policy.
     ClearPolicy {
         /// Name of the policy.
         name: String,
     },
     /// Create or replace an operator policy.
-    SetOperatorPolicy(Policy),
+    SetOperatorPolicy(PolicyArgs),
     /// Delete an operator policy.
     ClearOperatorPolicy {
         /// Name of the operator policy.
@@ -68,7 +68,7 @@ pub(super) enum Rules {
 
 /// The arguments of `set_policy` and `set_operator_policy`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Policy {
+pub(super) struct PolicyArgs {
     /// Name of the policy.
     name: String,
     /// Regular expression that selects queues or exchanges by name.
@@ -84,10 +84,10 @@ pub(super) struct Policy {
     apply_to: Option<String>,
 }
 
-impl Rules {
+impl PolicyVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
-        let (vhost, v) = (&options.vhost, segment(&options.vhost));
-        let (says, requests) = match self {
+        let (vhost, v) = (&options.vhost, path_segment(&options.vhost));
+        let (message, requests) = match self {
             Self::SetVhostLimits { definition } => (
                 format!("Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ..."),
                 limits(definition, &format!("/api/vhost-limits/{v}"))?,
@@ -99,20 +99,20 @@ impl Rules {
                     .into(),
             ),
             Self::SetPolicy(policy) => (
-                policy.says("policy", vhost),
+                policy.message("policy", vhost),
                 vec![policy.request(&format!("/api/policies/{v}"), "all")?],
             ),
             Self::SetOperatorPolicy(policy) => (
-                policy.says("operator policy override", vhost),
+                policy.message("operator policy override", vhost),
                 vec![policy.request(&format!("/api/operator-policies/{v}"), "queues")?],
             ),
             Self::ClearPolicy { name } => (
                 format!("Clearing policy \"{name}\" on vhost \"{vhost}\" ..."),
-                vec![delete(format!("/api/policies/{v}/{}", segment(name)))],
+                vec![delete(format!("/api/policies/{v}/{}", path_segment(name)))],
             ),
             Self::ClearOperatorPolicy { name } => (
                 format!("Clearing operator policy \"{name}\" on vhost \"{vhost}\" ..."),
-                vec![delete(format!("/api/operator-policies/{v}/{}", segment(name)))],
+                vec![delete(format!("/api/operator-policies/{v}/{}", path_segment(name)))],
             ),
             Self::SetParameter { component, name, value } => (
                 format!(
@@ -128,56 +128,59 @@ impl Rules {
             ),
             Self::SetGlobalParameter { name, value } => (
                 format!("Setting global runtime parameter \"{name}\" to \"{value}\" ..."),
-                vec![put(format!("/api/global-parameters/{}", segment(name)), value_of(value)?)],
+                vec![put(
+                    format!("/api/global-parameters/{}", path_segment(name)),
+                    value_of(value)?,
+                )],
             ),
             Self::ClearGlobalParameter { name } => (
                 format!("Clearing global runtime parameter \"{name}\" ..."),
-                vec![delete(format!("/api/global-parameters/{}", segment(name)))],
+                vec![delete(format!("/api/global-parameters/{}", path_segment(name)))],
             ),
             Self::SetClusterName { name } => (
                 format!("Setting cluster name to {name} ..."),
                 vec![put("/api/cluster-name".into(), json!({"name": name}))],
             ),
         };
-        carry_out(options, &says, requests).await
+        send_all(options, &message, requests).await
     }
 }
 
 fn parameter(component: &str, vhost: &str, name: &str) -> String {
-    format!("/api/parameters/{}/{vhost}/{}", segment(component), segment(name))
+    format!("/api/parameters/{}/{vhost}/{}", path_segment(component), path_segment(name))
 }
 
 fn value_of(text: &str) -> anyhow::Result<Value> {
-    Ok(json!({"value": json_of("value", text)?}))
+    Ok(json!({"value": parse_json("value", text)?}))
 }
 
-impl Policy {
-    fn says(&self, what: &str, vhost: &str) -> String {
+impl PolicyArgs {
+    fn message(&self, what: &str, vhost: &str) -> String {
         let Self { name, pattern, definition, priority, .. } = self;
         format!(
             "Setting {what} \"{name}\" for pattern \"{pattern}\" to \"{definition}\" with priority \"{priority}\" for vhost \"{vhost}\" ..."
         )
     }
 
-    fn request(&self, of: &str, apply_to: &str) -> anyhow::Result<Request> {
+    fn request(&self, base_path: &str, apply_to: &str) -> anyhow::Result<Request> {
         let body = json!({
             "pattern": self.pattern,
-            "definition": json_of("definition", &self.definition)?,
+            "definition": parse_json("definition", &self.definition)?,
             "priority": self.priority,
             "apply-to": self.apply_to.as_deref().unwrap_or(apply_to),
         });
-        Ok(put(format!("{of}/{}", segment(&self.name)), body))
+        Ok(put(format!("{base_path}/{}", path_segment(&self.name)), body))
     }
 }
 
 /// Builds one request per limit in a JSON definition.
-pub(super) fn limits(definition: &str, of: &str) -> anyhow::Result<Vec<Request>> {
-    let definition = json_of("definition", definition)?;
+pub(super) fn limits(definition: &str, base_path: &str) -> anyhow::Result<Vec<Request>> {
+    let definition = parse_json("definition", definition)?;
     let Some(limits) = definition.as_object() else {
         bail!("limits must be a JSON object such as {{\"max-connections\": 10}}");
     };
     let request = |(name, value): (&String, &Value)| {
-        put(format!("{of}/{}", segment(name)), json!({"value": value}))
+        put(format!("{base_path}/{}", path_segment(name)), json!({"value": value}))
     };
     Ok(limits.iter().map(request).collect())
 }

@@ -10,14 +10,12 @@ use leveret_codec::{FrameKind, Method, Splitter};
 
 use crate::error::PerfError;
 use crate::latency::Latency;
-use crate::shared::{GRACE, ProducerState, Run};
+use crate::shared::{GRACE_PERIOD, ProducerState, Run};
 use crate::window::Window;
-use leveret_client::ClientError;
-use leveret_client::connection::closed;
-use leveret_client::wire::{self, ReadBuffer, timed_out};
+use leveret_client::{ClientError, ReadBuffer, close_error, decode_method_frame, is_timeout};
 
 /// The reading side of a producer's connection.
-pub(super) struct Answers<'r> {
+pub(super) struct Reader<'r> {
     stream: TcpStream,
     input: ReadBuffer,
     splitter: Splitter,
@@ -25,7 +23,7 @@ pub(super) struct Answers<'r> {
     state: &'r ProducerState,
 }
 
-impl<'r> Answers<'r> {
+impl<'r> Reader<'r> {
     pub(super) fn new(
         stream: TcpStream,
         input: ReadBuffer,
@@ -36,20 +34,20 @@ impl<'r> Answers<'r> {
         Self { stream, input, splitter: Splitter::new(frame_max), run, state }
     }
 
-    /// Reads until `connection.close-ok` arrives, for at most [`GRACE`] after the close was sent.
-    pub(super) fn read_to_the_end(&mut self) -> Result<(), PerfError> {
+    /// Reads until `connection.close-ok` arrives, for at most [`GRACE_PERIOD`] after the close was sent.
+    pub(super) fn read_until_closed(&mut self) -> Result<(), PerfError> {
         let mut deadline = None;
         while !self.state.closed.load(Relaxed) {
-            let got = self.read().inspect_err(|_| {
+            let has_data = self.read().inspect_err(|_| {
                 // Wakes a writer that is blocked on the socket. The socket may already be closed.
                 let _ = self.stream.shutdown(Shutdown::Both);
             })?;
-            if !got && self.state.said_goodbye.load(Relaxed) {
-                let deadline = *deadline.get_or_insert_with(|| Instant::now() + GRACE);
+            if !has_data && self.state.close_sent.load(Relaxed) {
+                let deadline = *deadline.get_or_insert_with(|| Instant::now() + GRACE_PERIOD);
                 if Instant::now() > deadline {
-                    return Err(ClientError::NoAnswer {
-                        what: "connection.close",
-                        seconds: GRACE.as_secs(),
+                    return Err(ClientError::Timeout {
+                        request: "connection.close",
+                        seconds: GRACE_PERIOD.as_secs(),
                     }
                     .into());
                 }
@@ -63,21 +61,21 @@ impl<'r> Answers<'r> {
         match self.input.fill(&mut self.stream) {
             Ok(0) => return Err(ClientError::Eof.into()),
             Ok(_) => {}
-            Err(error) if timed_out(&error) => return Ok(false),
+            Err(error) if is_timeout(&error) => return Ok(false),
             Err(error) => return Err(error.into()),
         }
-        self.frames()?;
+        self.process_frames()?;
         Ok(true)
     }
 
     /// Processes all buffered frames, locking the window only once.
-    fn frames(&mut self) -> Result<(), PerfError> {
+    fn process_frames(&mut self) -> Result<(), PerfError> {
         let mut confirms = Confirms {
             now_ns: self.run.clock.now_ns(),
             measure_from_ns: self.run.measure_from_ns.load(Relaxed),
             window: &mut self.state.window.lock(),
             latency: &mut self.state.confirm_latency.lock(),
-            settled: 0,
+            count: 0,
         };
         let mut nacked = 0;
         let state = self.state;
@@ -86,23 +84,23 @@ impl<'r> Answers<'r> {
                 if frame.kind != FrameKind::METHOD {
                     return Ok(());
                 }
-                match wire::method(&frame)? {
+                match decode_method_frame(&frame)? {
                     Method::Ack { delivery_tag, multiple } => {
                         confirms.confirm(delivery_tag, multiple);
                     }
                     Method::Nack { delivery_tag, multiple, .. } => {
                         nacked += confirms.confirm(delivery_tag, multiple);
                     }
-                    Method::Other(class) => other(state, &class)?,
+                    Method::Other(class) => handle_connection_method(state, &class)?,
                     _ => {}
                 }
                 Ok(())
             })?
         {}
-        if confirms.settled > 0 {
-            state.confirmed.fetch_add(confirms.settled - nacked, Relaxed);
+        if confirms.count > 0 {
+            state.confirmed.fetch_add(confirms.count - nacked, Relaxed);
             state.nacked.fetch_add(nacked, Relaxed);
-            state.room.notify_one();
+            state.capacity_freed.notify_one();
         }
         Ok(())
     }
@@ -113,23 +111,23 @@ struct Confirms<'a> {
     measure_from_ns: u64,
     window: &'a mut Window,
     latency: &'a mut Latency,
-    settled: u64,
+    count: u64,
 }
 
 impl Confirms<'_> {
     fn confirm(&mut self, tag: u64, multiple: bool) -> u64 {
-        let Self { now_ns, measure_from_ns, window, latency, settled } = self;
+        let Self { now_ns, measure_from_ns, window, latency, count } = self;
         let n = window.confirmed(tag, multiple, |due_ns, n| {
             if due_ns >= *measure_from_ns {
                 latency.record(due_ns, *now_ns, n);
             }
         });
-        *settled += n;
+        *count += n;
         n
     }
 }
 
-fn other(state: &ProducerState, class: &AMQPClass) -> Result<(), PerfError> {
+fn handle_connection_method(state: &ProducerState, class: &AMQPClass) -> Result<(), PerfError> {
     match class {
         AMQPClass::Connection(connection::AMQPMethod::Blocked(_)) => {
             state.blocked.store(true, Relaxed)
@@ -140,7 +138,7 @@ fn other(state: &ProducerState, class: &AMQPClass) -> Result<(), PerfError> {
         AMQPClass::Connection(connection::AMQPMethod::CloseOk(_)) => {
             state.closed.store(true, Relaxed)
         }
-        class => return closed(class).map_or(Ok(()), |error| Err(error.into())),
+        class => return close_error(class).map_or(Ok(()), |error| Err(error.into())),
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ const QUORUM_DELIVERY_LIMIT: u64 = 20;
 const NOT_REPUBLISHED: [&str; 2] = ["CC", "x-deduplication-header"];
 
 /// Returns the unacknowledged messages of one queue to the old broker.
-pub(super) struct GiveBack<'a> {
+pub(super) struct Requeuer<'a> {
     endpoint: &'a Endpoint<'a>,
     queue: &'a str,
     delivery_limit: Option<u64>,
@@ -36,13 +36,13 @@ pub(super) struct GiveBack<'a> {
     n_saved: u64,
 }
 
-impl<'a> GiveBack<'a> {
-    /// `listed` is the queue's entry in the old broker's HTTP API.
-    pub(super) fn new(endpoint: &'a Endpoint<'a>, listed: &'a Value) -> Self {
+impl<'a> Requeuer<'a> {
+    /// `queue_info` is the queue's entry in the old broker's HTTP API.
+    pub(super) fn new(endpoint: &'a Endpoint<'a>, queue_info: &'a Value) -> Self {
         Self {
             endpoint,
-            queue: super::text(&listed["name"]),
-            delivery_limit: delivery_limit(listed),
+            queue: super::text(&queue_info["name"]),
+            delivery_limit: delivery_limit(queue_info),
             publisher: None,
             is_refusing: false,
             n_republished: 0,
@@ -50,9 +50,9 @@ impl<'a> GiveBack<'a> {
         }
     }
 
-    /// Requeues `held` and the messages in transit. Returns notes for the operator.
-    pub(super) fn run(mut self, mut source: Source, held: Vec<Message>) -> Vec<String> {
-        let outcome = self.protect_all(&mut source, held).and_then(|()| source.close());
+    /// Requeues `unacked` and the messages in transit. Returns notes for the operator.
+    pub(super) fn run(mut self, mut source: Source, unacked: Vec<Message>) -> Vec<String> {
+        let outcome = self.protect_all(&mut source, unacked).and_then(|()| source.close());
         if let Some(publisher) = self.publisher.take() {
             // Every publish on this connection is already confirmed.
             let _ = publisher.close();
@@ -77,10 +77,10 @@ impl<'a> GiveBack<'a> {
         notes
     }
 
-    fn protect_all(&mut self, source: &mut Source, held: Vec<Message>) -> anyhow::Result<()> {
+    fn protect_all(&mut self, source: &mut Source, unacked: Vec<Message>) -> anyhow::Result<()> {
         // A failure with one message, or a lost connection, must not leave the others unprotected.
         let mut outcome = source.stop();
-        for message in held {
+        for message in unacked {
             let protected = self.protect(source, message);
             outcome = outcome.and(protected);
         }
@@ -100,7 +100,7 @@ impl<'a> GiveBack<'a> {
             return self.save(&message);
         }
         if let Err(error) = self.republish(&message) {
-            super::say(&format!("{}: cannot republish: {error:#}\n", self.queue));
+            super::print(&format!("{}: cannot republish: {error:#}\n", self.queue));
             self.is_refusing = true;
             return self.save(&message);
         }
@@ -129,7 +129,7 @@ impl<'a> GiveBack<'a> {
             put_body(out, CHANNEL, frame_max, &message.body);
         })?;
         loop {
-            match publisher.event()? {
+            match publisher.next_event()? {
                 Event::Confirmed => break,
                 Event::Refused => bail!("the old broker refused the message"),
                 Event::Message(_) | Event::Method(_) | Event::Idle => {}
@@ -149,7 +149,7 @@ impl<'a> GiveBack<'a> {
     /// Appends the message to the rescue file, as a line that the target's API accepts as a request
     /// body.
     fn save(&mut self, message: &Message) -> anyhow::Result<()> {
-        let vhost = self.endpoint.uri.vhost();
+        let vhost = &self.endpoint.uri.vhost;
         let line = json!({"vhost": vhost, "queue": self.queue, "messages": [message.to_json()]});
         let path = rescue_file();
         append(&path, &format!("{line}\n"))
@@ -172,10 +172,11 @@ fn append(path: &Path, line: &str) -> std::io::Result<()> {
 
 /// Returns how often the queue allows a message to be requeued. An underestimate only causes a
 /// needless republish.
-fn delivery_limit(listed: &Value) -> Option<u64> {
-    let reported = &listed["delivery_limit"];
-    let default = listed["type"] == "quorum" && reported != "unlimited";
-    let configured = reported.as_u64().into_iter().chain(super::limit(listed, "delivery-limit"));
+fn delivery_limit(queue_info: &Value) -> Option<u64> {
+    let reported = &queue_info["delivery_limit"];
+    let default = queue_info["type"] == "quorum" && reported != "unlimited";
+    let configured =
+        reported.as_u64().into_iter().chain(super::limit(queue_info, "delivery-limit"));
     configured.min().or_else(|| default.then_some(QUORUM_DELIVERY_LIMIT))
 }
 
@@ -184,15 +185,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_delivery_limit_counts() {
-        for (listed, expected) in [
+    fn lowest_delivery_limit_applies() {
+        for (queue_info, expected) in [
             (json!({"type": "classic"}), None),
             (json!({"type": "quorum"}), Some(20)),
             (json!({"type": "quorum", "delivery_limit": "unlimited"}), None),
             (json!({"delivery_limit": 9, "arguments": {"x-delivery-limit": 3}}), Some(3)),
             (json!({"effective_policy_definition": {"delivery-limit": 0}}), Some(0)),
         ] {
-            assert_eq!(delivery_limit(&listed), expected, "{listed}");
+            assert_eq!(delivery_limit(&queue_info), expected, "{queue_info}");
         }
     }
 }

@@ -13,7 +13,7 @@ const CLUSTER_PORT: u16 = 25672;
 /// Compatibility verbs from rabbitmqctl and rabbitmq-upgrade.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "snake_case")]
-pub(super) enum Otherwise {
+pub(super) enum CompatVerb {
     /// Join this broker to the cluster of another node.
     ///
     /// Equivalent to `leveret cluster join`. Needs the control socket; does not work with --url.
@@ -49,21 +49,21 @@ pub(super) enum Otherwise {
     RotateLogs,
 }
 
-impl Otherwise {
+impl CompatVerb {
     pub(super) async fn run(&self, options: &Options) -> anyhow::Result<()> {
         match self {
             Self::JoinCluster { node } => {
-                options.say(&format!("Clustering with {node} ..."));
-                options.say(&cluster::join(&options.target, address(node)).await?);
+                options.print_info(&format!("Clustering with {node} ..."));
+                options.print_info(&cluster::join(&options.target, cluster_address(node)).await?);
             }
             Self::ForgetClusterNode { node, .. } => {
-                options.say(&format!("Removing node {node} from the cluster"));
+                options.print_info(&format!("Removing node {node} from the cluster"));
                 cluster::forget(&options.target, node.clone()).await?;
             }
             _ => {
                 // The hints assume a running broker, so fail if there is none.
                 options.target.get("/api/overview").await?;
-                options.say(self.instead().map_err(Failure::unavailable)?);
+                options.print_info(self.hint().map_err(Failure::unavailable)?);
             }
         }
         Ok(())
@@ -71,7 +71,7 @@ impl Otherwise {
 
     /// Returns the hint for a verb that does not apply: `Ok` if no action is needed, `Err` if the
     /// operator must act.
-    fn instead(&self) -> Result<&'static str, &'static str> {
+    fn hint(&self) -> Result<&'static str, &'static str> {
         match self {
             Self::StartApp => Ok("The broker is already running"),
             Self::Revive | Self::ResumeListeners => {
@@ -95,7 +95,7 @@ impl Otherwise {
 }
 
 /// Derives a cluster address from a node name or address.
-fn address(node: &str) -> String {
+fn cluster_address(node: &str) -> String {
     let host = node.rsplit_once('@').map_or(node, |(_, host)| host);
     if host.contains(':') { host.to_owned() } else { format!("{host}:{CLUSTER_PORT}") }
 }
@@ -105,8 +105,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_found_by_its_name() {
-        assert_eq!(address("rabbit@first.example"), "first.example:25672");
-        assert_eq!(address("10.0.0.1:25000"), "10.0.0.1:25000");
+    fn cluster_address_is_derived_from_a_node_name() {
+        assert_eq!(cluster_address("rabbit@first.example"), "first.example:25672");
+        assert_eq!(cluster_address("10.0.0.1:25000"), "10.0.0.1:25000");
     }
 }
