@@ -18,6 +18,7 @@
 
 mod columns;
 mod compat;
+mod help;
 mod list;
 mod local;
 mod messages;
@@ -32,6 +33,7 @@ mod resources;
 mod table;
 mod users;
 
+pub use self::help::VERB_GROUPS;
 pub(crate) use self::node::format_bytes;
 use self::table::{Format, Table};
 use crate::failure::Failure;
@@ -47,15 +49,15 @@ use std::process::ExitCode;
 /// (--data-dir), and a remote one through its management API (--url). `leveret ctl help COMMAND`
 /// describes the arguments of a command.
 #[derive(Debug, Args)]
-#[command(after_help = HELP)]
+#[command(help_template = help::template(), after_help = EXAMPLES)]
 pub struct CtlArgs {
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Global options")]
     options: Options,
     #[command(subcommand)]
     verb: Verb,
 }
 
-const HELP: &str = "\
+const EXAMPLES: &str = "\
 Examples:
   leveret ctl list_queues name messages consumers
   leveret ctl add_user anna secret && leveret ctl set_permissions anna '.*' '.*' '.*'
