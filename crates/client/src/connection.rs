@@ -214,8 +214,8 @@ impl<S: Read + Write> Client<S> {
         }
     }
 
-    /// Passes the next frame to `handle`. Returns `None` if no data arrives for [`POLL_INTERVAL`], and
-    /// fails if the broker closes a channel or the connection.
+    /// Passes the next frame to `handle`. Returns `None` if no data arrives for [`POLL_INTERVAL`],
+    /// and fails if the broker closes a channel or the connection.
     pub fn poll<T>(
         &mut self,
         mut handle: impl FnMut(&Frame<'_>) -> Result<T, ClientError>,

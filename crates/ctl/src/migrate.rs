@@ -147,7 +147,8 @@ async fn move_messages(args: &MigrateArgs, from: &Target, uri: &Uri) -> anyhow::
                 .problems
                 .push(format!("consumers of the old broker hold {n} unacknowledged messages"));
         } else if outcome.n_consumers > 0 {
-            // The count of unacknowledged messages is a statistic that lags by seconds; the count of consumers is current.
+            // The count of unacknowledged messages is a statistic that lags by seconds; the count
+            // of consumers is current.
             let (start, n) = (line_start(), outcome.n_consumers);
             print(&format!(
                 "{start}Warning: {name} in {vhost} has {n} consumers at the old broker; unacknowledged messages may remain there. Stop the consumers and run this again.\n"

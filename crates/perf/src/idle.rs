@@ -48,7 +48,8 @@ pub(super) fn run(run: &Run, events: &SyncSender<Event>) -> Result<(), PerfError
     Ok(())
 }
 
-/// Sends `connection.close` on every connection and waits up to [`CLOSE_TIMEOUT`] for the responses.
+/// Sends `connection.close` on every connection and waits up to [`CLOSE_TIMEOUT`] for the
+/// responses.
 fn close_all(mut connections: Vec<IdleConnection>) {
     let mut close = BytesMut::new();
     put_method(&mut close, 0, &connection_close());

@@ -20,7 +20,8 @@ const SHORTEST_NS: u64 = 100;
 const LONGEST_NS: u64 = 3_600_000_000_000;
 /// Significant decimal digits of a histogram; uses 200 KiB.
 const DIGITS: u8 = 3;
-/// Significant digits when there are more than [`FULL_PRECISION_THREADS_MAX`] histograms; uses 30 KiB each.
+/// Significant digits when there are more than [`FULL_PRECISION_THREADS_MAX`] histograms; uses 30
+/// KiB each.
 const DIGITS_REDUCED: u8 = 2;
 /// Maximum number of threads that get a full-precision histogram.
 const FULL_PRECISION_THREADS_MAX: usize = 100;
@@ -91,7 +92,8 @@ impl Latency {
         Self(new_histogram(DIGITS))
     }
 
-    /// Creates the histogram for one of `n_threads` threads, with lower precision if there are many.
+    /// Creates the histogram for one of `n_threads` threads, with lower precision if there are
+    /// many.
     pub(super) fn per_thread(n_threads: usize) -> Self {
         Self(new_histogram(if n_threads > FULL_PRECISION_THREADS_MAX {
             DIGITS_REDUCED

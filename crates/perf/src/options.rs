@@ -330,8 +330,8 @@ impl Plan {
     }
 }
 
-/// Returns the items assigned to client `index` of `n_clients`: a single item if there are at least as
-/// many clients as items, otherwise a round-robin share.
+/// Returns the items assigned to client `index` of `n_clients`: a single item if there are at least
+/// as many clients as items, otherwise a round-robin share.
 fn assigned_to(all: &[String], index: usize, n_clients: usize) -> Vec<String> {
     if n_clients >= all.len() {
         return vec![all[index % all.len()].clone()];

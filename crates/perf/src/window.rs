@@ -42,8 +42,8 @@ impl Window {
         self.in_flight += n;
     }
 
-    /// Applies an ack or nack. Calls `on_confirmed(due_ns, n)` for the messages that it confirms and
-    /// returns their number. Ignores tags that are already confirmed or were never sent.
+    /// Applies an ack or nack. Calls `on_confirmed(due_ns, n)` for the messages that it confirms
+    /// and returns their number. Ignores tags that are already confirmed or were never sent.
     // rabbitmq: confirms, the meaning of multiple
     pub(super) fn confirmed(
         &mut self,

@@ -1,5 +1,6 @@
-//! SIGINT and SIGTERM during a migration. The first signal requests an orderly stop, because an abrupt exit counts as a failed
-//! delivery of every prefetched message. The second signal ends the process.
+//! SIGINT and SIGTERM during a migration. The first signal requests an orderly stop, because an
+//! abrupt exit counts as a failed delivery of every prefetched message. The second signal ends the
+//! process.
 
 use crate::failure::INTERRUPTED;
 use anyhow::{anyhow, bail};
@@ -8,7 +9,8 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// How long the target has after a signal to store the prefetched messages. After that they return to the old broker.
+/// How long the target has after a signal to store the prefetched messages. After that they return
+/// to the old broker.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Reports whether a signal has requested a stop.
@@ -16,7 +18,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 pub(super) struct Interrupt(watch::Receiver<bool>);
 
 impl Interrupt {
-    /// Installs the handlers. They have their own thread, since reads from the old broker block the caller's.
+    /// Installs the handlers. They have their own thread, since reads from the old broker block the
+    /// caller's.
     pub(super) fn listen() -> std::io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (mut interrupt, mut terminate) = {

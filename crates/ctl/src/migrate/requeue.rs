@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 // rabbitmq: the default from 4.0 on
 const QUORUM_DELIVERY_LIMIT: u64 = 20;
 
-/// With these headers a copy would reach other queues too, or be confirmed and discarded as a duplicate.
+/// With these headers a copy would reach other queues too, or be confirmed and discarded as a
+/// duplicate.
 const NOT_REPUBLISHED: [&str; 2] = ["CC", "x-deduplication-header"];
 
 /// Returns the unacknowledged messages of one queue to the old broker.

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 /// Bytes of JSON at which a batch is sent. A larger message is sent alone.
 pub(super) const BATCH_BYTES: usize = 8 * 1024 * 1024;
 
-/// The request size of a target that does not report it: the default `management.max_body_size` of 0.1.0.
+/// The request size of a target that does not report it: the default `management.max_body_size` of
+/// 0.1.0.
 const REQUEST_BYTES_ASSUMED: usize = 20_000_000;
 
 /// Size of a request without its messages, in bytes.

@@ -28,7 +28,8 @@ const PREFETCH_BYTES: u64 = 16 * 1024 * 1024;
 /// How long a queue may report ready messages without delivering one before its migration fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// After a signal, how long a prefetch window that is not full must stay idle before the consumer is cancelled.
+/// After a signal, how long a prefetch window that is not full must stay idle before the consumer
+/// is cancelled.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// The result of [`Source::next`].
@@ -146,7 +147,8 @@ impl Source {
                     self.stop()?;
                     continue;
                 }
-                // A quorum queue may requeue deliveries that race with the cancel, so wait until none is in transit.
+                // A quorum queue may requeue deliveries that race with the cancel, so wait until
+                // none is in transit.
                 State::Consuming(_) if is_interrupted && is_quiet => self.stop()?,
                 State::Consuming(_) if is_interrupted => {}
                 State::Consuming(_) if is_full => return Ok(Next::Flush),
@@ -255,7 +257,8 @@ impl Source {
     /// Returns the unacknowledged messages to the queue, and closes the connection.
     pub(super) fn close(mut self) -> anyhow::Result<()> {
         if self.n_unacked > 0 {
-            // rabbitmq: from 4.3 on a nack does not count against the delivery limit, while a closed connection does
+            // rabbitmq: from 4.3 on a nack does not count against the delivery limit, while a
+            // closed connection does
             self.connection.send_frames(|out, _| put_nack(out, CHANNEL, 0, true, true))?;
         }
         Ok(self.connection.close()?)

@@ -34,7 +34,8 @@ impl<'r> Reader<'r> {
         Self { stream, input, splitter: Splitter::new(frame_max), run, state }
     }
 
-    /// Reads until `connection.close-ok` arrives, for at most [`GRACE_PERIOD`] after the close was sent.
+    /// Reads until `connection.close-ok` arrives, for at most [`GRACE_PERIOD`] after the close was
+    /// sent.
     pub(super) fn read_until_closed(&mut self) -> Result<(), PerfError> {
         let mut deadline = None;
         while !self.state.closed.load(Relaxed) {
