@@ -50,7 +50,7 @@ pub struct Target {
     data_dir: Option<PathBuf>,
     /// Management URL of a broker: http://USER:PASSWORD@HOST:15672, or https with port 15671.
     /// Overrides --data-dir.
-    #[arg(long, value_name = "URL", env = "LEVERET_URL", global = true)]
+    #[arg(long, value_name = "URL", env = "LEVERET_URL", hide_env_values = true, global = true)]
     url: Option<String>,
     #[command(flatten)]
     trust: TlsOptions,

@@ -251,6 +251,13 @@ mod tests {
     }
 
     #[test]
+    fn help_does_not_print_the_url_from_the_environment() {
+        let ctl = command::<CtlArgs>();
+        let url = ctl.get_arguments().find(|arg| arg.get_long() == Some("url")).unwrap();
+        assert!(url.is_hide_env_values_set(), "LEVERET_URL contains a password");
+    }
+
+    #[test]
     fn every_visible_command_argument_and_value_has_a_help_text() {
         let mut pending = vec![
             command::<CtlArgs>(),
