@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use keys::term;
-pub(crate) use keys::term_pairs;
+pub(crate) use keys::{Allowed, term_pairs};
 pub use merge::effective_definition;
 
 /// A policy or an operator policy, with its pattern compiled.
@@ -109,7 +109,7 @@ pub(crate) const fn kind_bit(kind: QueueKind) -> u8 {
     1 << kind as u8
 }
 
-const ALL_KINDS: u8 =
+pub(crate) const ALL_KINDS: u8 =
     kind_bit(QueueKind::Classic) | kind_bit(QueueKind::Quorum) | kind_bit(QueueKind::Stream);
 
 impl ApplyTo {

@@ -1,8 +1,39 @@
 //! When a redeclaration means the same as what exists, and RabbitMQ's words when it does not.
 // rabbitmq: rabbit_misc assert_args_equivalence
 
+use super::{QUEUE_TYPE, table};
 use crate::error::{BrokerError, Compared, Inequivalent, ResourceName};
+use crate::settings::QueueKind;
 use leveret_codec::{Table, Value};
+use std::sync::LazyLock;
+
+/// The names of the arguments that a redeclare compares, in order, indexed by [`QueueKind`].
+static COMPARISON_ORDER: LazyLock<[Vec<&str>; 3]> = LazyLock::new(|| {
+    QueueKind::ALL.map(|kind| {
+        let mut compared: Vec<_> = table::arguments()
+            .filter_map(|argument| Some((argument.redeclare_position(kind)?, argument.name)))
+            .collect();
+        compared.sort_unstable();
+        compared.into_iter().map(|(_, name)| name).collect()
+    })
+});
+
+/// Compares the arguments of an existing queue with those of a redeclare, and reports the first
+/// difference. `received_kind` is the type that the redeclare asks for, which may be invalid.
+pub(crate) fn compare_queue_arguments(
+    resource: &ResourceName,
+    (kind, current): (QueueKind, &Table),
+    (received_kind, received): (&str, &Table),
+) -> Result<(), BrokerError> {
+    for &argument in &COMPARISON_ORDER[kind as usize] {
+        if argument == QUEUE_TYPE {
+            compare_word(QUEUE_TYPE, resource, kind.name(), received_kind)?;
+        } else {
+            compare_table_value(argument, resource, current, received)?;
+        }
+    }
+    Ok(())
+}
 
 /// Whether two values count as equal in a redeclaration: integers of any width, strings and byte
 /// arrays of the same bytes.

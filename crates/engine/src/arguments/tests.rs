@@ -1,7 +1,9 @@
 //! The arguments of `queue.declare`, value by value, as RabbitMQ 4.3 answered.
 
 use super::*;
+use crate::policy::merge;
 use crate::settings::QueueKind::{Classic, Quorum, Stream};
+use crate::settings::QueueSettings;
 use leveret_codec::Table;
 
 fn queue() -> ResourceName {
@@ -12,9 +14,11 @@ fn table(fields: Vec<(&str, Value)>) -> Table {
     Table(fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
-fn outcome(table: &Table, default: QueueKind) -> Result<QueueArguments, String> {
+fn outcome(table: &Table, default: QueueKind) -> Result<QueueSettings, String> {
     let kind = queue_kind(table, default, &queue()).map_err(|error| error.explain())?;
-    parse(table, kind, &queue()).map_err(|error| error.explain())
+    validate(table, kind, &queue()).map_err(|error| error.explain())?;
+    let sources = merge::Sources { kind, arguments: table, policies: merge::Policies::default() };
+    Ok(merge::settings(merge::Flags { durable: true, auto_delete: false }, sources))
 }
 
 #[track_caller]
@@ -127,9 +131,9 @@ fn queue_types() {
         [("classic", Classic), ("", Classic), ("quorum", Quorum), ("stream", Stream)]
     {
         let table = table(vec![("x-queue-type", name.into())]);
-        assert_eq!(outcome(&table, Quorum).unwrap().kind, kind);
+        assert_eq!(outcome(&table, Quorum).unwrap().kind(), kind);
     }
-    assert_eq!(outcome(&Table::new(), Quorum).unwrap().kind, Quorum);
+    assert_eq!(outcome(&Table::new(), Quorum).unwrap().kind(), Quorum);
     refuses(Classic, "x-queue-type", "nope", "\"unsupported queue type 'nope'\"");
     refuses(Classic, "x-queue-type", "Classic", "\"unsupported queue type 'Classic'\"");
     refuses(Classic, "x-queue-type", 5, "{unacceptable_type,signedint}");
@@ -142,9 +146,9 @@ fn dead_letter_keys_need_an_exchange() {
     refuses(Classic, key, "k", "routing_key_but_no_dlx_defined");
     refuses(Classic, key, 5, "{unacceptable_type,signedint}");
     let both = table(vec![(key, "k".into()), ("x-dead-letter-exchange", "".into())]);
-    let arguments = outcome(&both, Classic).unwrap();
-    assert_eq!(arguments.dead_letter_exchange.as_deref(), Some(""));
-    assert_eq!(arguments.dead_letter_routing_key.as_deref(), Some("k"));
+    let target = outcome(&both, Classic).unwrap().dead_letter.unwrap();
+    assert_eq!(&*target.exchange, "");
+    assert_eq!(target.routing_key.as_deref(), Some("k"));
 }
 
 #[test]
@@ -199,4 +203,28 @@ fn values_are_compared_by_what_they_say() {
     assert!(!equivalence::same_value(&Value::Int(5), &"5".into()));
     assert!(!equivalence::same_value(&Value::Int(1), &Value::Double(1.0)));
     assert!(!equivalence::same_value(&Value::Bool(true), &Value::Int(1)));
+}
+
+#[test]
+fn table_has_no_duplicate_names() {
+    let arguments = table::arguments().map(|argument| argument.name);
+    let keys = table::ROWS.iter().filter_map(|row| Some(row.policy?.name));
+    let mut seen = std::collections::BTreeSet::new();
+    for name in arguments.chain(keys) {
+        assert!(seen.insert(name), "{name} has two rows");
+    }
+}
+
+#[test]
+fn redeclare_positions_are_consecutive_per_queue_type() {
+    for kind in QueueKind::ALL {
+        let mut positions = Vec::new();
+        for argument in table::arguments() {
+            let Some(position) = argument.redeclare_position(kind) else { continue };
+            assert!(argument.applies_to(kind), "{} does not apply to {kind:?}", argument.name);
+            positions.push(usize::from(position));
+        }
+        positions.sort_unstable();
+        assert_eq!(positions, (1..=positions.len()).collect::<Vec<_>>(), "{kind:?}");
+    }
 }

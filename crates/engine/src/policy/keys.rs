@@ -2,32 +2,15 @@
 //! The texts are RabbitMQ's.
 // rabbitmq: policy validators
 
-use super::{ALL_KINDS, PolicyOwner, kind_bit};
-use crate::arguments::max_age_ms;
+use super::{ALL_KINDS, PolicyOwner};
+use crate::arguments::{Merge, PolicyKey, max_age_ms, table};
 use crate::error::BrokerError;
-use crate::limits::{STREAM_FILTER_BYTES, STREAM_SEGMENT_BYTES_MAX};
 use crate::parameter::ParameterValue;
-use crate::settings::QueueKind;
 use std::sync::Arc;
 
-const C: u8 = kind_bit(QueueKind::Classic);
-const Q: u8 = kind_bit(QueueKind::Quorum);
-const S: u8 = kind_bit(QueueKind::Stream);
-
-/// One key.
-struct Key {
-    name: &'static str,
-    /// The queue types that support it.
-    kinds: u8,
-    /// Whether operator policies may have it.
-    operator: bool,
-    allowed: Allowed,
-    /// What follows the value in the error text.
-    complaint: &'static str,
-}
-
 /// Which values a key takes.
-enum Allowed {
+#[derive(Clone, Copy)]
+pub(crate) enum Allowed {
     /// An integer that is not below this.
     AtLeast(i64),
     Between(u64, u64),
@@ -37,61 +20,8 @@ enum Allowed {
     /// `always`, `when-synced`, or a truth value for the same.
     Promote,
     /// Checked with the keys it belongs to.
-    Anything,
+    Any,
 }
-
-const fn key(
-    name: &'static str,
-    kinds: u8,
-    operator: bool,
-    allowed: Allowed,
-    complaint: &'static str,
-) -> Key {
-    Key { name, kinds, operator, allowed, complaint }
-}
-
-const LOCATORS: &[&str] = &["client-local", "balanced", "random", "least-leaders", "min-masters"];
-
-#[rustfmt::skip]
-static KEYS: &[Key] = &[
-    key("alternate-exchange", ALL_KINDS, false, Allowed::Text, "a valid alternate exchange name"),
-    key("consumer-timeout", ALL_KINDS, false, Allowed::AtLeast(0), "a valid consumer timeout"),
-    key("consumer-disconnected-timeout", ALL_KINDS, false, Allowed::AtLeast(0), "a valid consumer disconnected timeout"),
-    key("dead-letter-exchange", C | Q, false, Allowed::Text, "a valid dead letter exchange name"),
-    key("dead-letter-routing-key", C | Q, false, Allowed::Text, "a valid dead letter routing key"),
-    key("dead-letter-strategy", C | Q, false, Allowed::OneOf(&["at-most-once", "at-least-once"]), "a valid dead letter strategy"),
-    key("delayed-retry-max", ALL_KINDS, true, Allowed::AtLeast(0), "a valid delayed retry maximum"),
-    key("delayed-retry-min", ALL_KINDS, true, Allowed::AtLeast(0), "a valid delayed retry minimum"),
-    key("delayed-retry-type", ALL_KINDS, true, Allowed::Text, "a valid delayed retry type"),
-    key("delivery-limit", Q, true, Allowed::AtLeast(i64::MIN), "a valid delivery limit"),
-    key("expires", C | Q, true, Allowed::AtLeast(1), "a valid queue expiry"),
-    key("federation-upstream", ALL_KINDS, false, Allowed::Text, "a valid federation upstream name"),
-    key("federation-upstream-pattern", ALL_KINDS, false, Allowed::Text, "a valid federation upstream pattern"),
-    key("federation-upstream-set", ALL_KINDS, false, Allowed::Text, "a valid federation upstream set name"),
-    key("ha-mode", C, true, Allowed::Anything, ""),
-    key("ha-params", C, true, Allowed::Anything, ""),
-    key("ha-promote-on-failure", C, true, Allowed::Promote, ""),
-    key("ha-promote-on-shutdown", C, true, Allowed::Promote, ""),
-    key("ha-sync-batch-size", ALL_KINDS, true, Allowed::Anything, ""),
-    key("ha-sync-mode", C, true, Allowed::Anything, ""),
-    key("initial-cluster-size", S, false, Allowed::AtLeast(1), "a valid cluster size"),
-    key("max-age", S, false, Allowed::MaxAge, "a valid max age"),
-    key("max-in-memory-bytes", Q, true, Allowed::AtLeast(0), "a valid maximum memory in bytes"),
-    key("max-in-memory-length", Q, true, Allowed::AtLeast(0), "a valid maximum memory in bytes"),
-    key("max-length", C | Q, true, Allowed::AtLeast(0), "a valid maximum length"),
-    key("max-length-bytes", ALL_KINDS, true, Allowed::AtLeast(0), "a valid maximum length in bytes"),
-    key("message-ttl", C | Q, true, Allowed::AtLeast(0), "a valid message TTL"),
-    key("overflow", C | Q, true, Allowed::OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]), "a valid overflow value"),
-    key("queue-leader-locator", ALL_KINDS, false, Allowed::OneOf(LOCATORS), "a valid queue leader locator value"),
-    key("queue-master-locator", C, false, Allowed::Text, "a valid queue master locator value"),
-    key("queue-mode", C, false, Allowed::OneOf(&["default", "lazy"]), "a valid queue-mode value"),
-    key("queue-version", ALL_KINDS, true, Allowed::Between(1, 2), "a valid queue version"),
-    key("routing-key", ALL_KINDS, false, Allowed::Text, "a valid routing key"),
-    key("shards-per-node", ALL_KINDS, false, Allowed::AtLeast(0), "a valid number of shards"),
-    key("stream-filter-size-bytes", S, false, Allowed::Between(*STREAM_FILTER_BYTES.start(), *STREAM_FILTER_BYTES.end()), "a valid filter size. Valid range is 16-255"),
-    key("stream-max-segment-size-bytes", S, false, Allowed::Between(0, STREAM_SEGMENT_BYTES_MAX), "a valid segment size"),
-    key("target-group-size", Q, true, Allowed::AtLeast(1), "a valid qq target count value"),
-];
 
 type Definition = [(Arc<str>, ParameterValue)];
 
@@ -126,11 +56,11 @@ pub(super) fn validate(definition: &Definition, owner: PolicyOwner) -> Result<()
     validate_ha(definition, owner)
 }
 
-fn find(name: &str) -> Option<&'static Key> {
-    KEYS.iter().find(|key| key.name == name)
+fn find(name: &str) -> Option<&'static PolicyKey> {
+    table::policy_key(name).map(|(key, _)| key)
 }
 
-impl Key {
+impl PolicyKey {
     fn check(&self, value: &ParameterValue) -> Result<(), BrokerError> {
         let fine = match self.allowed {
             Allowed::AtLeast(least) => value.as_i64().is_some_and(|value| value >= least),
@@ -154,20 +84,20 @@ impl Key {
                 }
                 true
             }
-            Allowed::Anything => true,
+            Allowed::Any => true,
         };
         if fine {
             Ok(())
         } else {
-            Err(refused(format!("{} is not {}", term(value), self.complaint)))
+            Err(refused(format!("{} is not {}", term(value), self.expected)))
         }
     }
 }
 
 /// Whether it says which mirrors may lead. In an operator policy without `ha-mode` that is the default for policies that do
 /// not say it.
-pub(super) fn is_promote_key(name: &str) -> bool {
-    matches!(name, "ha-promote-on-failure" | "ha-promote-on-shutdown")
+fn is_promote_key(name: &str) -> bool {
+    table::policy_key(name).is_some_and(|(_, merge)| merge == Merge::OperatorDefault)
 }
 
 // A truth value is accepted as well: true is always.

@@ -1,72 +1,54 @@
-//! How a policy, an operator policy and the arguments of a queue become its settings.
+//! Merges a queue's arguments, policy and operator policy into its settings, by the merge rules of
+//! the argument table.
 // rabbitmq: policy merge strategies
 
 use super::Policy;
-use super::keys::is_promote_key;
-use crate::arguments::{QueueArguments, max_age_ms};
+use crate::arguments::{Merge, Row, hundredths, max_age_ms, table};
 use crate::limits::{
     DELAYED_RETRY_MIN_DEFAULT_MS, DELIVERY_LIMIT_DEFAULT, STREAM_SEGMENT_BYTES_DEFAULT, TTL_MS_MAX,
 };
 use crate::parameter::ParameterValue;
 use crate::settings::{
-    DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Overflow, QueueKind, QueueSettings,
-    RetryKind, StreamSettings,
+    DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow, QueueKind,
+    QueueSettings, RetryKind, StreamSettings,
 };
+use leveret_codec::{Table, Value};
 use std::sync::Arc;
 
-/// Keys of which the smaller number counts.
-const LIMITS: [&str; 9] = [
-    "consumer-timeout",
-    "delivery-limit",
-    "expires",
-    "max-in-memory-bytes",
-    "max-in-memory-length",
-    "max-length",
-    "max-length-bytes",
-    "message-ttl",
-    "target-group-size",
-];
+/// The highest message priority of a quorum queue.
+// rabbitmq: 4.3 has 32 priorities, regardless of the arguments
+const QUORUM_PRIORITY_MAX: u8 = 31;
 
-/// The policies that apply to one queue.
-#[derive(Clone, Copy)]
-pub(crate) struct Applied<'a> {
+/// The policy and the operator policy that apply to one queue.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Policies<'a> {
     pub(crate) policy: Option<&'a Policy>,
     pub(crate) operator: Option<&'a Policy>,
 }
 
-impl<'a> Applied<'a> {
-    /// The value that counts for a key: of two limits the stricter, of two ways to mirror the one with more copies, of
-    /// anything else the operator's.
-    pub(crate) fn get(self, key: &str) -> Option<&'a ParameterValue> {
+impl<'a> Policies<'a> {
+    /// Returns the effective value of a policy key.
+    fn get(self, key: &str) -> Option<&'a ParameterValue> {
         let user = self.policy.and_then(|policy| policy.get(key));
         let operator = self.operator.and_then(|policy| policy.get(key));
         let (Some(user), Some(operator)) = (user, operator) else { return operator.or(user) };
-        if matches!(key, "ha-mode" | "ha-params") {
-            return Some(if mirrors(user) > mirrors(operator) { user } else { operator });
-        }
-        let has_mode = |policy: &Policy| policy.get("ha-mode").is_some();
-        if is_promote_key(key) && !self.operator.is_some_and(has_mode) {
-            return Some(user);
-        }
-        match (user.as_i64(), operator.as_i64()) {
-            (Some(a), Some(b)) if LIMITS.contains(&key) && stricter(key, a, b) == a => Some(user),
-            _ => Some(operator),
-        }
-    }
-
-    fn limit(self, key: &str) -> Option<u64> {
-        self.get(key)?.as_i64()?.try_into().ok()
-    }
-
-    fn text(self, key: &str) -> Option<&'a str> {
-        self.get(key)?.as_str()
+        let merge = table::policy_key(key).map_or(Merge::PolicyWins, |(_, merge)| merge);
+        let user_wins = match (merge, user.as_i64(), operator.as_i64()) {
+            (Merge::MostReplicas, ..) => replica_rank(user) > replica_rank(operator),
+            (Merge::OperatorDefault, ..) => {
+                self.operator.is_none_or(|policy| policy.get(table::HA_MODE.name()).is_none())
+            }
+            (_, Some(a), Some(b)) => stricter(merge, a, b) == Some(a),
+            _ => false,
+        };
+        Some(if user_wins { user } else { operator })
     }
 }
 
-/// How much a value of `ha-mode` or `ha-params` asks for: `all` is more than `exactly`, and that more than `nodes`, whose
-/// params are a list.
+/// Ranks a value of `ha-mode` or `ha-params`: `all` is above `exactly` and its count, which are
+/// above `nodes` and its list.
 // rabbitmq: merge strategy of mirrored queues
-fn mirrors(value: &ParameterValue) -> (u8, i64) {
+fn replica_rank(value: &ParameterValue) -> (u8, i64) {
     match (value.as_str(), value.as_i64(), value.as_list()) {
         (Some("all"), ..) => (3, 0),
         (Some("exactly"), ..) => (2, 0),
@@ -76,23 +58,26 @@ fn mirrors(value: &ParameterValue) -> (u8, i64) {
     }
 }
 
-/// Of two limits the one that counts. A negative delivery limit is no limit, and then the larger
-/// counts.
-fn stricter(key: &str, a: i64, b: i64) -> i64 {
-    if key == "delivery-limit" && (a < 0 || b < 0) { a.max(b) } else { a.min(b) }
+/// Returns the stricter of two limits, or `None` if the merge rule does not compare values.
+fn stricter(merge: Merge, a: i64, b: i64) -> Option<i64> {
+    match merge {
+        Merge::SmallestNonNegative if a < 0 || b < 0 => Some(a.max(b)),
+        Merge::Smallest | Merge::SmallestNonNegative => Some(a.min(b)),
+        _ => None,
+    }
 }
 
-/// The definition that results from a policy and an operator policy, as the HTTP API shows it.
+/// Returns the merged definition of a policy and an operator policy, as the HTTP API shows it.
 #[must_use]
 pub fn effective_definition(
     policy: Option<&Policy>,
     operator: Option<&Policy>,
 ) -> Vec<(Arc<str>, ParameterValue)> {
-    let applied = Applied { policy, operator };
+    let policies = Policies { policy, operator };
     let mut result = Vec::<(Arc<str>, ParameterValue)>::new();
     for (key, _) in policy.into_iter().chain(operator).flat_map(|policy| &policy.definition) {
-        if result.iter().all(|(known, _)| known != key)
-            && let Some(value) = applied.get(key)
+        if result.iter().all(|(present, _)| present != key)
+            && let Some(value) = policies.get(key)
         {
             result.push((key.clone(), value.clone()));
         }
@@ -100,136 +85,167 @@ pub fn effective_definition(
     result
 }
 
-/// Flags of a queue that no policy changes.
+/// The inputs of a queue's settings. The getters return the effective value of a table row, and
+/// treat a value of the wrong type as unset.
+#[derive(Clone, Copy)]
+pub(crate) struct Sources<'a> {
+    pub(crate) kind: QueueKind,
+    pub(crate) arguments: &'a Table,
+    pub(crate) policies: Policies<'a>,
+}
+
+impl<'a> Sources<'a> {
+    fn argument(self, row: &Row) -> Option<&'a Value> {
+        row.argument.and_then(|_| self.arguments.get(row.name()))
+    }
+
+    fn policy(self, row: &Row) -> Option<&'a ParameterValue> {
+        self.policies.get(row.policy?.name)
+    }
+
+    /// Picks the argument or the policy value by the row's precedence.
+    fn pick<T>(self, row: &Row, argument: Option<T>, policy: Option<T>) -> Option<T> {
+        match row.merge {
+            Merge::ArgumentWins => argument.or(policy),
+            Merge::PolicyWinsOnQuorum if self.kind != QueueKind::Quorum => argument.or(policy),
+            _ => policy.or(argument),
+        }
+    }
+
+    /// Returns an integer. Values below `min` count as unset.
+    fn integer(self, row: &Row, min: i64) -> Option<i64> {
+        let argument = self.argument(row).and_then(Value::as_i64).filter(|n| *n >= min);
+        let policy = self.policy(row).and_then(ParameterValue::as_i64).filter(|n| *n >= min);
+        let limit = argument.zip(policy).and_then(|(a, b)| stricter(row.merge, a, b));
+        limit.or_else(|| self.pick(row, argument, policy))
+    }
+
+    fn unsigned(self, row: &Row) -> Option<u64> {
+        self.integer(row, 0).map(i64::unsigned_abs)
+    }
+
+    fn flag(self, row: &Row) -> bool {
+        let argument = self.argument(row).and_then(Value::as_bool);
+        let policy = self.policy(row).and_then(ParameterValue::as_bool);
+        self.pick(row, argument, policy).unwrap_or(false)
+    }
+
+    /// Returns a parsed string. Strings that `parse` rejects count as unset.
+    fn parsed<T>(self, row: &Row, parse: impl Fn(&'a str) -> Option<T>) -> Option<T> {
+        let argument = self.argument(row).and_then(Value::as_str).and_then(&parse);
+        let policy = self.policy(row).and_then(ParameterValue::as_str).and_then(&parse);
+        self.pick(row, argument, policy)
+    }
+
+    fn text(self, row: &Row) -> Option<&'a str> {
+        self.parsed(row, Some)
+    }
+}
+
+/// The flags of a queue, which no policy changes.
 #[derive(Clone, Copy)]
 pub(crate) struct Flags {
     pub(crate) durable: bool,
     pub(crate) auto_delete: bool,
 }
 
-/// The highest priority of a quorum queue.
-// rabbitmq: 4.3 has 32 of them, whatever was declared
-const QUORUM_PRIORITY_MAX: u8 = 31;
-
-fn max_priority(arguments: &QueueArguments) -> Option<u8> {
-    match arguments.kind {
-        QueueKind::Quorum => Some(QUORUM_PRIORITY_MAX),
-        QueueKind::Classic | QueueKind::Stream => arguments.max_priority,
-    }
-}
-
-/// The settings of a queue.
-pub(crate) fn settings(
-    flags: Flags,
-    arguments: &QueueArguments,
-    applied: Applied<'_>,
-) -> QueueSettings {
-    let smaller = |argument: Option<u64>, key| match (argument, applied.limit(key)) {
-        (Some(a), Some(b)) => Some(a.min(b)),
-        (a, b) => a.or(b),
-    };
-    let max_bytes = smaller(arguments.max_length_bytes, "max-length-bytes");
-    let delayed_retry = delayed_retry(arguments, applied).map(Box::new);
+/// Computes the effective settings of a queue whose arguments were validated at declaration.
+pub(crate) fn settings(flags: Flags, sources: Sources<'_>) -> QueueSettings {
+    let is_quorum = sources.kind == QueueKind::Quorum;
+    let is_stream = sources.kind == QueueKind::Stream;
+    let max_bytes = sources.unsigned(&table::MAX_LENGTH_BYTES);
+    let delayed_retry = delayed_retry(sources).filter(|_| !is_stream).map(Box::new);
     QueueSettings {
         durable: flags.durable,
         auto_delete: flags.auto_delete,
-        message_ttl: smaller(arguments.message_ttl, "message-ttl"),
-        expires: smaller(arguments.expires, "expires"),
-        max_length: smaller(arguments.max_length, "max-length"),
-        max_length_bytes: max_bytes.filter(|_| arguments.kind != QueueKind::Stream),
-        overflow: overflow(arguments, applied),
-        max_priority: max_priority(arguments),
-        single_active_consumer: arguments.single_active_consumer,
-        quorum_consumers: arguments.kind == QueueKind::Quorum,
-        dead_letter: dead_letter(arguments, applied),
-        dead_letter_strategy: dead_letter_strategy(arguments, applied),
-        counts_deliveries: arguments.kind == QueueKind::Quorum || delayed_retry.is_some(),
-        delivery_limit: delivery_limit(arguments, applied),
-        consumer_timeout: smaller(arguments.consumer_timeout, "consumer-timeout"),
+        message_ttl: sources.unsigned(&table::MESSAGE_TTL),
+        expires: sources.unsigned(&table::EXPIRES),
+        max_length: sources.unsigned(&table::MAX_LENGTH),
+        max_length_bytes: max_bytes.filter(|_| !is_stream),
+        overflow: overflow(sources),
+        max_priority: max_priority(sources),
+        single_active_consumer: sources.flag(&table::SINGLE_ACTIVE_CONSUMER),
+        quorum_consumers: is_quorum,
+        dead_letter: dead_letter(sources),
+        dead_letter_strategy: sources
+            .parsed(&table::DEAD_LETTER_STRATEGY, DeadLetterStrategy::parse)
+            .unwrap_or_default(),
+        counts_deliveries: is_quorum || delayed_retry.is_some(),
+        delivery_limit: delivery_limit(sources),
+        consumer_timeout: sources.unsigned(&table::CONSUMER_TIMEOUT),
         delayed_retry,
-        deduplication: arguments.deduplication.map(Box::new),
+        deduplication: deduplication(sources).map(Box::new),
         delays_for: None,
-        stream: stream(arguments, applied, max_bytes).map(Box::new),
+        stream: is_stream.then(|| Box::new(stream(sources, max_bytes))),
     }
 }
 
-/// The argument counts on classic queues, the policy on quorum queues.
-// rabbitmq: overflow of quorum queues
-fn overflow(arguments: &QueueArguments, applied: Applied<'_>) -> Overflow {
-    let policy = applied.text("overflow").and_then(Overflow::parse);
-    let (first, second) = match arguments.kind {
-        QueueKind::Quorum => (policy, arguments.overflow),
-        QueueKind::Classic | QueueKind::Stream => (arguments.overflow, policy),
-    };
-    match first.or(second).unwrap_or_default() {
-        Overflow::RejectPublishDlx if arguments.kind == QueueKind::Quorum => Overflow::DropHead,
+fn saturating_u32(n: u64) -> u32 {
+    u32::try_from(n).unwrap_or(u32::MAX)
+}
+
+fn max_priority(sources: Sources<'_>) -> Option<u8> {
+    if sources.kind == QueueKind::Quorum {
+        return Some(QUORUM_PRIORITY_MAX);
+    }
+    // A maximum of zero means no priorities.
+    u8::try_from(sources.unsigned(&table::MAX_PRIORITY)?).ok().filter(|max| *max > 0)
+}
+
+// rabbitmq: quorum queues treat reject-publish-dlx as drop-head
+fn overflow(sources: Sources<'_>) -> Overflow {
+    match sources.parsed(&table::OVERFLOW, Overflow::parse).unwrap_or_default() {
+        Overflow::RejectPublishDlx if sources.kind == QueueKind::Quorum => Overflow::DropHead,
         overflow => overflow,
     }
 }
 
-/// A policy counts before the arguments, key by key.
 // rabbitmq: quorum queues, delayed retry
-fn delayed_retry(arguments: &QueueArguments, applied: Applied<'_>) -> Option<DelayedRetry> {
-    if arguments.kind == QueueKind::Stream {
-        return None;
-    }
-    let own = &arguments.retry;
-    let kind = match applied.text("delayed-retry-type") {
-        Some(name) => RetryKind::parse(name),
-        None => own.kind.flatten(),
-    };
-    let least = |argument: Option<u64>, key| applied.limit(key).or(argument);
-    let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
+fn delayed_retry(sources: Sources<'_>) -> Option<DelayedRetry> {
+    // The type is parsed after merging, so that `disabled` in a policy overrides the argument.
+    let kind = RetryKind::parse(sources.text(&table::DELAYED_RETRY_TYPE)?)?;
+    let multiplier = sources.argument(&table::DELAYED_RETRY_MULTIPLIER).and_then(hundredths);
     Some(DelayedRetry {
-        kind: kind?,
-        min: least(own.min, "delayed-retry-min").unwrap_or(DELAYED_RETRY_MIN_DEFAULT_MS),
-        max: least(own.max, "delayed-retry-max").unwrap_or(TTL_MS_MAX),
-        multiplier: own.multiplier.map_or(0, small),
-        jitter: own.jitter.map_or(0, small),
+        kind,
+        min: sources.unsigned(&table::DELAYED_RETRY_MIN).unwrap_or(DELAYED_RETRY_MIN_DEFAULT_MS),
+        max: sources.unsigned(&table::DELAYED_RETRY_MAX).unwrap_or(TTL_MS_MAX),
+        multiplier: multiplier.map_or(0, saturating_u32),
+        jitter: sources.unsigned(&table::DELAYED_RETRY_JITTER).map_or(0, saturating_u32),
     })
 }
 
-/// What a stream keeps: a policy's age and segment size count before the arguments'.
+// rabbitmq: x-message-deduplication (community plugin)
+fn deduplication(sources: Sources<'_>) -> Option<Deduplication> {
+    sources.flag(&table::MESSAGE_DEDUPLICATION).then(|| Deduplication {
+        ttl: sources.unsigned(&table::CACHE_TTL),
+        size: sources.unsigned(&table::CACHE_SIZE),
+    })
+}
+
 // rabbitmq: retention of streams
-fn stream(
-    arguments: &QueueArguments,
-    applied: Applied<'_>,
-    max_bytes: Option<u64>,
-) -> Option<StreamSettings> {
-    if arguments.kind != QueueKind::Stream {
-        return None;
-    }
-    let max_age = applied.text("max-age").and_then(|age| max_age_ms(age.as_bytes()));
-    let segment_bytes = applied.limit("stream-max-segment-size-bytes").or(arguments.segment_bytes);
-    Some(StreamSettings {
+fn stream(sources: Sources<'_>, max_bytes: Option<u64>) -> StreamSettings {
+    let segment_bytes = sources.unsigned(&table::STREAM_MAX_SEGMENT_SIZE_BYTES);
+    StreamSettings {
         max_bytes,
-        max_age: max_age.or(arguments.max_age),
+        max_age: sources.parsed(&table::MAX_AGE, |age| max_age_ms(age.as_bytes())),
         segment_bytes: segment_bytes.unwrap_or(STREAM_SEGMENT_BYTES_DEFAULT),
+    }
+}
+
+fn dead_letter(sources: Sources<'_>) -> Option<DeadLetterTarget> {
+    Some(DeadLetterTarget {
+        exchange: sources.text(&table::DEAD_LETTER_EXCHANGE)?.into(),
+        routing_key: sources.text(&table::DEAD_LETTER_ROUTING_KEY).map(Into::into),
     })
 }
 
-fn dead_letter(arguments: &QueueArguments, applied: Applied<'_>) -> Option<DeadLetterTarget> {
-    let text = |key| applied.text(key).map(Into::into);
-    let exchange =
-        arguments.dead_letter_exchange.clone().or_else(|| text("dead-letter-exchange"))?;
-    let routing_key =
-        arguments.dead_letter_routing_key.clone().or_else(|| text("dead-letter-routing-key"));
-    Some(DeadLetterTarget { exchange, routing_key })
-}
-
-fn dead_letter_strategy(arguments: &QueueArguments, applied: Applied<'_>) -> DeadLetterStrategy {
-    let policy = applied.text("dead-letter-strategy").and_then(DeadLetterStrategy::parse);
-    policy.or(arguments.dead_letter_strategy).unwrap_or_default()
-}
-
-fn delivery_limit(arguments: &QueueArguments, applied: Applied<'_>) -> Option<u32> {
-    if arguments.kind != QueueKind::Quorum {
-        return arguments.retry.limit.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX));
+fn delivery_limit(sources: Sources<'_>) -> Option<u32> {
+    if sources.kind != QueueKind::Quorum {
+        return sources.unsigned(&table::DELAYED_RETRY_LIMIT).map(saturating_u32);
     }
-    let policy = applied.get("delivery-limit").and_then(ParameterValue::as_i64);
-    let limit = match (arguments.delivery_limit, policy) {
-        (Some(a), Some(b)) => stricter("delivery-limit", a, b),
-        (a, b) => a.or(b).unwrap_or_else(|| DELIVERY_LIMIT_DEFAULT.into()),
-    };
-    if limit < 0 { None } else { Some(u32::try_from(limit).unwrap_or(u32::MAX)) }
+    match sources.integer(&table::DELIVERY_LIMIT, i64::MIN) {
+        // A negative limit means unlimited.
+        Some(limit) => u64::try_from(limit).ok().map(saturating_u32),
+        None => Some(DELIVERY_LIMIT_DEFAULT),
+    }
 }

@@ -1,7 +1,7 @@
 //! Which policy applies, what its keys may be, and what the settings of a queue become.
 
 use super::*;
-use crate::arguments::{self, QueueArguments};
+use crate::arguments;
 use crate::error::ResourceName;
 use crate::settings::{DeadLetterStrategy, Overflow, QueueSettings};
 use leveret_codec::{Table, Value};
@@ -37,9 +37,10 @@ fn settings(
 ) -> QueueSettings {
     let table = Table(fields.iter().map(|(k, v)| ((*k).into(), v.clone())).collect());
     let queue = ResourceName::queue(&"/".into(), "q");
-    let arguments: QueueArguments = arguments::parse(&table, kind, &queue).unwrap();
+    arguments::validate(&table, kind, &queue).unwrap();
     let flags = merge::Flags { durable: true, auto_delete: false };
-    merge::settings(flags, &arguments, merge::Applied { policy: user, operator })
+    let policies = merge::Policies { policy: user, operator };
+    merge::settings(flags, merge::Sources { kind, arguments: &table, policies })
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use super::access::Examined;
 use super::vhost::{QueueEntry, Vhost};
 use super::{Changes, OwnedQueue, Topology};
-use crate::arguments::{self, QUEUE_TYPE, compare_flag, compare_table_value, compare_word};
+use crate::arguments::{self, QUEUE_TYPE, compare_flag, compare_queue_arguments, table};
 use crate::command::{Change, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
 use crate::exchange::{delay, history};
@@ -17,7 +17,7 @@ use leveret_codec::Value;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-const DEAD_LETTER_EXCHANGE: &str = "x-dead-letter-exchange";
+const DEAD_LETTER_EXCHANGE: &str = table::DEAD_LETTER_EXCHANGE.name();
 
 impl QueueDeclare {
     /// The name as error texts show it.
@@ -84,11 +84,11 @@ impl Vhost {
         let policy = self.policies.for_queue(&queue.name, queue.kind).filter(|_| of_client);
         let operator = self.operator_policies.for_queue(&queue.name, queue.kind);
         let operator = operator.filter(|_| of_client);
-        let applied =
-            merge::Applied { policy: policy.map(|p| &**p), operator: operator.map(|p| &**p) };
+        let policies =
+            merge::Policies { policy: policy.map(|p| &**p), operator: operator.map(|p| &**p) };
         let flags = merge::Flags { durable: queue.durable, auto_delete: queue.auto_delete };
-        let arguments = arguments::read(&queue.arguments, queue.kind);
-        let settings = Arc::new(merge::settings(flags, &arguments, applied));
+        let sources = merge::Sources { kind: queue.kind, arguments: &queue.arguments, policies };
+        let settings = Arc::new(merge::settings(flags, sources));
         let (policy, operator_policy) = (policy.cloned(), operator.cloned());
         if settings != self.last_settings {
             self.last_settings = settings;
@@ -133,14 +133,7 @@ fn equivalent(queue: &QueueMeta, declare: &QueueDeclare, kind: &str) -> Result<(
     let resource = queue.resource();
     compare_flag("durable", &resource, queue.durable, declare.effective_durable())?;
     compare_flag("auto_delete", &resource, queue.auto_delete, declare.auto_delete)?;
-    for argument in arguments::compared(queue.kind) {
-        if *argument == QUEUE_TYPE {
-            compare_word(QUEUE_TYPE, &resource, queue.kind.name(), kind)?;
-        } else {
-            compare_table_value(argument, &resource, &queue.arguments, &declare.arguments)?;
-        }
-    }
-    Ok(())
+    compare_queue_arguments(&resource, (queue.kind, &queue.arguments), (kind, &declare.arguments))
 }
 
 /// What queues of some types cannot be.
@@ -243,13 +236,10 @@ impl Topology {
     /// Whether the arguments and properties of a queue that is not there yet fit together.
     pub(super) fn check_new_queue(&self, declare: &QueueDeclare) -> Result<(), BrokerError> {
         let kind = self.known_vhost(&declare.vhost)?.queue_kind(declare)?;
-        let given = arguments::parse(&declare.arguments, kind, &declare.resource())?;
-        if given.max_age == Some(0) {
-            return Err(arguments::invalid("x-max-age", &declare.resource(), "invalid_max_age"));
-        }
+        arguments::validate(&declare.arguments, kind, &declare.resource())?;
         check_properties(declare, kind)?;
         if kind == QueueKind::Stream {
-            arguments::stream_sizes(&declare.arguments)?;
+            arguments::check_stream_sizes(&declare.arguments)?;
         }
         Ok(())
     }

@@ -1,0 +1,343 @@
+//! The table of queue arguments and policy keys, with one row per setting.
+//!
+//! Validation, redeclare equivalence, policy validation, merging and `docs/reference/arguments.md`
+//! all read this table. Adding an argument takes one row, one
+//! [`QueueSettings`](crate::QueueSettings) field (filled from the row in
+//! [`merge::settings`](crate::policy::merge::settings)) and the behaviour itself.
+//!
+//! | Part of a row | Meaning |
+//! |---|---|
+//! | doc comment | The description in the reference page, with unit and default. |
+//! | `argument` | The name, the queue types that accept it, and the validator. |
+//! | `redeclare` | Per queue type, its position in the comparison. Use the next free one. |
+//! | `policy` | The key, the queue types that support it, its values and its error text. |
+//! | `operator` | Operator policies may set the key. |
+//! | `merge` | How argument, policy and operator policy combine. By default a policy wins. |
+//!
+//! Arguments are validated in row order. That order and the redeclare positions are RabbitMQ's, and
+//! decide which error is reported when several arguments are invalid or differ.
+//!
+//! Raft apply uses the table, so all nodes of a cluster must accept the same values. `QueueSettings`
+//! is serialized by position. Replica placement (`ha-*`, group sizes, locators) is not part of
+//! `QueueSettings`: the cluster crate reads those arguments and keys itself.
+// rabbitmq: queue.declare arguments, policy validators
+
+use super::row::{Argument, Merge, PolicyKey, Row};
+use super::validate::{Check, LOCATORS};
+use crate::limits::{STREAM_FILTER_BYTES as FILTER, STREAM_SEGMENT_BYTES_MAX};
+use crate::policy::Allowed::{Any, AtLeast, Between, MaxAge, OneOf, Promote, Text};
+use crate::policy::kind_bit;
+use crate::settings::QueueKind;
+
+const C: u8 = kind_bit(QueueKind::Classic);
+const Q: u8 = kind_bit(QueueKind::Quorum);
+const S: u8 = kind_bit(QueueKind::Stream);
+
+/// Defines a constant per row, and the list of all rows.
+macro_rules! rows {
+    ($($(#[doc = $doc:literal])+ $name:ident = $row:expr;)*) => {
+        $($(#[doc = $doc])+ pub(crate) const $name: Row = $row;)*
+
+        /// All rows, in validation order.
+        pub(super) static ROWS: &[Row] = &[$($name),*];
+
+        /// The doc comment of each row in `ROWS`.
+        #[cfg(test)]
+        pub(super) static DESCRIPTIONS: &[&str] = &[$(concat!($($doc),+)),*];
+    };
+}
+
+rows! {
+    /// Deletes the queue after it has been unused for this many milliseconds. Default: never.
+    EXPIRES = Row::argument("x-expires", C | Q, Check::Expiry)
+        .redeclare(&[(C, 1), (Q, 4)])
+        .policy("expires", C | Q, AtLeast(1), "a valid queue expiry")
+        .operator().merge(Merge::Smallest);
+
+    /// Expires a message after this many milliseconds in the queue. Default: never.
+    MESSAGE_TTL = Row::argument("x-message-ttl", C | Q, Check::Ttl)
+        .redeclare(&[(C, 2), (Q, 14)])
+        .policy("message-ttl", C | Q, AtLeast(0), "a valid message TTL")
+        .operator().merge(Merge::Smallest);
+
+    /// The exchange for rejected, expired and dropped messages. Default: none, they are discarded.
+    DEAD_LETTER_EXCHANGE = Row::argument("x-dead-letter-exchange", C | Q, Check::Text)
+        .redeclare(&[(C, 3), (Q, 1)])
+        .policy("dead-letter-exchange", C | Q, Text, "a valid dead letter exchange name")
+        .merge(Merge::ArgumentWins);
+
+    /// Replaces the routing keys of dead-lettered messages. Default: they keep their keys.
+    DEAD_LETTER_ROUTING_KEY = Row::argument(
+        "x-dead-letter-routing-key", C | Q, Check::DeadLetterRoutingKey,
+    )
+        .redeclare(&[(C, 4), (Q, 2)])
+        .policy("dead-letter-routing-key", C | Q, Text, "a valid dead letter routing key")
+        .merge(Merge::ArgumentWins);
+
+    /// `at-least-once` keeps a dead letter until its targets confirm it. Default: `at-most-once`.
+    DEAD_LETTER_STRATEGY = Row::argument("x-dead-letter-strategy", Q, Check::DeadLetterStrategy)
+        .redeclare(&[(Q, 3)])
+        .policy(
+            "dead-letter-strategy",
+            C | Q,
+            OneOf(&["at-most-once", "at-least-once"]),
+            "a valid dead letter strategy",
+        );
+
+    /// The maximum number of ready messages. Default: unlimited.
+    MAX_LENGTH = Row::argument("x-max-length", C | Q, Check::NonNegative)
+        .redeclare(&[(C, 5), (Q, 5)])
+        .policy("max-length", C | Q, AtLeast(0), "a valid maximum length")
+        .operator().merge(Merge::Smallest);
+
+    /// The maximum body bytes of ready messages, or a stream's retained bytes. Default: unlimited.
+    MAX_LENGTH_BYTES = Row::argument("x-max-length-bytes", C | Q | S, Check::NonNegative)
+        .redeclare(&[(C, 6), (Q, 6), (S, 1)])
+        .policy("max-length-bytes", C | Q | S, AtLeast(0), "a valid maximum length in bytes")
+        .operator().merge(Merge::Smallest);
+
+    /// No effect.
+    MAX_IN_MEMORY_LENGTH = Row::argument("x-max-in-memory-length", Q, Check::NonNegative)
+        .redeclare(&[(Q, 7)])
+        .policy("max-in-memory-length", Q, AtLeast(0), "a valid maximum memory in bytes")
+        .operator().merge(Merge::Smallest);
+
+    /// No effect.
+    MAX_IN_MEMORY_BYTES = Row::argument("x-max-in-memory-bytes", Q, Check::NonNegative)
+        .redeclare(&[(Q, 8)])
+        .policy("max-in-memory-bytes", Q, AtLeast(0), "a valid maximum memory in bytes")
+        .operator().merge(Merge::Smallest);
+
+    /// The highest message priority. Default: 0, no priorities.
+    MAX_PRIORITY = Row::argument("x-max-priority", C, Check::Priority)
+        .redeclare(&[(C, 7)]);
+
+    /// Whether a full queue drops its oldest message or nacks the publish. Default: `drop-head`.
+    OVERFLOW = Row::argument("x-overflow", C | Q, Check::Overflow)
+        .redeclare(&[(C, 8), (Q, 9)])
+        .policy(
+            "overflow",
+            C | Q,
+            OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]),
+            "a valid overflow value",
+        )
+        .operator().merge(Merge::PolicyWinsOnQuorum);
+
+    // rabbitmq: 4.3 accepts any mode
+    /// No effect.
+    QUEUE_MODE = Row::argument("x-queue-mode", C, Check::Any)
+        .redeclare(&[(C, 9)])
+        .policy("queue-mode", C, OneOf(&["default", "lazy"]), "a valid queue-mode value");
+
+    /// No effect.
+    QUEUE_VERSION = Row::argument("x-queue-version", C, Check::QueueVersion)
+        .redeclare(&[(C, 10)])
+        .policy("queue-version", C | Q | S, Between(1, 2), "a valid queue version")
+        .operator();
+
+    /// Delivers to one consumer at a time and fails over to the next. Default: false.
+    SINGLE_ACTIVE_CONSUMER = Row::argument("x-single-active-consumer", C | Q, Check::Boolean)
+        .redeclare(&[(C, 11), (Q, 10)]);
+
+    // The value is checked by `queue_kind`, before any other argument.
+    /// The queue type. Default: the vhost's default queue type, otherwise `classic`.
+    QUEUE_TYPE = Row::argument("x-queue-type", C | Q | S, Check::Any)
+        .redeclare(&[(C, 12), (Q, 11), (S, 2)]);
+
+    // rabbitmq: on a classic queue, 3.10 accepts any value for the next two; 4.3 rejects them
+    /// Milliseconds a delivery may stay unacknowledged. Default: see the notes on consumer
+    /// timeouts.
+    CONSUMER_TIMEOUT = Row::argument("x-consumer-timeout", C | Q, Check::NonNegative)
+        .checked_on(Q)
+        .redeclare(&[(Q, 17)])
+        .policy("consumer-timeout", C | Q | S, AtLeast(0), "a valid consumer timeout")
+        .merge(Merge::Smallest);
+
+    /// No effect.
+    CONSUMER_DISCONNECTED_TIMEOUT = Row::argument(
+        "x-consumer-disconnected-timeout", C | Q, Check::NonNegative,
+    )
+        .checked_on(Q)
+        .redeclare(&[(Q, 16)])
+        .policy(
+            "consumer-disconnected-timeout",
+            C | Q | S,
+            AtLeast(0),
+            "a valid consumer disconnected timeout",
+        );
+
+    /// The number of replicas at declaration, at most one per data node. Default: 3.
+    QUORUM_INITIAL_GROUP_SIZE = Row::argument("x-quorum-initial-group-size", Q, Check::Positive)
+        .redeclare(&[(Q, 12)]);
+
+    /// Deletes stream segments older than this age. Default: unlimited.
+    MAX_AGE = Row::argument("x-max-age", S, Check::MaxAge)
+        .redeclare(&[(S, 3)])
+        .policy("max-age", S, MaxAge, "a valid max age");
+
+    /// The bytes per stream segment, at most 3,000,000,000. Default: 500,000,000.
+    STREAM_MAX_SEGMENT_SIZE_BYTES = Row::argument(
+        "x-stream-max-segment-size-bytes", S, Check::NonNegative,
+    )
+        .redeclare(&[(S, 4)])
+        .policy(
+            "stream-max-segment-size-bytes",
+            S,
+            Between(0, STREAM_SEGMENT_BYTES_MAX),
+            "a valid segment size",
+        );
+
+    /// No effect. Must be 16 to 255.
+    STREAM_FILTER_SIZE_BYTES = Row::argument("x-stream-filter-size-bytes", S, Check::NonNegative)
+        .redeclare(&[(S, 5)])
+        .policy(
+            "stream-filter-size-bytes",
+            S,
+            Between(*FILTER.start(), *FILTER.end()),
+            "a valid filter size. Valid range is 16-255",
+        );
+
+    /// The number of replicas at declaration, at most one per data node. Default: 3.
+    INITIAL_CLUSTER_SIZE = Row::argument("x-initial-cluster-size", S, Check::Positive)
+        .redeclare(&[(S, 6)])
+        .policy("initial-cluster-size", S, AtLeast(1), "a valid cluster size");
+
+    /// Selects the node that leads a new queue. Default: `client-local`.
+    QUEUE_LEADER_LOCATOR = Row::argument("x-queue-leader-locator", C | Q | S, Check::LeaderLocator)
+        .redeclare(&[(C, 14), (Q, 15), (S, 7)])
+        .policy(
+            "queue-leader-locator",
+            C | Q | S,
+            OneOf(LOCATORS),
+            "a valid queue leader locator value",
+        );
+
+    /// Failed deliveries tolerated before dead-lettering; negative is unlimited. Default: 20.
+    DELIVERY_LIMIT = Row::argument("x-delivery-limit", Q, Check::Any)
+        .redeclare(&[(Q, 13)])
+        .policy("delivery-limit", Q, AtLeast(i64::MIN), "a valid delivery limit")
+        .operator().merge(Merge::SmallestNonNegative);
+
+    // rabbitmq: 4.3 accepts any value for the next three; an invalid value counts as unset
+    /// Which requeued messages are delayed: `all`, `failed` or `returned`. Default: `disabled`.
+    DELAYED_RETRY_TYPE = Row::argument("x-delayed-retry-type", C | Q, Check::Any)
+        .redeclare(&[(C, 18), (Q, 18)])
+        .policy("delayed-retry-type", C | Q | S, Text, "a valid delayed retry type")
+        .operator();
+
+    /// The delay before the first retry, in milliseconds. Default: 1,000.
+    DELAYED_RETRY_MIN = Row::argument("x-delayed-retry-min", C | Q, Check::Any)
+        .redeclare(&[(C, 19), (Q, 19)])
+        .policy("delayed-retry-min", C | Q | S, AtLeast(0), "a valid delayed retry minimum")
+        .operator();
+
+    /// The longest delay before a retry, in milliseconds. Default: ten years.
+    DELAYED_RETRY_MAX = Row::argument("x-delayed-retry-max", C | Q, Check::Any)
+        .redeclare(&[(C, 20), (Q, 20)])
+        .policy("delayed-retry-max", C | Q | S, AtLeast(0), "a valid delayed retry maximum")
+        .operator();
+
+    // The next six are not in RabbitMQ itself.
+    /// Drops a message whose `x-deduplication-header` was already seen. Default: false.
+    MESSAGE_DEDUPLICATION = Row::argument("x-message-deduplication", C | Q, Check::Boolean)
+        .redeclare(&[(C, 15), (Q, 23)]);
+
+    /// The number of deduplication headers remembered; the oldest is evicted. Default: unset.
+    CACHE_SIZE = Row::argument("x-cache-size", C | Q, Check::Positive)
+        .redeclare(&[(C, 16), (Q, 24)]);
+
+    /// Milliseconds for which a deduplication header is remembered. Default: unset.
+    CACHE_TTL = Row::argument("x-cache-ttl", C | Q, Check::Positive)
+        .redeclare(&[(C, 17), (Q, 25)]);
+
+    /// The factor between successive retry delays. Default: none, delays grow linearly.
+    DELAYED_RETRY_MULTIPLIER = Row::argument(
+        "x-delayed-retry-multiplier", C | Q, Check::Multiplier,
+    )
+        .redeclare(&[(C, 21), (Q, 21)]);
+
+    /// The largest random addition to a retry delay, in percent. Default: 0.
+    DELAYED_RETRY_JITTER = Row::argument("x-delayed-retry-jitter", C | Q, Check::Percentage)
+        .redeclare(&[(C, 22), (Q, 22)]);
+
+    /// With delayed retry, failed deliveries tolerated before dead-lettering. Default: unlimited.
+    DELAYED_RETRY_LIMIT = Row::argument("x-delayed-retry-limit", C, Check::NonNegative)
+        .redeclare(&[(C, 23)]);
+
+    /// The older name of the leader locator, used if that is unset. Default: `client-local`.
+    QUEUE_MASTER_LOCATOR = Row::argument("x-queue-master-locator", C, Check::Any)
+        .redeclare(&[(C, 13)])
+        .policy("queue-master-locator", C, Text, "a valid queue master locator value");
+
+    // Policy keys without a queue argument.
+    /// For exchanges: the exchange that receives unroutable messages. Default: none.
+    ALTERNATE_EXCHANGE = Row::policy_only(
+        "alternate-exchange", C | Q | S, Text, "a valid alternate exchange name",
+    );
+
+    /// No effect. Federation links do not run.
+    FEDERATION_UPSTREAM = Row::policy_only(
+        "federation-upstream", C | Q | S, Text, "a valid federation upstream name",
+    );
+
+    /// No effect. Federation links do not run.
+    FEDERATION_UPSTREAM_PATTERN = Row::policy_only(
+        "federation-upstream-pattern", C | Q | S, Text, "a valid federation upstream pattern",
+    );
+
+    /// No effect. Federation links do not run.
+    FEDERATION_UPSTREAM_SET = Row::policy_only(
+        "federation-upstream-set", C | Q | S, Text, "a valid federation upstream set name",
+    );
+
+    // The `ha-*` keys depend on each other; `policy::keys` validates them together.
+    /// Mirrors a classic queue to `all` data nodes, `exactly` N, or named `nodes`. Default: no
+    /// mirrors.
+    HA_MODE = Row::policy_only("ha-mode", C, Any, "")
+        .operator().merge(Merge::MostReplicas);
+
+    /// The replica count including the leader (`exactly`), or the list of node names (`nodes`).
+    HA_PARAMS = Row::policy_only("ha-params", C, Any, "")
+        .operator().merge(Merge::MostReplicas);
+
+    /// Whether an unsynced mirror may be promoted when the leader fails. Default: `when-synced`.
+    HA_PROMOTE_ON_FAILURE = Row::policy_only("ha-promote-on-failure", C, Promote, "")
+        .operator().merge(Merge::OperatorDefault);
+
+    /// Whether an unsynced mirror may be promoted when the leader stops. Default: `when-synced`.
+    HA_PROMOTE_ON_SHUTDOWN = Row::policy_only("ha-promote-on-shutdown", C, Promote, "")
+        .operator().merge(Merge::OperatorDefault);
+
+    /// Messages sent to a syncing mirror before the leader waits for it. Default: unset.
+    HA_SYNC_BATCH_SIZE = Row::policy_only("ha-sync-batch-size", C | Q | S, Any, "")
+        .operator();
+
+    /// Whether a new mirror receives the backlog: `automatic` or `manual`. Default: `automatic`.
+    HA_SYNC_MODE = Row::policy_only("ha-sync-mode", C, Any, "")
+        .operator();
+
+    /// No effect. A key of RabbitMQ's sharding plugin.
+    ROUTING_KEY = Row::policy_only("routing-key", C | Q | S, Text, "a valid routing key");
+
+    /// No effect. A key of RabbitMQ's sharding plugin.
+    SHARDS_PER_NODE = Row::policy_only(
+        "shards-per-node", C | Q | S, AtLeast(0), "a valid number of shards",
+    );
+
+    /// No effect.
+    TARGET_GROUP_SIZE = Row::policy_only(
+        "target-group-size", Q, AtLeast(1), "a valid qq target count value",
+    )
+        .operator().merge(Merge::Smallest);
+}
+
+/// Returns all queue arguments, in validation order.
+pub(super) fn arguments() -> impl Iterator<Item = &'static Argument> {
+    ROWS.iter().filter_map(|row| row.argument.as_ref())
+}
+
+/// Looks up a policy key and its merge rule.
+pub(crate) fn policy_key(name: &str) -> Option<(&'static PolicyKey, Merge)> {
+    ROWS.iter()
+        .find_map(|row| Some((row.policy.as_ref().filter(|key| key.name == name)?, row.merge)))
+}
