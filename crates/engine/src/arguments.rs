@@ -128,4 +128,6 @@ impl DeadLetterStrategy {
 }
 
 #[cfg(test)]
+mod docs;
+#[cfg(test)]
 mod tests;

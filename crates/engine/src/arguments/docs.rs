@@ -1,0 +1,128 @@
+//! Checks the generated tables of `docs/reference/arguments.md` against the argument table.
+//!
+//! With `LEVERET_UPDATE_DOCS=1`, the test rewrites them instead.
+
+use super::row::{Merge, Row};
+use super::table::{DESCRIPTIONS, ROWS};
+use super::validate::{Check, LOCATORS};
+use crate::limits::{PRIORITY_MAX, TTL_MS_MAX};
+use crate::policy::{Allowed, kind_bit};
+use crate::settings::QueueKind;
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/arguments.md");
+
+fn kinds(mask: u8) -> String {
+    let kinds = QueueKind::ALL.into_iter().filter(|kind| mask & kind_bit(*kind) != 0);
+    let names: Vec<_> = kinds.map(QueueKind::name).collect();
+    if names.len() == QueueKind::ALL.len() { "all".into() } else { names.join(", ") }
+}
+
+fn one_of(names: &[&str]) -> String {
+    format!("`{}`", names.join("`, `"))
+}
+
+fn argument_value(check: Check) -> String {
+    match check {
+        Check::Any => "not checked".into(),
+        Check::Boolean => "boolean".into(),
+        Check::DeadLetterRoutingKey => "string; needs `x-dead-letter-exchange`".into(),
+        Check::DeadLetterStrategy => one_of(&["at-most-once", "at-least-once"]),
+        Check::Expiry => format!("1 to {TTL_MS_MAX}"),
+        Check::LeaderLocator => one_of(LOCATORS),
+        Check::MaxAge => "age".into(),
+        Check::Multiplier => "number ≥ 1".into(),
+        Check::NonNegative => "integer ≥ 0".into(),
+        Check::Overflow => one_of(&["drop-head", "reject-publish", "reject-publish-dlx"]),
+        Check::Percentage => "0 to 100".into(),
+        Check::Positive => "integer ≥ 1".into(),
+        Check::Priority => format!("0 to {PRIORITY_MAX}"),
+        Check::QueueVersion => "1 or 2".into(),
+        Check::Text => "string".into(),
+        Check::Ttl => format!("0 to {TTL_MS_MAX}"),
+    }
+}
+
+fn policy_value(allowed: Allowed) -> String {
+    match allowed {
+        Allowed::Any => "see meaning".into(),
+        Allowed::AtLeast(i64::MIN) => "integer".into(),
+        Allowed::AtLeast(min) => format!("integer ≥ {min}"),
+        Allowed::Between(min, max) => format!("{min} to {max}"),
+        Allowed::MaxAge => "age".into(),
+        Allowed::OneOf(names) => one_of(names),
+        Allowed::Promote => one_of(&["always", "when-synced"]),
+        Allowed::Text => "string".into(),
+    }
+}
+
+fn merge_rule(row: &Row) -> &'static str {
+    match row.merge {
+        Merge::PolicyWins if row.argument.is_some() => "policy",
+        Merge::PolicyWins if row.policy.is_some_and(|key| key.operator) => "operator policy",
+        Merge::PolicyWins => "",
+        Merge::ArgumentWins => "argument",
+        Merge::PolicyWinsOnQuorum => "classic: argument; quorum: policy",
+        Merge::Smallest => "smallest",
+        Merge::SmallestNonNegative => "smallest that is not negative",
+        Merge::MostReplicas => "most replicas",
+        Merge::OperatorDefault => "operator policy if it sets `ha-mode`, otherwise policy",
+    }
+}
+
+fn argument_cells(row: &Row, description: &str) -> Option<Vec<String>> {
+    let argument = row.argument?;
+    let value = match argument.kinds & !argument.checked_kinds {
+        // `queue_kind` checks the type, not the row's validator.
+        _ if argument.name == super::QUEUE_TYPE => one_of(&QueueKind::ALL.map(QueueKind::name)),
+        0 => argument_value(argument.check),
+        mask => format!("{}; not checked on {}", argument_value(argument.check), kinds(mask)),
+    };
+    let key = row.policy.map(|key| one_of(&[key.name])).unwrap_or_default();
+    Some(vec![one_of(&[argument.name]), key, kinds(argument.kinds), value, description.into()])
+}
+
+fn policy_cells(row: &Row, description: &str) -> Option<Vec<String>> {
+    let key = row.policy?;
+    let mut cells = vec![one_of(&[key.name]), kinds(key.kinds), policy_value(key.allowed)];
+    cells.push(if key.operator { "yes" } else { "no" }.into());
+    cells.push(merge_rule(row).into());
+    cells.extend(row.argument.is_none().then(|| description.into()));
+    Some(cells)
+}
+
+/// Replaces the text between the markers of `section` with a table, sorted by its first column.
+fn with_table(
+    page: &str,
+    section: &str,
+    header: &str,
+    cells: impl Fn(&Row, &str) -> Option<Vec<String>>,
+) -> String {
+    let rows = ROWS.iter().zip(DESCRIPTIONS).filter_map(|(row, text)| cells(row, text.trim()));
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_by_key(|cells| cells[0].replace('`', ""));
+    let lines: Vec<_> = rows.iter().map(|cells| format!("| {} |", cells.join(" | "))).collect();
+    let rule = "|---".repeat(header.split('|').count());
+    let (begin, end) = (format!("<!-- generated: {section} -->"), "<!-- end generated -->");
+    let (before, rest) = page.split_once(&begin).expect("the page has the section's marker");
+    let (_, after) = rest.split_once(end).expect("the section has an end marker");
+    format!("{before}{begin}\n| {header} |\n{rule}|\n{}\n{end}{after}", lines.join("\n"))
+}
+
+#[test]
+fn reference_page_is_up_to_date() {
+    let current = std::fs::read_to_string(PAGE).unwrap();
+    let header = "Argument | Policy key | Queue types | Value | Meaning";
+    let page = with_table(&current, "arguments", header, argument_cells);
+    let header = "Policy key | Queue types | Value | Operator policy | Winner";
+    let page = with_table(&page, "policy keys", header, |row, description| {
+        row.argument.and(policy_cells(row, description))
+    });
+    let page =
+        with_table(&page, "policy-only keys", &format!("{header} | Meaning"), |row, text| {
+            policy_cells(row, text).filter(|_| row.argument.is_none())
+        });
+    if std::env::var("LEVERET_UPDATE_DOCS").is_ok_and(|value| value == "1") {
+        return std::fs::write(PAGE, page).unwrap();
+    }
+    assert!(current == page, "{PAGE} is out of date; rerun with LEVERET_UPDATE_DOCS=1");
+}
