@@ -1,5 +1,5 @@
-//! The arguments of `queue.declare`: which exist, what they take, which queue types have them, and
-//! when two declares mean the same. The texts are RabbitMQ's.
+//! Queue and consumer arguments: the argument table, validation and redeclare equivalence. The
+//! error texts are RabbitMQ's.
 
 mod consume;
 mod equivalence;
@@ -21,10 +21,10 @@ pub(crate) use validate::{check_stream_sizes, validate};
 /// The argument that names the type of a queue.
 pub(crate) const QUEUE_TYPE: &str = table::QUEUE_TYPE.name();
 
-/// The type that a declare asks for.
+/// Returns the queue type that a declare asks for, or `default`.
 ///
 /// # Errors
-/// [`BrokerError::InvalidArgument`] for a type that does not exist.
+/// [`BrokerError::InvalidArgument`] for an unknown type.
 pub(crate) fn queue_kind(
     arguments: &Table,
     default: QueueKind,
@@ -44,7 +44,7 @@ pub(crate) fn queue_kind(
     Err(invalid(QUEUE_TYPE, queue, reason))
 }
 
-/// A number that may have a fraction, in hundredths.
+/// Converts an integer or floating-point value to hundredths.
 pub(crate) fn hundredths(value: &Value) -> Option<u64> {
     let hundredths = match value {
         Value::Float(value) => f64::from(*value) * 100.0,
@@ -54,8 +54,8 @@ pub(crate) fn hundredths(value: &Value) -> Option<u64> {
     (0.0..=1e9).contains(&hundredths).then_some(hundredths as u64)
 }
 
-/// The milliseconds of an age such as `7D`: years, months of 30 days, days, hours, minutes, seconds.
-/// More than fits is as much as fits.
+/// Parses an age such as `7D` into milliseconds, saturating on overflow. The units are years,
+/// months of 30 days, days, hours, minutes and seconds.
 // rabbitmq: x-max-age
 #[must_use]
 pub(crate) fn max_age_ms(text: &[u8]) -> Option<u64> {
@@ -91,7 +91,7 @@ pub(crate) fn invalid(
 }
 
 impl Overflow {
-    /// RabbitMQ's word.
+    /// Returns RabbitMQ's name for the value.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -101,7 +101,7 @@ impl Overflow {
         }
     }
 
-    /// The value of a word.
+    /// Parses RabbitMQ's name for a value.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         [Self::DropHead, Self::RejectPublish, Self::RejectPublishDlx]
@@ -111,7 +111,7 @@ impl Overflow {
 }
 
 impl DeadLetterStrategy {
-    /// RabbitMQ's word.
+    /// Returns RabbitMQ's name for the value.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -120,7 +120,7 @@ impl DeadLetterStrategy {
         }
     }
 
-    /// The value of a word.
+    /// Parses RabbitMQ's name for a value.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         [Self::AtMostOnce, Self::AtLeastOnce].into_iter().find(|value| value.name() == name)

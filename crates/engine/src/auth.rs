@@ -1,4 +1,4 @@
-//! Who may do what: users and passwords, and the patterns of permissions.
+//! Authentication and authorisation: users, passwords, tokens and permission patterns.
 
 mod grant;
 mod login;

@@ -1,5 +1,5 @@
-//! Commands: the only way the topology changes, and what came of one. They are serialisable, since
-//! they travel to the other nodes and stand in logs and snapshots.
+//! Commands, the only way to change the topology, and their results. Commands are serializable
+//! because they are sent to other nodes and stored in the Raft log and in snapshots.
 
 mod outcome;
 
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 pub use outcome::{Applied, Change, Outcome};
 
-/// One change of the topology. What is written down has the variants by their number: new ones go to
+/// One change to the topology. Variants are serialized by position, so new ones must be added at
 /// the end.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
@@ -21,25 +21,25 @@ pub enum Command {
     /// Creates a vhost with its predeclared exchanges, or changes its description, tags and default
     /// queue type.
     PutVhost(VhostSpec),
-    /// Deletes a vhost with everything in it.
+    /// Deletes a vhost and everything in it.
     DeleteVhost {
-        /// Which one.
+        /// The vhost.
         name: Arc<str>,
     },
     /// Sets or clears one limit of a vhost.
     SetVhostLimit {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which limit.
+        /// The limit to set.
         limit: VhostLimit,
-        /// `None` clears it; 0 allows nothing.
+        /// The new value. `None` clears the limit, and 0 allows nothing.
         value: Option<u64>,
     },
     /// Turns the firehose of a vhost on or off.
     SetTracing {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// On or off.
+        /// Whether tracing is enabled.
         on: bool,
     },
 
@@ -48,163 +48,165 @@ pub enum Command {
     PutUser(UserSpec),
     /// Deletes a user and its permissions.
     DeleteUser {
-        /// Which one.
+        /// The user.
         name: Arc<str>,
     },
     /// Replaces the tags of a user.
     SetUserTags {
-        /// Which user.
+        /// The user.
         name: Arc<str>,
         /// The new tags.
         tags: Vec<Arc<str>>,
     },
     /// Replaces the password of a user.
     SetUserPassword {
-        /// Which user.
+        /// The user.
         name: Arc<str>,
         /// The new hash; `None` forbids logging in with a password.
         password: Option<PasswordHash>,
     },
     /// Sets or clears one limit of a user.
     SetUserLimit {
-        /// Which user.
+        /// The user.
         user: Arc<str>,
-        /// Which limit.
+        /// The limit to set.
         limit: UserLimit,
-        /// `None` clears it; 0 allows nothing.
+        /// The new value. `None` clears the limit, and 0 allows nothing.
         value: Option<u64>,
     },
     /// Sets the three patterns of a user in a vhost.
     SetPermission(PermissionSpec),
-    /// Takes the user's access to the vhost away.
+    /// Revokes a user's access to a vhost.
     ClearPermission {
-        /// Which user.
+        /// The user.
         user: Arc<str>,
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
     },
     /// Sets the topic patterns of a user for one exchange.
     SetTopicPermission(TopicPermissionSpec),
     /// Removes the topic patterns of a user, for one exchange or for all.
     ClearTopicPermission {
-        /// Which user.
+        /// The user.
         user: Arc<str>,
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which exchange; `None` is all of them.
+        /// The exchange, or `None` for all exchanges.
         exchange: Option<Arc<str>>,
     },
 
     // ---- policies and parameters --------------------------------------------------------------
-    /// Creates or replaces a policy and applies it to what matches.
+    /// Creates or replaces a policy and applies it to the matching queues and exchanges.
     PutPolicy(PolicySpec),
     /// Deletes a policy.
     DeletePolicy {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which policy.
+        /// The policy name.
         name: Arc<str>,
     },
     /// Creates or replaces an operator policy.
     PutOperatorPolicy(PolicySpec),
     /// Deletes an operator policy.
     DeleteOperatorPolicy {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which policy.
+        /// The policy name.
         name: Arc<str>,
     },
-    /// Sets a runtime parameter. The components `policy`, `operator_policy` and `vhost-limits` are
+    /// Sets a runtime parameter. The components `policy`, `operator_policy` and `vhost-limits` set
     /// policies and limits.
     PutParameter {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which component.
+        /// The component.
         component: Arc<str>,
-        /// Its name.
+        /// The name.
         name: Arc<str>,
-        /// Its value.
+        /// The value.
         value: ParameterValue,
     },
     /// Removes a runtime parameter.
     DeleteParameter {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which component.
+        /// The component.
         component: Arc<str>,
-        /// Its name.
+        /// The name.
         name: Arc<str>,
     },
     /// Sets a global parameter.
     PutGlobalParameter {
-        /// Its name.
+        /// The name.
         name: Arc<str>,
-        /// Its value.
+        /// The value.
         value: ParameterValue,
     },
     /// Removes a global parameter.
     DeleteGlobalParameter {
-        /// Its name.
+        /// The name.
         name: Arc<str>,
     },
 
     // ---- exchanges, queues, bindings ----------------------------------------------------------
-    /// Creates an exchange, or finds that an equivalent one exists.
+    /// Creates an exchange, or succeeds if an equivalent one exists.
     DeclareExchange(ExchangeDeclare),
     /// Deletes an exchange and its bindings.
     DeleteExchange {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which exchange.
+        /// The exchange.
         name: Arc<str>,
-        /// Only if it is the source of no binding.
+        /// Fails if the exchange is the source of a binding.
         if_unused: bool,
     },
-    /// Deletes an auto-delete exchange that has no binding left. The broker's own.
+    /// Deletes an auto-delete exchange that has no bindings left. Only the broker issues this
+    /// command.
     // rabbitmq: exchange auto_delete
     CollectExchange {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which exchange.
+        /// The exchange.
         name: Arc<str>,
     },
-    /// Creates a queue, or finds that an equivalent one exists.
+    /// Creates a queue, or succeeds if an equivalent one exists.
     DeclareQueue(QueueDeclare),
-    /// Deletes a queue and its bindings. Conditions on messages and consumers are the caller's.
+    /// Deletes a queue and its bindings. The caller checks `if-empty` and `if-unused`.
     DeleteQueue {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Which queue.
+        /// The queue.
         name: Arc<str>,
-        /// Only if it is still this one.
+        /// If set, the queue is deleted only if it still has this id.
         id: Option<QueueId>,
     },
-    /// Deletes the exclusive queues of a connection that ended.
+    /// Deletes the exclusive queues of a closed connection.
     DeleteOwned {
-        /// Which connection.
+        /// The connection.
         connection: ConnectionId,
     },
-    /// Adds a binding; one that exists is left alone.
+    /// Adds a binding unless it exists.
     Bind(BindingSpec),
-    /// Removes a binding; one that does not exist is no error.
+    /// Removes a binding if it exists.
     Unbind(BindingSpec),
 
     // ---- snapshots ----------------------------------------------------------------------------
-    /// Sets the id of the next durable queue. Only snapshots have it: ids are never given twice.
+    /// Sets the id of the next durable queue, so that ids are never reused. Occurs only in
+    /// snapshots.
     SetNextQueue(QueueId),
 
-    // ---- who did it ---------------------------------------------------------------------------
-    /// Another command, and the user who gave it: events tell. Made by [`Command::by`].
+    // ---- acting user --------------------------------------------------------------------------
+    /// Wraps a command with the user who issued it, for events. Created by [`Command::by`].
     By {
-        /// Who.
+        /// The acting user.
         user: Arc<str>,
-        /// What.
+        /// The wrapped command.
         command: Box<Self>,
     },
 
     // ---- from cluster feature level 1 on ------------------------------------------------------
-    /// A [`Command::DeleteQueue`] that the queue's leader decided on by itself. The cluster skips it
-    /// if the queue has had another leader since, which may have accepted consumers and messages.
+    /// A [`Command::DeleteQueue`] initiated by the queue's leader. The cluster skips it if the
+    /// leader has changed since, because the new leader may have accepted consumers and messages.
     InEpoch {
         /// The epoch of that leader.
         epoch: u64,
@@ -214,13 +216,13 @@ pub enum Command {
 }
 
 impl Command {
-    /// The command as one that `user` gave.
+    /// Attributes the command to `user`.
     #[must_use]
     pub fn by(self, user: &Arc<str>) -> Self {
         Self::By { user: user.clone(), command: Box::new(self) }
     }
 
-    /// What is to be done, whoever says so.
+    /// Returns the command without its `By` and `InEpoch` wrappers.
     #[must_use]
     pub fn inner(&self) -> &Self {
         match self {
@@ -229,7 +231,7 @@ impl Command {
         }
     }
 
-    /// Who gave it, if a user did.
+    /// Returns the user who issued the command, if any.
     #[must_use]
     pub fn actor(&self) -> Option<&Arc<str>> {
         match self {
@@ -239,22 +241,22 @@ impl Command {
     }
 }
 
-/// What makes a vhost.
+/// The definition of a vhost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VhostSpec {
-    /// Its name; an empty one is legal.
+    /// The name, which may be empty.
     pub name: Arc<str>,
-    /// Free text.
+    /// A free-form description.
     pub description: Arc<str>,
-    /// Free words.
+    /// Free-form tags.
     pub tags: Vec<Arc<str>>,
-    /// The type of durable queues declared without one; `None` is classic.
+    /// The type of durable queues declared without one. `None` means classic.
     pub default_queue_type: Option<QueueKind>,
-    /// Whether `DeleteVhost` is refused.
+    /// Whether the vhost is protected from deletion.
     pub protected: bool,
 }
 
-/// What can be limited in a vhost.
+/// A per-vhost limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VhostLimit {
     /// `max-connections`.
@@ -263,18 +265,18 @@ pub enum VhostLimit {
     Queues,
 }
 
-/// What makes a user.
+/// The definition of a user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserSpec {
     /// The name.
     pub name: Arc<str>,
-    /// `None` forbids logging in with a password.
+    /// The password hash. `None` disables password login.
     pub password: Option<PasswordHash>,
-    /// `administrator`, `monitoring`, ...
+    /// The tags, such as `administrator` or `monitoring`.
     pub tags: Vec<Arc<str>>,
 }
 
-/// What can be limited for a user.
+/// A per-user limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserLimit {
     /// `max-channels`.
@@ -283,54 +285,54 @@ pub enum UserLimit {
     Connections,
 }
 
-/// The patterns of a user in a vhost.
+/// A user's permission patterns in a vhost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermissionSpec {
-    /// Which user.
+    /// The user.
     pub user: Arc<str>,
-    /// Which vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Names it may declare and delete.
+    /// The names that the user may declare and delete.
     pub configure: Arc<str>,
-    /// Names it may publish to and bind.
+    /// The names that the user may publish to and bind to.
     pub write: Arc<str>,
-    /// Names it may consume from and bind from.
+    /// The names that the user may consume from and bind from.
     pub read: Arc<str>,
 }
 
 /// The topic patterns of a user for one exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicPermissionSpec {
-    /// Which user.
+    /// The user.
     pub user: Arc<str>,
-    /// Which vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Which exchange.
+    /// The exchange.
     pub exchange: Arc<str>,
-    /// Routing keys it may publish with.
+    /// The routing keys with which the user may publish.
     pub write: Arc<str>,
-    /// Binding keys it may bind with.
+    /// The binding keys with which the user may bind.
     pub read: Arc<str>,
 }
 
-/// What a policy or an operator policy says.
+/// The definition of a policy or operator policy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PolicySpec {
-    /// Which vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Its name.
+    /// The name.
     pub name: Arc<str>,
-    /// The names it applies to.
+    /// The pattern of the names to which the policy applies.
     pub pattern: Arc<str>,
-    /// What it applies to.
+    /// The kinds of resource to which the policy applies.
     pub apply_to: ApplyTo,
-    /// The highest one that matches applies.
+    /// The priority. Of the matching policies, the one with the highest priority applies.
     pub priority: i64,
     /// The settings, in the order they were given.
     pub definition: Vec<(Arc<str>, ParameterValue)>,
 }
 
-/// What a policy applies to.
+/// The kinds of resource to which a policy applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApplyTo {
     /// Queues and exchanges.
@@ -348,68 +350,68 @@ pub enum ApplyTo {
     Streams,
 }
 
-/// What makes an exchange.
+/// The parameters of an exchange declaration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExchangeDeclare {
-    /// Which vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
     /// The name, without line breaks ([`crate::names::strip`]).
     pub name: Arc<str>,
-    /// The type by its name on the wire.
+    /// The exchange type, as named on the wire.
     pub kind: Arc<str>,
-    /// Whether it survives a restart.
+    /// Whether the exchange survives a restart.
     pub durable: bool,
-    /// Whether it goes with its last binding.
+    /// Whether the exchange is deleted when its last binding is removed.
     pub auto_delete: bool,
-    /// Whether only bindings reach it.
+    /// Whether the exchange is internal: clients cannot publish to it directly.
     pub internal: bool,
-    /// Its arguments.
+    /// The arguments.
     pub arguments: Table,
-    /// Who declares it.
+    /// The declaring user.
     pub user: Arc<str>,
 }
 
-/// What makes a queue.
+/// The parameters of a queue declaration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct QueueDeclare {
-    /// Which vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
     /// The name, without line breaks; for a server-named queue the generated one
     /// ([`crate::names::server_named`]).
     pub name: Arc<str>,
-    /// Whether the client gave no name, so that `amq.` is allowed.
+    /// Whether the server generated the name, which allows the `amq.` prefix.
     pub server_named: bool,
-    /// Whether it survives a restart; an exclusive queue never does.
+    /// Whether the queue survives a restart. An exclusive queue never does.
     pub durable: bool,
-    /// The connection that alone may use it.
+    /// The connection that owns the queue, if it is exclusive.
     pub exclusive_owner: Option<ConnectionId>,
-    /// Whether it goes with its last consumer.
+    /// Whether the queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
-    /// Its arguments.
+    /// The arguments.
     pub arguments: Table,
-    /// Who declares it.
+    /// The declaring user.
     pub user: Arc<str>,
-    /// The id it already has. Only snapshots have it.
+    /// The id of an existing queue. Set only in snapshots.
     pub id: Option<QueueId>,
 }
 
-/// Where a binding leads.
+/// The destination of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Destination {
-    /// To an exchange.
+    /// An exchange.
     Exchange(Arc<str>),
-    /// To a queue.
+    /// A queue.
     Queue(Arc<str>),
 }
 
-/// A binding. All five fields are its identity, the arguments sorted by key.
+/// A binding. Its identity consists of all five fields, with the arguments sorted by key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BindingSpec {
-    /// Which vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// The exchange messages come from.
+    /// The source exchange.
     pub source: Arc<str>,
-    /// Where they go.
+    /// The destination queue or exchange.
     pub destination: Destination,
     /// The binding key, as bytes.
     pub key: Arc<[u8]>,
@@ -418,7 +420,7 @@ pub struct BindingSpec {
 }
 
 impl Destination {
-    /// The name of the queue or exchange.
+    /// Returns the name of the queue or exchange.
     #[must_use]
     pub fn name(&self) -> &Arc<str> {
         match self {

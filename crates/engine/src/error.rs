@@ -1,6 +1,6 @@
-//! What a broker refuses, as facts with their data. [`BrokerError::explain`] gives RabbitMQ's words
-//! for a fact and [`BrokerError::reply_code`] its number; both doors, AMQP and HTTP, use them.
-//! Facts about frames and delivery tags are the protocol's own and are not here.
+//! Broker errors as structured data. [`BrokerError::explain`] returns RabbitMQ's text for an error
+//! and [`BrokerError::reply_code`] its code; both AMQP and HTTP use them. Errors about frames and
+//! delivery tags belong to the protocol crate.
 
 mod arguments;
 mod explain;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 pub use arguments::{ArgumentError, Compared, Inequivalent};
 
-/// What kind of thing a name belongs to.
+/// The kind of a named resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ResourceKind {
     /// An exchange.
@@ -22,41 +22,41 @@ pub enum ResourceKind {
     Queue,
 }
 
-/// A named thing in a vhost, as error texts show it: `queue 'q' in vhost '/'`.
+/// A queue or exchange in a vhost, displayed as in error texts: `queue 'q' in vhost '/'`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ResourceName {
-    /// What it is.
+    /// Queue or exchange.
     pub kind: ResourceKind,
-    /// The vhost it lives in.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Its name; an empty one is the default exchange.
+    /// The name, which is empty for the default exchange.
     pub name: Arc<str>,
 }
 
 impl ResourceName {
-    /// A queue's name.
+    /// Creates the resource name of a queue.
     pub fn queue(vhost: &Arc<str>, name: impl Into<Arc<str>>) -> Self {
         Self { kind: ResourceKind::Queue, vhost: vhost.clone(), name: name.into() }
     }
 
-    /// An exchange's name.
+    /// Creates the resource name of an exchange.
     pub fn exchange(vhost: &Arc<str>, name: impl Into<Arc<str>>) -> Self {
         Self { kind: ResourceKind::Exchange, vhost: vhost.clone(), name: name.into() }
     }
 }
 
-/// What a user may be allowed to do with a resource.
+/// A permission on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Permission {
     /// Declare and delete.
     Configure,
-    /// Take messages from.
+    /// Consume from and bind from.
     Read,
-    /// Put messages into.
+    /// Publish to and bind to.
     Write,
 }
 
-/// Which connections or channels are counted against a limit.
+/// The scope of a connection or channel limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConnectionLimit {
     /// Connections of the node.
@@ -65,16 +65,16 @@ pub enum ConnectionLimit {
     UserChannels(Arc<str>),
     /// Connections of a user.
     UserConnections(Arc<str>),
-    /// Connections to a vhost, and who wanted one more.
+    /// Connections to a vhost.
     VhostConnections {
-        /// The vhost that is full.
+        /// The vhost that has reached its limit.
         vhost: Arc<str>,
-        /// Who was refused.
+        /// The user who was refused.
         user: Arc<str>,
     },
 }
 
-/// Something that a person manages and that has a name of its own.
+/// The kind of a named record that administrators manage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordKind {
     /// A global parameter.
@@ -95,18 +95,18 @@ pub enum RecordKind {
     Vhost,
 }
 
-/// Why the broker does not do what it was asked.
+/// The reason why the broker rejects a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{}", self.explain())]
 pub enum BrokerError {
     // ---- access -------------------------------------------------------------------------------
     /// The user lacks a permission on a resource.
     AccessRefused {
-        /// What was missing.
+        /// The missing permission.
         permission: Permission,
-        /// On what.
+        /// The resource.
         resource: ResourceName,
-        /// Who was refused.
+        /// The user who was refused.
         user: Arc<str>,
     },
     /// The user lacks a permission on a topic of an exchange.
@@ -117,40 +117,41 @@ pub enum BrokerError {
         topic: Arc<str>,
         /// The exchange.
         exchange: ResourceName,
-        /// Who was refused.
+        /// The user who was refused.
         user: Arc<str>,
     },
     /// The user has no permissions at all in the vhost.
     VhostAccessRefused {
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
-        /// Who was refused.
+        /// The user who was refused.
         user: Arc<str>,
     },
     /// `connection.open` named a vhost that does not exist.
     VhostNotFound(Arc<str>),
-    /// One connection or channel too many.
+    /// A connection or channel limit is reached.
     ConnectionLimit {
-        /// What is full.
+        /// The scope of the limit.
         what: ConnectionLimit,
-        /// How many are allowed.
+        /// The limit.
         limit: u64,
     },
 
     // ---- resources ----------------------------------------------------------------------------
     /// There is no such queue or exchange.
     NotFound(ResourceName),
-    /// Another connection owns the queue, or `exclusive` differs from what it was declared with.
+    /// Another connection owns the queue, or `exclusive` differs from the original declaration.
     ResourceLocked(ResourceName),
-    /// An exclusive consumer is there, or is wanted where there are consumers.
+    /// The queue has an exclusive consumer, or an exclusive consumer was requested on a queue with
+    /// consumers.
     ExclusiveUse(ResourceName),
-    /// `if-unused`, and it is used.
+    /// A delete with `if-unused` found the resource in use.
     InUse(ResourceName),
-    /// `if-empty`, and it is not.
+    /// A delete with `if-empty` found messages in the queue.
     NotEmpty(ResourceName),
-    /// The name starts with `amq.`, which belongs to the broker.
+    /// The name starts with the reserved prefix `amq.`.
     ReservedName(ResourceName),
-    /// An exchange that belongs to the broker cannot be deleted.
+    /// A system exchange cannot be deleted.
     SystemExchange(ResourceName),
     /// The default exchange cannot be declared, deleted or bound.
     DefaultExchange,
@@ -158,11 +159,11 @@ pub enum BrokerError {
     InternalExchange(ResourceName),
     /// There is no exchange type of this name.
     UnknownExchangeType(Arc<str>),
-    /// The exchange type has no name.
+    /// The exchange type is empty.
     InvalidExchangeType(Arc<str>),
-    /// Redeclared with another attribute or argument.
+    /// A redeclare differs in an attribute or argument.
     Inequivalent(Box<Inequivalent>),
-    /// An argument of a declare or bind is wrong.
+    /// An argument of a declare or bind is invalid.
     InvalidArgument(Box<ArgumentError>),
     /// A queue of this type cannot have the property.
     InvalidProperty {
@@ -171,85 +172,85 @@ pub enum BrokerError {
         /// The queue.
         queue: ResourceName,
     },
-    /// A queue of this type needs a name from its client.
+    /// A queue of this type cannot be server-named.
     ServerNamed(QueueKind),
-    /// A name longer than a short string.
+    /// The name does not fit in a short string.
     NameTooLong(ResourceKind),
     /// The queue limit of the vhost is reached.
     VhostQueueLimit {
-        /// The queue that was wanted.
+        /// The queue being declared.
         queue: ResourceName,
-        /// How many are allowed.
+        /// The limit.
         limit: u64,
     },
     /// The queue limit of the broker is reached.
     QueueLimit {
-        /// The name of the queue that was wanted.
+        /// The name of the queue being declared.
         name: Arc<str>,
-        /// How many are allowed.
+        /// The limit.
         limit: u64,
     },
     /// The exchange limit of the broker is reached.
     ExchangeLimit {
-        /// The name of the exchange that was wanted.
+        /// The name of the exchange being declared.
         name: Arc<str>,
-        /// How many are allowed.
+        /// The limit.
         limit: u64,
     },
     /// The binding limit of the vhost is reached.
     BindingLimit {
         /// The vhost.
         vhost: Arc<str>,
-        /// How many are allowed.
+        /// The limit.
         limit: u64,
     },
 
-    // ---- what queues of some types do not do --------------------------------------------------
+    // ---- operations that some queue types do not support --------------------------------------
     /// `queue.delete` with a flag that the type does not support.
     DeleteFlag {
         /// The queue.
         queue: ResourceName,
         /// `if-unused` or `if-empty`.
         flag: Arc<str>,
-        /// Its type.
+        /// The queue type.
         kind: QueueKind,
     },
     /// `basic.get` from a queue with a single active consumer that does not support it.
     GetWithSingleActiveConsumer {
         /// The queue.
         queue: ResourceName,
-        /// Its type.
+        /// The queue type.
         kind: QueueKind,
     },
     /// `basic.qos` with `global` and a queue that does not support it.
     GlobalQos(ResourceName),
-    /// The feature does not exist; the text says which.
+    /// The feature named in the text is not implemented.
     NotImplemented(Arc<str>),
 
-    // ---- what people manage -------------------------------------------------------------------
-    /// There is no such vhost, user, policy, ...
+    // ---- administration -----------------------------------------------------------------------
+    /// The vhost, user, policy or other record does not exist.
     NoSuchRecord {
-        /// What was looked for.
+        /// The kind of record.
         kind: RecordKind,
-        /// Its name.
+        /// The name.
         name: Arc<str>,
     },
-    /// The value of a policy, a parameter, a limit or a user is wrong; RabbitMQ's words for it.
+    /// A policy, parameter, limit or user is invalid. The text is RabbitMQ's.
     Validation(Arc<str>),
-    /// A pattern is not a regular expression.
+    /// A pattern is not a valid regular expression.
     InvalidPattern {
-        /// As it was written.
+        /// The pattern's source.
         pattern: Arc<str>,
-        /// What is wrong with it.
+        /// The syntax error.
         reason: Arc<str>,
-        /// Up to which byte it was read.
+        /// The byte offset at which parsing stopped.
         at: usize,
     },
-    /// There are too many records of a kind.
+    /// The limit for a kind of record is reached.
     RecordLimit {
-        /// Of which kind.
+        /// The kind of record.
         kind: RecordKind,
-        /// How many are allowed.
+        /// The limit.
         limit: u64,
     },
     /// The vhost limit of the broker is reached.
@@ -258,35 +259,36 @@ pub enum BrokerError {
     VhostProtected(Arc<str>),
 
     // ---- the node itself ----------------------------------------------------------------------
-    /// The node is going away.
+    /// The node is shutting down.
     ShuttingDown,
-    /// The broker is at fault; the text is for its log.
+    /// An internal error. The text is meant for the log.
     Internal(Arc<str>),
-    /// No node that has the queue is there.
+    /// All nodes with a replica of the queue are down or unreachable.
     HomeNodeDown {
         /// The queue.
         queue: ResourceName,
-        /// Where it is.
+        /// The queue's home node.
         node: Arc<str>,
     },
-    /// The cluster does not say, or says no, since it has no majority; the text says which and what to do.
+    /// The cluster has no majority, so the change was rejected or its outcome is unknown. The text
+    /// says which, and what to do.
     Unsettled(Arc<str>),
 }
 
-/// Why a login was refused. Clients are not told which; logs are.
+/// The reason why a login failed. It is logged but not disclosed to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
-    /// No such user, or the password does not fit.
+    /// The user does not exist, or the password is wrong.
     #[error("invalid credentials")]
     InvalidCredentials,
-    /// The user may only log in from this machine.
+    /// The user may only connect from localhost.
     #[error("user can only connect via localhost")]
     LoopbackOnly,
-    /// Too many logins from the same address have failed; this one was not looked at.
+    /// Too many logins from this address have failed, so the credentials were not checked.
     #[error("too many failed logins from this address, try again in a minute")]
     TooManyFailures,
-    /// A bearer token that is refused.
-    #[error("the token is refused: {0}")]
+    /// The bearer token was rejected.
+    #[error("token rejected: {0}")]
     Token(#[from] crate::auth::TokenError),
 }
 

@@ -1,5 +1,5 @@
-//! Messages that the broker publishes by itself for whoever watches it: events. Here is what they say; who wants them,
-//! and when, is the node's to know.
+//! The event messages that the broker publishes to the event exchange. This module builds them; the
+//! node decides whether and when to publish them.
 
 pub mod changes;
 pub mod clients;
@@ -14,26 +14,26 @@ use leveret_codec::{PropertiesWriter, TableWriter};
 
 pub use crate::renamed::event::*;
 
-/// The exchange that events go to.
+/// The exchange to which events are published.
 // rabbitmq: event exchange plugin
 pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
 
 /// The vhost of the event exchange.
 pub const EVENT_VHOST: &str = "/";
 
-/// A message to be published.
+/// An event, encoded as a message.
 #[derive(Debug)]
 pub struct EventMessage {
-    /// To which exchange.
+    /// The exchange.
     pub exchange: &'static str,
-    /// With which key.
+    /// The routing key.
     pub key: Vec<u8>,
-    /// Its one record.
+    /// A block with the message's record.
     pub block: Block,
 }
 
 impl EventMessage {
-    /// `None` if the key is too long for one.
+    /// Encodes a message. Returns `None` if the routing key is too long.
     fn new(
         exchange: &'static str,
         key: Vec<u8>,
@@ -57,12 +57,12 @@ impl EventMessage {
     }
 }
 
-/// Something that happened to the broker.
+/// A broker event.
 #[derive(Debug)]
 pub struct Event {
     /// The routing key, such as `queue.created`.
     key: &'static str,
-    /// The bytes of its headers.
+    /// The encoded headers.
     headers: Vec<u8>,
 }
 
@@ -73,7 +73,7 @@ impl Event {
         Self { key, headers }
     }
 
-    /// The message that tells of it.
+    /// Adds the timestamp and encodes the event as a message.
     #[must_use]
     pub fn into_message(mut self, now: Timestamp) -> Option<EventMessage> {
         let ms = i64::try_from(now.0).unwrap_or(i64::MAX);
@@ -88,7 +88,8 @@ impl Event {
     }
 }
 
-/// A connection or, with its number, a channel, in the way RabbitMQ names processes: what has the same name is the same.
+/// Formats a connection (channel 0) or a channel as an Erlang-style pid. The pid is unique, so it
+/// correlates events.
 fn process(node: &str, connection: ConnectionId, channel: u16) -> String {
     let ConnectionId(id) = connection;
     format!("<{node}.{}.{}.{channel}>", id >> 32, id & u64::from(u32::MAX))

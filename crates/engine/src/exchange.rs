@@ -1,5 +1,5 @@
-//! Exchanges: what they are, and for each type how it finds the destinations of a message. A type
-//! is a variant of [`ExchangeKind`] and of [`Index`], and a module.
+//! Exchanges, and the routing of each exchange type. A type consists of a variant of
+//! [`ExchangeKind`], a variant of `Index` and a module.
 
 pub(crate) mod check;
 pub(crate) mod consistent_hash;
@@ -37,32 +37,32 @@ pub use state::{ExchangeState, RouteDecision};
 /// The type of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ExchangeKind {
-    /// By equal keys.
+    /// Routes by exact key.
     Direct,
-    /// To every binding.
+    /// Routes to every binding.
     Fanout,
-    /// By header values.
+    /// Routes by header values.
     Headers,
-    /// By patterns of words.
+    /// Routes by wildcard patterns.
     Topic,
-    /// To one destination, by a hash of the key or of a header, in proportion to weights.
+    /// Routes to one weighted destination, by a hash of the key, a header or a property.
     ConsistentHash,
-    /// Once the time that a header names has passed, as an exchange of another type.
+    /// Routes like another type, after the delay given in a header.
     DelayedMessage,
-    /// To the destination of one binding, chosen at random among those on the publisher's node.
+    /// Routes to one random binding among those on the publisher's node.
     LocalRandom,
-    /// To every binding, unless the exchange has seen a header of the message before.
+    /// Routes to every binding, unless the message's deduplication header was seen before.
     Deduplication,
-    /// To one destination, by a hash of the keys.
+    /// Routes to one destination, by a hash of the keys.
     ModulusHash,
-    /// To the destination of one binding, chosen at random.
+    /// Routes to one random binding.
     Random,
-    /// To every binding, and the last messages to every new binding.
+    /// Routes to every binding, and replays the last messages to each new binding.
     RecentHistory,
 }
 
 impl ExchangeKind {
-    /// Every type, in the order RabbitMQ lists them.
+    /// All types, in RabbitMQ's listing order.
     pub const ALL: [Self; 11] = [
         Self::Direct,
         Self::Fanout,
@@ -77,7 +77,7 @@ impl ExchangeKind {
         Self::RecentHistory,
     ];
 
-    /// The name on the wire.
+    /// Returns the type's name on the wire.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -95,60 +95,60 @@ impl ExchangeKind {
         }
     }
 
-    /// The type of a name; case matters.
+    /// Parses a case-sensitive type name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// Whether exchanges of this type let messages wait, in a queue of their own.
+    /// Returns whether exchanges of this type delay messages in a backing queue.
     #[must_use]
     pub fn delays(self) -> bool {
         self == Self::DelayedMessage
     }
 
-    /// Whether exchanges of this type keep something between messages: an [`ExchangeState`].
+    /// Returns whether exchanges of this type have an [`ExchangeState`].
     #[must_use]
     pub fn keeps_state(self) -> bool {
         matches!(self, Self::DelayedMessage | Self::Deduplication | Self::RecentHistory)
     }
 }
 
-/// An exchange without its bindings. Immutable: a change of policy makes a new one.
+/// The metadata of an exchange, without its bindings. It is immutable: a policy change replaces it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Exchange {
-    /// The vhost it is in.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Its name; the default exchange has an empty one.
+    /// The name, which is empty for the default exchange.
     pub name: Arc<str>,
-    /// Its type.
+    /// The type.
     pub kind: ExchangeKind,
-    /// Whether it survives a restart.
+    /// Whether the exchange survives a restart.
     pub durable: bool,
-    /// Whether it goes with its last binding.
+    /// Whether the exchange is deleted when its last binding is removed.
     pub auto_delete: bool,
-    /// Whether only bindings reach it.
+    /// Whether the exchange is internal: clients cannot publish to it directly.
     pub internal: bool,
-    /// The arguments it was declared with.
+    /// The declared arguments.
     pub arguments: Table,
-    /// Where messages go that it finds no destination for: argument before policy. It need not
-    /// exist.
+    /// The alternate exchange, which receives unroutable messages and need not exist. The argument
+    /// overrides the policy.
     pub alternate: Option<Arc<str>>,
     /// The policy that applies.
     pub policy: Option<Arc<Policy>>,
-    /// Who declared it.
+    /// The declaring user.
     pub created_by: Arc<str>,
 }
 
 impl Exchange {
-    /// The name as error texts show it.
+    /// Returns the resource name used in error texts.
     #[must_use]
     pub fn resource(&self) -> ResourceName {
         ResourceName::exchange(&self.vhost, self.name.clone())
     }
 
-    /// The name of the queue in which it keeps messages of its own: what waits for its time, or the recent messages that a
-    /// restart is to leave.
+    /// Returns the name of the queue in which the exchange stores delayed messages or its durable
+    /// history.
     #[must_use]
     pub fn backing_queue(&self) -> Option<String> {
         match self.kind {
@@ -158,7 +158,7 @@ impl Exchange {
         }
     }
 
-    /// Whether it is the default exchange, which every queue is bound to by its name.
+    /// Returns whether this is the default exchange, to which every queue is bound by name.
     #[must_use]
     pub fn is_default(&self) -> bool {
         self.name.is_empty()

@@ -1,90 +1,93 @@
-//! The limits of the engine, each with its default and the reason for it. What a person may
-//! change is in [`TopologyLimits`]; the rest is fixed by the protocol or by cost.
+//! The engine's limits and defaults, with their reasons. [`TopologyLimits`] holds the configurable
+//! ones; the rest follow from the protocol or from resource cost.
 
 use serde::{Deserialize, Serialize};
 
-/// Names, keys and tags are short strings on the wire.
+/// The maximum length of names, keys and tags, which are short strings on the wire.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Ten years in milliseconds, RabbitMQ's bound for `x-message-ttl` and `x-expires`: beyond it
-/// timers are certainly a mistake.
+/// RabbitMQ's maximum for `x-message-ttl` and `x-expires`: ten years in milliseconds. A longer
+/// timer is certainly a mistake.
 pub const TTL_MS_MAX: u64 = 315_360_000_000;
 
-/// Priorities are one octet on the wire.
+/// The highest message priority, which is one octet on the wire.
 pub const PRIORITY_MAX: u64 = 255;
 
 /// RabbitMQ's bound for the segment size of a stream.
 pub const STREAM_SEGMENT_BYTES_MAX: u64 = 3_000_000_000;
 
-/// The segment size of a stream that does not say its own, RabbitMQ's.
+/// The default segment size of a stream, as in RabbitMQ.
 pub const STREAM_SEGMENT_BYTES_DEFAULT: u64 = 500_000_000;
 
-/// How many records a reader with a filter looks at in one turn, so that a filter that matches
-/// little does not hold its queue's lock: some tenths of a millisecond.
+/// The number of records that a filtering stream consumer scans per turn. It bounds the time for
+/// which a selective filter holds the queue's lock to a few tenths of a millisecond.
 pub const STREAM_SCAN_RECORDS: u32 = 4096;
 
-/// Values that one `x-stream-filter` may name: each record that is read is compared with all.
+/// The maximum number of values in `x-stream-filter`. Each record read is compared with all of
+/// them.
 pub const STREAM_FILTER_VALUES_MAX: usize = 255;
 
 /// The bounds RabbitMQ sets for the Bloom filter of a stream chunk.
 pub const STREAM_FILTER_BYTES: std::ops::RangeInclusive<u64> = 16..=255;
 
-/// How many times a message of a quorum queue may be returned when nobody says otherwise
-/// (RabbitMQ 4.0 and later).
+/// The default delivery limit of a quorum queue, as in RabbitMQ 4.0 and later.
 pub const DELIVERY_LIMIT_DEFAULT: u32 = 20;
 
-/// Steps a pattern of a policy or permission may backtrack on one name: a name has at most 255
-/// bytes, and a pattern that needs more work than this is refused as not matching.
+/// The backtracking budget of a policy or permission pattern on one name. Names have at most 255
+/// bytes; a pattern that exceeds the budget counts as not matching.
 pub const REGEX_BACKTRACK_MAX: usize = 100_000;
 
-/// Bytes of a compiled pattern, so that a repetition count cannot eat the memory.
+/// The maximum size of a compiled pattern, so that a large repetition count cannot exhaust memory.
 pub const REGEX_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of a pattern as a person writes it; beyond it compiling takes noticeable time.
+/// The maximum length of a pattern's source. Longer patterns take noticeable time to compile.
 pub const PATTERN_BYTES_MAX: usize = 4096;
 
-/// Bytes of memory of the history of one exchange: more is what queues are for.
+/// The maximum memory of one recent history exchange. Larger backlogs belong in queues.
 pub const HISTORY_BYTES_MAX: usize = 64 << 20;
 
-/// Deduplication headers that one exchange remembers, whatever it is declared with: at about a
-/// hundred bytes each a gigabyte.
+/// The maximum number of deduplication headers per exchange, regardless of its arguments. At about
+/// 100 bytes each, this is a gigabyte.
 pub const SEEN_KEYS_MAX: usize = 10_000_000;
 
-/// Messages that wait in one delayed message exchange. Each costs about a hundred bytes of memory, wherever the
-/// message itself is.
+/// The maximum number of messages waiting in one delayed message exchange. Each costs about 100
+/// bytes of memory, even if the message itself is on disk.
 pub const DELAYED_MESSAGES_MAX: u64 = 10_000_000;
 
-/// The longest delay of a message, RabbitMQ's: about 49 days.
+/// The maximum delay of a message, as in RabbitMQ: about 49 days.
 pub const DELAY_MS_MAX: u64 = 0xFFFF_FFFF;
 
-/// The first delay of a queue that delays retries and does not say for how long, in milliseconds.
+/// The default first delay of delayed retry, in milliseconds.
 pub const DELAYED_RETRY_MIN_DEFAULT_MS: u64 = 1000;
 
-/// Dead letters of one queue that are on their way to targets that have to confirm them: enough for
-/// a group commit, few enough that what no target takes does not fill other queues' way.
+/// The maximum number of a queue's dead letters that await confirms from their targets. It is large
+/// enough to fill a group commit, and small enough that undeliverable dead letters do not crowd out
+/// other queues' traffic.
 pub const DEAD_LETTERS_SENT_MAX: u64 = 1024;
 
-/// Bytes of their bodies. Further dead letters wait in their queue until targets have confirmed
-/// these. The last one may exceed the limit, so a message of any size gets through.
+/// The maximum total body size of those unconfirmed dead letters. Further dead letters wait in
+/// their queue. The last one may exceed the limit, so a message of any size gets through.
 pub const DEAD_LETTERS_SENT_BYTES_MAX: u64 = 16 << 20;
 
-/// How long dead letters that nobody took rest before they are sent again, in milliseconds.
+/// The delay before dead letters that no target accepted are sent again, in milliseconds.
 pub const DEAD_LETTER_RETRY_MS: u64 = 1000;
 
-/// What a person may set, for the whole node.
+/// The configurable limits of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopologyLimits {
-    /// Queues on the whole broker (`cluster_queue_limit`); none by default, as RabbitMQ.
+    /// The maximum number of queues in the broker (`cluster_queue_limit`). Unlimited by default, as
+    /// in RabbitMQ.
     pub queues: Option<u64>,
-    /// Exchanges on the whole broker (`cluster_exchange_limit`); none by default.
+    /// The maximum number of exchanges in the broker (`cluster_exchange_limit`). Unlimited by
+    /// default.
     pub exchanges: Option<u64>,
-    /// Vhosts (`vhost_max`); none by default.
+    /// The maximum number of vhosts (`vhost_max`). Unlimited by default.
     pub vhosts: Option<u64>,
-    /// Bindings per vhost. A binding costs about 150 bytes, so the default bounds a mistake in a
-    /// loop to some gigabytes.
+    /// The maximum number of bindings per vhost. A binding costs about 150 bytes, so the default
+    /// limits a runaway client to a few gigabytes.
     pub bindings_per_vhost: u64,
-    /// Users, permissions, policies and parameters, each. Every declare of a queue looks at the
-    /// policies of its vhost.
+    /// The maximum number each of users, permissions, policies and parameters. Every queue declare
+    /// scans the policies of its vhost.
     pub records: u64,
 }
 

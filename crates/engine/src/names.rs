@@ -1,4 +1,4 @@
-//! Names of queues and exchanges: what is cut off, what is reserved, what the broker makes up.
+//! Queue and exchange names: stripping, reserved prefixes and generated names.
 
 use crate::error::{BrokerError, ResourceKind, ResourceName};
 use crate::limits::NAME_BYTES_MAX;
@@ -7,15 +7,15 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// The pseudo queue of direct reply-to, and the prefix of reply addresses.
+/// The pseudo-queue of direct reply-to, and the prefix of reply addresses.
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
-/// The name under which permissions on the default exchange are checked and HTTP addresses it.
+/// The name of the default exchange in permission checks and in the HTTP API.
 pub const DEFAULT_EXCHANGE_ALIAS: &str = "amq.default";
 
 const RESERVED_PREFIX: &str = "amq.";
 
-/// A name as a client sent it, without carriage returns and line feeds.
+/// Removes carriage returns and line feeds from a name that a client sent.
 // rabbitmq: names are stripped, not refused
 #[must_use]
 pub fn strip(name: &str) -> Cow<'_, str> {
@@ -26,21 +26,21 @@ pub fn strip(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// The name of a queue that its client left unnamed: `amq.gen-` and 22 characters.
+/// Generates the name of a server-named queue: `amq.gen-` and 22 characters.
 // rabbitmq: server-named queues
 #[must_use]
 pub fn server_named(random: [u8; 16]) -> String {
     generated("amq.gen-", random)
 }
 
-/// The tag of a consumer that its client left unnamed: `amq.ctag-` and 22 characters.
+/// Generates a consumer tag: `amq.ctag-` and 22 characters.
 #[must_use]
 pub fn consumer_tag(random: [u8; 16]) -> String {
     generated("amq.ctag-", random)
 }
 
-/// Whether what follows [`REPLY_TO`] and a dot may be an address that a broker made up: some text and a dot where the
-/// broker is one of several, then the random part.
+/// Returns whether the text after [`REPLY_TO`] and a dot has the form of a generated reply address:
+/// a prefix and a dot if the broker is clustered, then the random part.
 #[must_use]
 pub fn is_reply_token(token: &str) -> bool {
     let random = token.rsplit('.').next().unwrap_or_default();
@@ -54,13 +54,13 @@ fn generated(prefix: &str, random: [u8; 16]) -> String {
     name
 }
 
-/// Whether a name belongs to the broker.
+/// Returns whether a name is reserved for the broker.
 #[must_use]
 pub fn is_reserved(name: &str) -> bool {
     name.starts_with(RESERVED_PREFIX)
 }
 
-/// Whether a client may make a queue or exchange of this name.
+/// Checks that a client may declare a queue or exchange with this name.
 ///
 /// # Errors
 /// [`BrokerError::ReservedName`] and [`BrokerError::NameTooLong`].

@@ -1,5 +1,5 @@
-//! Values of parameters and policies: what JSON can say, without a JSON library. In a format for
-//! people a value is serialised as plain JSON, in others with its type before it.
+//! The values of parameters and policies: the JSON data model, without a JSON library. A value is
+//! serialized as plain JSON in human-readable formats, and with a type tag in others.
 
 pub(crate) mod links;
 mod serial;
@@ -14,50 +14,50 @@ pub enum ParameterValue {
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A number without a fraction.
+    /// An integer.
     Integer(i64),
-    /// Another number.
+    /// Any other number.
     Float(f64),
     /// A string.
     String(Arc<str>),
     /// An array.
     List(Vec<Self>),
-    /// An object, in its order.
+    /// An object, with its field order preserved.
     Object(Vec<(Arc<str>, Self)>),
 }
 
 impl ParameterValue {
-    /// The number, if it is one without a fraction.
+    /// Returns the value if it is an integer.
     #[must_use]
     pub fn as_i64(&self) -> Option<i64> {
         if let Self::Integer(value) = self { Some(*value) } else { None }
     }
 
-    /// The string.
+    /// Returns the value if it is a string.
     #[must_use]
     pub fn as_str(&self) -> Option<&str> {
         if let Self::String(value) = self { Some(value) } else { None }
     }
 
-    /// The truth value.
+    /// Returns the value if it is a boolean.
     #[must_use]
     pub fn as_bool(&self) -> Option<bool> {
         if let Self::Bool(value) = self { Some(*value) } else { None }
     }
 
-    /// The fields.
+    /// Returns the fields if the value is an object.
     #[must_use]
     pub fn as_object(&self) -> Option<&[(Arc<str>, Self)]> {
         if let Self::Object(fields) = self { Some(fields) } else { None }
     }
 
-    /// The elements.
+    /// Returns the elements if the value is an array.
     #[must_use]
     pub fn as_list(&self) -> Option<&[Self]> {
         if let Self::List(values) = self { Some(values) } else { None }
     }
 
-    /// The first field of this name.
+    /// Returns the first field with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Self> {
         let (_, value) = self.as_object()?.iter().find(|(key, _)| &**key == name)?;

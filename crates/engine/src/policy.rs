@@ -1,5 +1,5 @@
-//! Policies and operator policies: which one applies to what. What their keys may be is in `keys`,
-//! how they combine with one another and with arguments in `merge`.
+//! Policies and operator policies, and how they are matched to queues and exchanges. `keys`
+//! validates a definition, and `merge` combines policies with queue arguments.
 
 mod keys;
 pub(crate) mod merge;
@@ -21,15 +21,15 @@ pub use merge::effective_definition;
 /// A policy or an operator policy, with its pattern compiled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Which vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Its name.
+    /// The name.
     pub name: Arc<str>,
-    /// The names it applies to.
+    /// The pattern of the names to which the policy applies.
     pub pattern: Pattern,
-    /// What it applies to.
+    /// The kinds of resource to which the policy applies.
     pub apply_to: ApplyTo,
-    /// The highest one that matches applies.
+    /// The priority. Of the matching policies, the one with the highest priority applies.
     pub priority: i64,
     /// The settings, in the order they were given.
     pub definition: Vec<(Arc<str>, ParameterValue)>,
@@ -37,27 +37,27 @@ pub struct Policy {
     queue_kinds: u8,
 }
 
-/// Whose policy it is; operators have fewer keys.
+/// Distinguishes policies from operator policies, which support fewer keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PolicyOwner {
-    /// Of `/operator-policies`.
+    /// An operator policy, managed under `/operator-policies`.
     Operator,
-    /// Of `/policies`.
+    /// A regular policy, managed under `/policies`.
     User,
 }
 
 impl PolicyOwner {
-    /// Checks the settings of a policy.
+    /// Validates a policy definition.
     ///
     /// # Errors
-    /// [`BrokerError::Validation`] with the first that is wrong.
+    /// [`BrokerError::Validation`] for the first invalid key.
     pub fn check(self, definition: &[(Arc<str>, ParameterValue)]) -> Result<(), BrokerError> {
         keys::validate(definition, self)
     }
 }
 
 impl Policy {
-    /// Checks and compiles what was set.
+    /// Validates the definition and compiles the pattern.
     pub(crate) fn new(spec: &PolicySpec, owner: PolicyOwner) -> Result<Self, BrokerError> {
         owner.check(&spec.definition)?;
         Ok(Self {
@@ -71,7 +71,7 @@ impl Policy {
         })
     }
 
-    /// The policy as a command has it.
+    /// Returns the policy in the form that commands use.
     #[must_use]
     pub fn spec(&self) -> PolicySpec {
         PolicySpec {
@@ -84,21 +84,21 @@ impl Policy {
         }
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&ParameterValue> {
         self.definition.iter().find(|(name, _)| &**name == key).map(|(_, value)| value)
     }
 
-    /// Whether it applies to a queue: a policy with one key that the queue's type does not support
-    /// does not apply at all.
+    /// Returns whether the policy applies to a queue. It does not apply at all if the queue's type
+    /// does not support one of its keys.
     // rabbitmq: a policy is applicable to a queue type as a whole or not
     #[must_use]
     pub fn applies_to_queue(&self, name: &str, kind: QueueKind) -> bool {
         self.queue_kinds & kind_bit(kind) != 0 && self.pattern.matches(name)
     }
 
-    /// Whether it applies to an exchange.
+    /// Returns whether the policy applies to an exchange.
     #[must_use]
     pub fn applies_to_exchange(&self, name: &str) -> bool {
         matches!(self.apply_to, ApplyTo::All | ApplyTo::Exchanges) && self.pattern.matches(name)
@@ -113,7 +113,7 @@ pub(crate) const ALL_KINDS: u8 =
     kind_bit(QueueKind::Classic) | kind_bit(QueueKind::Quorum) | kind_bit(QueueKind::Stream);
 
 impl ApplyTo {
-    /// RabbitMQ's word.
+    /// Returns RabbitMQ's name for the value.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -126,7 +126,7 @@ impl ApplyTo {
         }
     }
 
-    /// The value of a word.
+    /// Parses RabbitMQ's name for a value.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let all = [

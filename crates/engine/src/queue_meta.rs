@@ -1,4 +1,4 @@
-//! What the topology knows of a queue. Immutable: a change of policy makes a new one.
+//! Queue metadata in the topology. It is immutable: a policy change replaces it.
 
 use crate::error::{BrokerError, ResourceName};
 use crate::exchange::{delay, history};
@@ -10,53 +10,53 @@ use leveret_codec::{Table, Value};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A queue without its messages.
+/// The metadata of a queue.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct QueueMeta {
-    /// Its identity on this node; a queue declared again under the same name has another.
+    /// The queue's id on this node. A queue that is deleted and declared again gets a new id.
     pub id: QueueId,
-    /// The vhost it is in.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Its name.
+    /// The name.
     pub name: Arc<str>,
-    /// Whether it survives a restart; never for an exclusive queue.
+    /// Whether the queue survives a restart. Always false for an exclusive queue.
     pub durable: bool,
-    /// Whether it goes with its last consumer.
+    /// Whether the queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
-    /// Its type.
+    /// The type.
     pub kind: QueueKind,
-    /// The connection that alone may use it.
+    /// The connection that owns the queue, if it is exclusive.
     pub exclusive_owner: Option<ConnectionId>,
-    /// The arguments it was declared with.
+    /// The declared arguments.
     pub arguments: Table,
-    /// Arguments and policies merged. The live queue has the same.
+    /// The merged arguments and policies, shared with the running queue.
     pub settings: Arc<QueueSettings>,
     /// The policy that applies.
     pub policy: Option<Arc<Policy>>,
     /// The operator policy that applies.
     pub operator_policy: Option<Arc<Policy>>,
-    /// Who declared it.
+    /// The declaring user.
     pub created_by: Arc<str>,
 }
 
 impl QueueMeta {
-    /// The name as error texts show it.
+    /// Returns the resource name used in error texts.
     #[must_use]
     pub fn resource(&self) -> ResourceName {
         ResourceName::queue(&self.vhost, self.name.clone())
     }
 
-    /// Whether it is an exchange's own queue, made and deleted with it.
+    /// Returns whether the queue backs an exchange, and is created and deleted with it.
     #[must_use]
     pub fn is_backing_queue(&self) -> bool {
         delay::exchange_of(&self.name).is_some() || history::is_queue(&self.name)
     }
 
-    /// Whether `connection` may use the queue.
+    /// Checks that `connection` may use the queue.
     ///
     /// # Errors
     /// [`BrokerError::ResourceLocked`] when it belongs to another connection.
-    // rabbitmq: exclusive queues answer 405 to everybody else
+    // rabbitmq: an exclusive queue returns 405 to other connections
     pub fn check_owner(&self, connection: ConnectionId) -> Result<(), BrokerError> {
         match self.exclusive_owner {
             Some(owner) if owner != connection => Err(BrokerError::ResourceLocked(self.resource())),
@@ -64,7 +64,8 @@ impl QueueMeta {
         }
     }
 
-    /// The conditions of a delete that count for a queue of this type: a quorum queue has none, a stream ignores them.
+    /// Returns the delete conditions that apply to this queue type. A quorum queue rejects them,
+    /// and a stream ignores them.
     ///
     /// # Errors
     /// [`BrokerError::DeleteFlag`].
@@ -82,7 +83,7 @@ impl QueueMeta {
         }
     }
 
-    /// The arguments with `x-queue-type`, which RabbitMQ 4 shows for every queue.
+    /// Returns the arguments including `x-queue-type`, which RabbitMQ 4 shows for every queue.
     #[must_use]
     pub fn display_arguments(&self) -> Table {
         let mut table = self.arguments.clone();

@@ -1,7 +1,8 @@
-//! From an exchange and a message to queues. Hot path: no allocation once the scratch is warm.
+//! Routes a message from an exchange to queues. Hot path: it does not allocate once the scratch
+//! space is warm.
 //!
-//! Exchanges bound to exchanges are walked breadth first, each once; an exchange that itself finds
-//! nothing hands the message to its alternate exchange.
+//! Exchange-to-exchange bindings are traversed breadth first, visiting each exchange once. An
+//! exchange without a matching binding passes the message to its alternate exchange.
 // rabbitmq: 2.7 routing, alternate exchange
 
 use crate::exchange::hash;
@@ -11,25 +12,25 @@ use crate::ids::QueueId;
 use crate::record::Record;
 use leveret_codec::{Properties, TableView};
 
-/// What routing looks at in a message.
+/// The parts of a message that routing reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Routable<'a> {
     /// The routing key, then the keys of the CC and BCC headers.
     pub routing_keys: &'a [&'a [u8]],
     /// The headers.
     pub headers: Option<TableView<'a>>,
-    /// Property flags and values as received, the headers among them.
+    /// The property flags and values as received, including the headers.
     pub properties: &'a [u8],
 }
 
 impl<'a> Routable<'a> {
-    /// A message without properties.
+    /// Creates a routable message without properties.
     #[must_use]
     pub fn from_keys(routing_keys: &'a [&'a [u8]]) -> Self {
         Self { routing_keys, headers: None, properties: &[] }
     }
 
-    /// A message that is in a block.
+    /// Creates a routable message from a stored record.
     #[must_use]
     pub fn from_record(record: &Record<'a>, routing_keys: &'a [&'a [u8]]) -> Self {
         let properties = record.properties();
@@ -37,29 +38,29 @@ impl<'a> Routable<'a> {
     }
 }
 
-/// Where a message goes; also the scratch of routing, to be used again and again.
+/// The result of routing a message. It is also the scratch space of routing, and should be reused.
 #[derive(Debug)]
 pub struct Routed {
     queues: Vec<QueueId>,
     slots: Vec<u32>,
     by_key_alone: bool,
     refused: bool,
-    /// How many of the queues are those in which exchanges keep what waits.
+    /// The number of the queues that are backing queues of exchanges.
     n_held: usize,
-    /// What the next exchange that chooses at random goes by.
+    /// The generator state for random exchanges.
     random: u64,
     pub(crate) targets: Vec<Target>,
     pub(crate) topic: TopicScratch,
-    /// Exchanges in the order they were found, each once.
+    /// The distinct exchanges, in the order in which they were found.
     visited: Vec<u32>,
-    /// Which exchanges are in `visited`, once there is more than one.
+    /// A bit set of the exchanges in `visited`, used once there is more than one.
     seen: Vec<u64>,
     /// Whether a queue may be in `slots` more than once.
     repeated: bool,
 }
 
 impl Routed {
-    /// An empty scratch. Exchanges that choose at random do so by what follows from `seed`.
+    /// Creates an empty scratch space. `seed` seeds the choices of random exchanges.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -77,38 +78,40 @@ impl Routed {
         }
     }
 
-    /// The queues, each once, in no particular order.
+    /// Returns the distinct destination queues, in no particular order.
     #[must_use]
     pub fn queues(&self) -> &[QueueId] {
         &self.queues
     }
 
-    /// Whether no queue was found.
+    /// Returns whether no queue was found.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
 
-    /// Whether another message to the same exchange with the same keys goes to the same queues, as
-    /// long as the routing version stays the same.
+    /// Returns whether the route can be cached: until the routing version changes, another message
+    /// with the same exchange and keys goes to the same queues.
     #[must_use]
     pub fn depends_only_on_keys(&self) -> bool {
         self.by_key_alone
     }
 
-    /// Whether an exchange on the way had no room to keep the message: it is not to be confirmed.
+    /// Returns whether an exchange on the route could not store the message, which must then not be
+    /// confirmed.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         self.refused
     }
 
-    /// Whether the message only waits, for an exchange to route it later: it has reached no queue yet.
+    /// Returns whether the message has reached only backing queues, from which an exchange routes
+    /// it later.
     #[must_use]
     pub fn is_only_delayed(&self) -> bool {
         self.n_held > 0 && self.n_held == self.queues.len()
     }
 
-    /// Notes the queue in which an exchange keeps what waits.
+    /// Adds an exchange's backing queue to the destinations.
     pub(crate) fn hold(&mut self, queue: u32) {
         self.repeated |= !self.slots.is_empty();
         self.slots.push(queue);
@@ -144,7 +147,7 @@ impl Routed {
         self.by_key_alone = false;
     }
 
-    /// A random number, another every time (SplitMix64).
+    /// Returns the next random number (SplitMix64).
     pub(crate) fn random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         hash::mix(self.random)
@@ -154,7 +157,7 @@ impl Routed {
         self.visited.get(position).copied()
     }
 
-    /// Notes an exchange that is to be walked, unless it is already.
+    /// Schedules an exchange for traversal, unless it is already scheduled.
     pub(crate) fn visit(&mut self, exchange: u32) {
         if let [only] = *self.visited {
             self.mark(only);
@@ -175,7 +178,7 @@ impl Routed {
         new
     }
 
-    /// Takes over what an exchange found in `targets`.
+    /// Processes the destinations that an exchange has put in `targets`.
     pub(crate) fn accept(&mut self, repeated: bool) {
         self.repeated |= repeated || !self.slots.is_empty();
         let targets = std::mem::take(&mut self.targets);
@@ -189,7 +192,7 @@ impl Routed {
         self.targets = targets;
     }
 
-    /// Ends with every queue once.
+    /// Removes duplicate queues and resolves slots to queue ids.
     pub(crate) fn finish(&mut self, ids: &[QueueId]) {
         if self.repeated && self.slots.len() > 1 {
             self.slots.sort_unstable();
@@ -199,7 +202,7 @@ impl Routed {
         self.queues.extend(self.slots.iter().map(id));
     }
 
-    /// Ends without a queue: there is no such exchange.
+    /// Sets an empty result, for an exchange that does not exist.
     pub(crate) fn nothing(&mut self) {
         self.queues.clear();
         self.slots.clear();

@@ -1,5 +1,5 @@
-//! What a queue is set to do, as the queue itself needs it: arguments and policies are already
-//! merged. How they are merged is in [`crate::policy`].
+//! The effective settings of a queue. [`crate::policy`] computes them from its arguments and
+//! policies.
 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -9,57 +9,59 @@ use std::sync::Arc;
 pub struct QueueSettings {
     /// Whether the queue survives a restart. Never for an exclusive queue.
     pub durable: bool,
-    /// Whether the queue goes with its last consumer.
+    /// Whether the queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
-    /// How long a message may wait, in milliseconds.
+    /// The message TTL, in milliseconds.
     pub message_ttl: Option<u64>,
-    /// How long the queue may be unused, in milliseconds. At least 1.
+    /// The idle time after which the queue is deleted, in milliseconds. At least 1.
     pub expires: Option<u64>,
-    /// How many ready messages it may hold.
+    /// The maximum number of ready messages.
     pub max_length: Option<u64>,
-    /// How many bytes of bodies its ready messages may hold.
+    /// The maximum total body size of the ready messages, in bytes.
     pub max_length_bytes: Option<u64>,
-    /// What happens to a message that does not fit.
+    /// The behaviour when a length limit is reached.
     pub overflow: Overflow,
     /// The highest priority; `None` is a queue without priorities.
     pub max_priority: Option<u8>,
     /// Whether only one consumer at a time receives messages.
     pub single_active_consumer: bool,
-    /// Whether consumers are served as those of a quorum queue: `exclusive` is noted and not enforced, a message without
-    /// a priority has one in the lower half, and a single active consumer gives way to one of higher priority as soon as it has nothing left to acknowledge.
+    /// Whether consumers follow quorum queue rules: `exclusive` is recorded but not enforced, a
+    /// message without a priority gets one in the lower half, and the single active consumer yields
+    /// to one of higher priority once it has no unacknowledged deliveries.
     // rabbitmq: quorum queues
     pub quorum_consumers: bool,
-    /// Where messages go that were rejected, expired or dropped.
+    /// The destination of rejected, expired and dropped messages.
     pub dead_letter: Option<DeadLetterTarget>,
     /// Whether the source keeps a dead-lettered message until its targets confirmed it.
     pub dead_letter_strategy: DeadLetterStrategy,
-    /// Whether the queue counts how often each message comes back, and tells whoever gets it next.
+    /// Whether the queue counts each message's redeliveries and reports the count to the next
+    /// consumer.
     // rabbitmq: quorum queues
     pub counts_deliveries: bool,
-    /// How many failed deliveries of a message are tolerated before it is dead-lettered, if the
-    /// queue counts them; `None` is without limit.
+    /// The number of failed deliveries tolerated before a message is dead-lettered, if the queue
+    /// counts deliveries. `None` is unlimited.
     pub delivery_limit: Option<u32>,
-    /// How long a delivery may stay unacknowledged, in milliseconds; `None` leaves it to the
-    /// node's configuration.
+    /// The acknowledgement timeout, in milliseconds. `None` defers to the node's configuration.
     pub consumer_timeout: Option<u64>,
-    /// How long a message that came back waits for its next try; `None` is not at all.
+    /// The delay before a requeued message is redelivered. `None` is no delay.
     pub delayed_retry: Option<Box<DelayedRetry>>,
-    /// Whether a message is left out whose deduplication header was seen, and for how long.
+    /// The deduplication settings, if the queue drops messages with a repeated deduplication
+    /// header.
     pub deduplication: Option<Box<Deduplication>>,
-    /// The exchange whose messages wait here for their time; `None` for every queue that a client made.
+    /// The delayed message exchange that this queue backs. `None` for queues declared by clients.
     pub delays_for: Option<Arc<str>>,
-    /// What makes it a stream; `None` for every other type.
+    /// The stream settings. `None` for other queue types.
     pub stream: Option<Box<StreamSettings>>,
 }
 
 impl QueueSettings {
-    /// Whether a publish that the full queue refuses goes to a dead-letter exchange.
+    /// Returns whether a publish that the full queue rejects is dead-lettered.
     #[must_use]
     pub fn dead_letters_refused(&self) -> bool {
         self.overflow == Overflow::RejectPublishDlx && self.dead_letter.is_some()
     }
 
-    /// The type of the queue.
+    /// Returns the queue type.
     #[must_use]
     pub fn kind(&self) -> QueueKind {
         match (&self.stream, self.quorum_consumers) {
@@ -70,45 +72,47 @@ impl QueueSettings {
     }
 }
 
-/// For how long a queue remembers deduplication headers: with neither a time nor a number, for as long as
-/// their messages are in it.
+/// The bounds of a queue's deduplication cache. Without either bound, a header is remembered while
+/// its message is in the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deduplication {
-    /// How long after the message came, in milliseconds.
+    /// The lifetime of a header from the arrival of its message, in milliseconds.
     pub ttl: Option<u64>,
-    /// How many headers; the oldest goes for a new one.
+    /// The maximum number of headers. The oldest is evicted first.
     pub size: Option<u64>,
 }
 
-/// How long messages that came back wait until they may be delivered again.
+/// The backoff before requeued messages are redelivered.
 // rabbitmq: quorum queues, delayed retry
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DelayedRetry {
-    /// Which of them wait.
+    /// Selects the requeued messages that are delayed.
     pub kind: RetryKind,
-    /// How long after the first time, in milliseconds.
+    /// The first delay, in milliseconds.
     pub min: u64,
-    /// How long at most, in milliseconds.
+    /// The maximum delay, in milliseconds.
     pub max: u64,
-    /// By how much, in hundredths, a delay is longer than the one before; 0 is linear: each is longer by the first.
+    /// The factor between successive delays, in hundredths. With 0, each delay is `min` longer than
+    /// the previous one.
     pub multiplier: u32,
-    /// Up to how many hundredths of it are added to a delay, so that what failed together does not come together.
+    /// The largest random addition to a delay, in percent. It spreads the retries of messages that
+    /// failed together.
     pub jitter: u32,
 }
 
-/// Which messages that came back wait.
+/// The requeued messages to which delayed retry applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetryKind {
-    /// All of them.
+    /// All requeued messages.
     All,
-    /// Those whose delivery failed: they were rejected, or whoever had them went away.
+    /// Messages whose delivery failed: they were rejected, or their consumer went away.
     Failed,
-    /// Those that were given back without a failure.
+    /// Messages that were requeued without a failure.
     Returned,
 }
 
 impl RetryKind {
-    /// The value of a word; `None` for `disabled` and for what is no word.
+    /// Parses the type's name. Returns `None` for `disabled` and for unknown names.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         match name {
@@ -121,7 +125,8 @@ impl RetryKind {
 }
 
 impl DelayedRetry {
-    /// How long a message waits that came back for the `n`th time; `random` decides about the jitter.
+    /// Returns the delay in milliseconds after a message's `n`th requeue. `random` determines the
+    /// jitter.
     #[must_use]
     pub fn delay(&self, n: u32, random: u64) -> u64 {
         let delay = match self.multiplier {
@@ -144,7 +149,7 @@ impl DelayedRetry {
         delay.saturating_add(u64::try_from(added).unwrap_or(0)).min(self.max)
     }
 
-    /// Whether a message that came back waits.
+    /// Returns whether a requeued message is delayed.
     #[must_use]
     pub fn applies_to(&self, failed: bool) -> bool {
         match self.kind {
@@ -155,30 +160,30 @@ impl DelayedRetry {
     }
 }
 
-/// How a stream keeps what was published to it.
+/// The retention settings of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSettings {
-    /// How many bytes it keeps, its newest segment aside.
+    /// The maximum retained bytes, excluding the newest segment.
     pub max_bytes: Option<u64>,
-    /// How long it keeps a segment, in milliseconds.
+    /// The maximum age of a segment, in milliseconds.
     pub max_age: Option<u64>,
-    /// A segment of this many bytes is followed by another. Whole segments go.
+    /// The size in bytes at which a new segment starts. Retention deletes whole segments.
     pub segment_bytes: u64,
 }
 
-/// What happens to a message when the queue is at its length limit.
+/// The behaviour of a queue that has reached its length limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overflow {
     /// The oldest message is dropped or dead-lettered.
     #[default]
     DropHead,
-    /// The new message is refused: its publisher gets a nack.
+    /// The new message is rejected, and its publisher receives a nack.
     RejectPublish,
-    /// The new message is refused and dead-lettered.
+    /// The new message is rejected and dead-lettered.
     RejectPublishDlx,
 }
 
-/// The exchange, and perhaps the key, with which dead letters are published.
+/// The exchange and optional routing key with which dead letters are published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterTarget {
     /// The exchange; it need not exist. Empty is the default exchange.
@@ -187,10 +192,10 @@ pub struct DeadLetterTarget {
     pub routing_key: Option<Arc<str>>,
 }
 
-/// How sure dead-lettering is.
+/// The delivery guarantee of dead-lettering.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeadLetterStrategy {
-    /// The message leaves its queue when it is published again.
+    /// The message leaves its queue when it is republished.
     #[default]
     AtMostOnce,
     /// The message stays in its queue until every target confirmed it.
@@ -202,20 +207,20 @@ pub enum DeadLetterStrategy {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum QueueKind {
-    /// One copy, or as many as an ha-mode policy says.
+    /// Has one replica, or as many as an `ha-mode` policy asks for.
     #[default]
     Classic,
-    /// A majority of replicas holds every message.
+    /// Confirms a message once every in-sync replica has it. Those replicas must be a majority.
     Quorum,
     /// An append-only log that consumers read without emptying it.
     Stream,
 }
 
 impl QueueKind {
-    /// Every type, in the order of their values.
+    /// All types, in discriminant order.
     pub const ALL: [Self; 3] = [Self::Classic, Self::Quorum, Self::Stream];
 
-    /// The name clients use in `x-queue-type`.
+    /// Returns the name that clients use in `x-queue-type`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -225,7 +230,7 @@ impl QueueKind {
         }
     }
 
-    /// RabbitMQ's module name, which its error texts show.
+    /// Returns RabbitMQ's module name for the type, as it appears in error texts.
     #[must_use]
     pub fn module(self) -> &'static str {
         match self {
@@ -235,7 +240,7 @@ impl QueueKind {
         }
     }
 
-    /// The kind that a name or a module name stands for; an empty name is a classic queue.
+    /// Parses a type name or module name. An empty name is a classic queue.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         match name {

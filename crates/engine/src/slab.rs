@@ -1,7 +1,7 @@
-//! Things in numbered slots. A freed slot is the next to be used, so that numbers stay small and
-//! the same commands give the same numbers.
+//! A slab allocator. The most recently freed slot is reused first, so slot numbers stay small and
+//! the same commands produce the same numbers.
 
-/// A vector with holes.
+/// A vector with reusable slots.
 #[derive(Clone, Debug)]
 pub(crate) struct Slab<T> {
     slots: Vec<Option<T>>,
@@ -15,7 +15,7 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// Puts a thing into a free slot.
+    /// Stores a value in a free slot and returns the slot.
     pub(crate) fn insert(&mut self, value: T) -> u32 {
         if let Some(slot) = self.free.pop()
             && let Some(place) = self.slots.get_mut(slot as usize)
@@ -48,12 +48,12 @@ impl<T> Slab<T> {
         self.slots.len() - self.free.len()
     }
 
-    /// Slots, used and free: every number is below this.
+    /// Returns the number of used and free slots. Every slot number is below it.
     pub(crate) fn slots(&self) -> usize {
         self.slots.len()
     }
 
-    /// Things in the order of their slots.
+    /// Iterates over the values in slot order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         self.slots
             .iter()

@@ -1,10 +1,12 @@
-//! Everything durable that is not a message, and its transient part: vhosts, users, permissions,
-//! policies, limits, parameters, exchanges, queues, bindings. A deterministic state machine: it
-//! changes by commands alone ([`Topology::submit`], [`Topology::apply_committed`]), and the same commands
-//! give the same state.
+//! The broker's metadata: vhosts, users, permissions, policies, limits, parameters, exchanges,
+//! queues and bindings.
 //!
-//! What is not durable (exclusive and non-durable queues, non-durable exchanges, their bindings)
-//! lives here as well, but is left out of agreements and snapshots.
+//! The topology is a deterministic state machine. It changes only through commands
+//! ([`Topology::submit`], [`Topology::apply_committed`]), and the same commands produce the same
+//! state.
+//!
+//! The transient topology (exclusive and non-durable queues, non-durable exchanges and their
+//! bindings) is also held here, but is excluded from the Raft log and from snapshots.
 
 mod access;
 mod bindings;
@@ -40,15 +42,15 @@ pub use vhost::{Vhost, VhostInfo, VhostLimits};
 pub(crate) use vhosts::INTERNAL_USER;
 pub use vhosts::default_commands;
 
-/// What a topology is made with.
+/// The configuration of a topology.
 #[derive(Clone, Debug)]
 pub struct TopologyConfig {
-    /// How much of everything there may be.
+    /// The limits on the number of objects.
     pub limits: TopologyLimits,
-    /// Users that may only log in from this machine; `guest` by default.
+    /// The users that may only connect from localhost. The default is `guest`.
     pub loopback_users: Vec<Arc<str>>,
-    /// Counts the starts of the node, so that ids of transient queues are not given twice. Only the
-    /// lower 20 bits count.
+    /// The node's start counter, which keeps transient queue ids from being reused. Only the lower
+    /// 20 bits are used.
     pub boot: u32,
 }
 
@@ -59,7 +61,7 @@ impl Default for TopologyConfig {
     }
 }
 
-/// The state machine.
+/// The metadata state machine.
 #[derive(Debug)]
 pub struct Topology {
     config: TopologyConfig,
@@ -81,7 +83,7 @@ struct OwnedQueue {
     name: Arc<str>,
 }
 
-/// The ids of the next queues.
+/// The next durable and transient queue ids.
 #[derive(Clone, Copy, Debug)]
 struct QueueIds {
     durable: u64,
@@ -91,7 +93,7 @@ struct QueueIds {
 impl QueueIds {
     fn new(boot: u32) -> Self {
         let boot = u64::from(boot) & 0xf_ffff;
-        // 0 is never a queue.
+        // 0 is never a queue id.
         Self { durable: 1, transient: QueueId::TRANSIENT | boot << QueueId::TRANSIENT_COUNT_BITS }
     }
 
@@ -109,7 +111,7 @@ impl QueueIds {
     }
 }
 
-/// What a command changed so far.
+/// The changes that a command has made so far.
 #[derive(Debug, Default)]
 struct Changes(Vec<Change>);
 
@@ -120,7 +122,8 @@ impl Changes {
 }
 
 impl Topology {
-    /// An empty topology: no vhost, no user. [`default_commands`] makes the usual first ones.
+    /// Creates a topology without vhosts or users. [`default_commands`] creates the usual initial
+    /// ones.
     #[must_use]
     pub fn new(config: TopologyConfig) -> Self {
         Self {
@@ -137,74 +140,75 @@ impl Topology {
         }
     }
 
-    /// A number that grows with every change that can change a route or a permission. It is read
-    /// without the topology.
+    /// Returns a counter that increases with every change that can affect a route or a permission.
+    /// It can be read without locking the topology.
     #[must_use]
     pub fn routing_version(&self) -> Arc<AtomicU64> {
         self.routing_version.clone()
     }
 
-    /// The limits the topology was made with.
+    /// Returns the configured limits.
     #[must_use]
     pub fn limits(&self) -> &TopologyLimits {
         &self.config.limits
     }
 
-    /// Queues of all vhosts.
+    /// Returns the number of queues in all vhosts.
     #[must_use]
     pub fn n_queues(&self) -> u64 {
         self.queues.len() as u64
     }
 
-    /// A queue of any vhost by its id.
+    /// Looks up a queue by id.
     #[must_use]
     pub fn queue_by_id(&self, id: QueueId) -> Option<&Arc<QueueMeta>> {
         self.queues.get(&id)
     }
 
-    /// Whether an id is one that a durable queue will have which is not declared here yet.
+    /// Returns whether the id belongs to a durable queue whose declare this node has not applied
+    /// yet.
     #[must_use]
     pub fn is_future_queue_id(&self, queue: QueueId) -> bool {
         !queue.is_transient() && queue.0 >= self.ids.durable
     }
 
-    /// A queue by vhost and name.
+    /// Looks up a queue by vhost and name.
     #[must_use]
     pub fn queue(&self, vhost: &str, name: &str) -> Option<&Arc<QueueMeta>> {
         self.vhost(vhost)?.queue(name)
     }
 
-    /// An exchange by vhost and name.
+    /// Looks up an exchange by vhost and name.
     #[must_use]
     pub fn exchange(&self, vhost: &str, name: &str) -> Option<&Arc<Exchange>> {
         self.vhost(vhost)?.exchange(name)
     }
 
-    /// How many connections the vhost may have.
+    /// Returns the connection limit of a vhost.
     #[must_use]
     pub fn vhost_connection_limit(&self, vhost: &str) -> Option<u64> {
         self.vhost(vhost)?.limits().connections
     }
 
-    /// How many connections the user may have.
+    /// Returns the connection limit of a user.
     #[must_use]
     pub fn user_connection_limit(&self, user: &str) -> Option<u64> {
         self.user(user)?.max_connections
     }
 
-    /// How many channels the user may have.
+    /// Returns the channel limit of a user.
     #[must_use]
     pub fn user_channel_limit(&self, user: &str) -> Option<u64> {
         self.user(user)?.max_channels
     }
 
-    /// Exchanges of all vhosts, predeclared ones included.
+    /// Returns the number of exchanges in all vhosts, including predeclared ones.
     #[must_use]
     pub fn n_exchanges(&self) -> u64 {
         self.n_exchanges
     }
 
-    /// Keeps the map of ids and the version of routes in step.
+    /// Updates the queue id map and the routing version after a command.
     fn note_changes(&mut self, outcome: &Outcome, changes: &Changes) {
         if !changes.0.is_empty() || bound(outcome) {
             self.routing_version.fetch_add(1, Ordering::Release);

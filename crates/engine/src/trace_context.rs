@@ -1,29 +1,29 @@
-//! Distributed traces as far as messages are part of them: the context that a publisher hands on in the header
-//! `traceparent`, and which traces somebody follows. The header itself passes through the broker as it came.
+//! Distributed tracing of messages: parses the publisher's `traceparent` header and samples traces.
+//! The header itself passes through the broker unchanged.
 // w3c: Trace Context, traceparent
 
 use leveret_codec::TableView;
 
-/// The header with the context.
+/// The header that carries the trace context.
 const HEADER: &str = "traceparent";
 
-/// The trace that a message is part of.
+/// The trace to which a message belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
-    /// The trace.
+    /// The trace id.
     pub trace: u128,
-    /// The span in which the message was published.
+    /// The id of the span in which the message was published.
     pub parent: u64,
 }
 
 impl TraceContext {
-    /// Reads `00-TRACE-PARENT-FLAGS`. `None` if it is no such thing, and if the publisher itself keeps nothing of the
-    /// trace.
+    /// Parses `00-TRACE-PARENT-FLAGS`. Returns `None` if the text is malformed or the publisher did
+    /// not sample the trace.
     fn of(text: &[u8]) -> Option<Self> {
         let mut parts = str::from_utf8(text).ok()?.split('-');
         let mut number = |digits| hex(parts.next()?, digits);
         let (version, trace, parent, flags) = (number(2)?, number(32)?, number(16)?, number(2)?);
-        // What later versions have more is behind the flags.
+        // Later versions may append fields after the flags.
         let known = version != 0xff && (version > 0 || parts.next().is_none());
         let sampled = flags & 1 == 1;
         let context = Self { trace, parent: parent as u64 };
@@ -36,24 +36,25 @@ fn hex(text: &str, digits: usize) -> Option<u128> {
     if is_hex { u128::from_str_radix(text, 16).ok() } else { None }
 }
 
-/// Which traces are followed: a share of them. It goes by the number of a trace, so that all nodes follow the same.
+/// Samples a fraction of traces. The decision depends on the trace id, so all nodes sample the same
+/// traces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TraceSampler(u64);
 
 impl TraceSampler {
-    /// A part of all traces, from 0 to 1.
+    /// Creates a sampler with a ratio from 0 to 1.
     #[must_use]
     pub fn new(part: f64) -> Self {
         Self((part.clamp(0.0, 1.0) * u64::MAX as f64) as u64)
     }
 
-    /// Whether no trace is followed.
+    /// Returns whether no trace is sampled.
     #[must_use]
     pub fn is_none(self) -> bool {
         self.0 == 0
     }
 
-    /// The trace that a message with these headers is part of, if it is followed.
+    /// Returns the trace context of a message with these headers, if its trace is sampled.
     #[inline]
     #[must_use]
     pub fn context(self, headers: Option<TableView<'_>>) -> Option<TraceContext> {

@@ -1,5 +1,6 @@
-//! What management sees of a broker: traits that the node and the server implement, and the plain
-//! values they answer with. Copies, made when somebody asks; nothing here is on the way of a message.
+//! The management API's view of a broker: traits that the node and the server implement, and the
+//! plain values that they return. The values are snapshots taken on demand; nothing here is on the
+//! per-message path.
 
 mod admin;
 mod cluster;
@@ -33,159 +34,166 @@ use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// A future behind a pointer.
+/// A boxed future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Reads the broker.
+/// Read access to the broker's state.
 pub trait Registry: Send + Sync {
-    /// Runs `f` with the topology, which does not change meanwhile. `f` must be quick and must not
-    /// call the registry: publishers may wait for it.
+    /// Runs `f` with the topology locked. `f` must be quick and must not call the registry, because
+    /// publishers may be waiting for the lock.
     fn with_topology(&self, f: &mut dyn FnMut(&Topology));
-    /// What a queue holds and counted; `None` if it is not led here or is gone.
+    /// Returns the metrics of a queue, or `None` if it does not exist or this node does not lead
+    /// it.
     fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics>;
-    /// Where the messages of a queue are; `None` if it is not led here or is gone. Looks at all that the queue has in
-    /// memory.
+    /// Returns where a queue's messages reside, or `None` if it does not exist or this node does
+    /// not lead it. Scans everything that the queue has in memory.
     fn queue_residence(&self, id: QueueId) -> Option<QueueResidence>;
-    /// The messages that wait for their time in the queue of a delayed message exchange, soonest first, at most `n`.
+    /// Returns up to `n` messages from the backing queue of a delayed message exchange, earliest
+    /// due first.
     fn delayed(&self, id: QueueId, n: usize) -> Vec<DelayedMessageView>;
-    /// How many logins there were by each protocol, since the start or the last time they were forgotten.
+    /// Returns the login counters per protocol, since startup or the last reset.
     fn login_counts(&self) -> Vec<LoginCounts>;
-    /// Client connections of this node, in no order.
+    /// Returns this node's client connections, in no particular order.
     fn connections(&self) -> Vec<ConnectionView>;
-    /// Channels of this node, in no order.
+    /// Returns this node's channels, in no particular order.
     fn channels(&self) -> Vec<ChannelView>;
-    /// Consumers of this node's queues, in no order.
+    /// Returns the consumers of this node's queues, in no particular order.
     fn consumers(&self) -> Vec<ConsumerView>;
-    /// Counters and sums of this node.
+    /// Returns this node's counters and totals.
     fn totals(&self) -> Totals;
-    /// How long messages took for a stage of their way, in seconds. Of each queue one at a time is looked at.
+    /// Returns the latency distribution of a stage, in seconds. Each queue samples one message at a
+    /// time.
     fn times(&self, stage: Stage) -> Distribution;
-    /// Counters of each exchange that something was published to on this node, in no order.
+    /// Returns the counters of each exchange that was published to on this node, in no particular
+    /// order.
     fn exchange_totals(&self) -> Vec<ExchangeTotals>;
-    /// Messages that clients of this node published into queues that there are, by exchange and queue, in no order.
+    /// Returns the messages that this node's clients routed to existing queues, per exchange and
+    /// queue, in no particular order.
     fn routed(&self) -> Vec<RoutedTotals>;
-    /// What each channel of this node counted by exchange and queue, in no order.
+    /// Returns each channel's counters per exchange and queue, in no particular order.
     fn flows(&self) -> Vec<ChannelFlows>;
-    /// How many messages died in the queues that this node leads, by type of queue, reason and strategy; and how many dead
-    /// letters have arrived where that is waited for. Every case that there can be, those that never were as 0.
+    /// Returns the dead-letter counters of the queues that this node leads, by queue type, reason
+    /// and strategy, including confirmed dead letters where the strategy waits for confirms. Every
+    /// possible combination is listed, even with a count of 0.
     fn deaths(&self) -> Vec<DeathCount>;
-    /// How many messages this node has dropped for good, for every cause.
+    /// Returns the number of messages that this node has permanently dropped, for every cause.
     fn drops(&self) -> Vec<DropTotal> {
         Vec::new()
     }
-    /// Counters of each vhost that clients were in.
+    /// Returns the counters of each vhost that has had clients.
     fn vhost_totals(&self) -> HashMap<Arc<str>, VhostTotals>;
 }
 
-/// Tells about the process.
+/// Information about the broker process.
 pub trait NodeView: Send + Sync {
-    /// The node's name.
+    /// Returns the node name.
     fn name(&self) -> &str;
-    /// The cluster's name.
+    /// Returns the cluster name.
     fn cluster_name(&self) -> String;
-    /// The RabbitMQ version that is spoken; tools switch features by it.
+    /// Returns the advertised RabbitMQ version, which tools use to detect features.
     fn product_version(&self) -> &str;
-    /// Milliseconds since the start.
+    /// Returns the uptime, in milliseconds.
     fn uptime_ms(&self) -> u64;
-    /// Where the node listens.
+    /// Returns the node's listeners.
     fn listeners(&self) -> Vec<ListenerView>;
-    /// The alarms that are on.
+    /// Returns the active alarms.
     fn alarms(&self) -> Vec<Alarm>;
-    /// The alarms of other nodes that block the publishers of this one.
+    /// Returns the peers' alarms that block this node's publishers.
     fn peer_alarms(&self) -> Vec<PeerAlarm> {
         Vec::new()
     }
-    /// Memory, disk, descriptors.
+    /// Returns the memory, disk and file descriptor usage.
     fn resources(&self) -> Resources;
-    /// Client connections at once, at most; `None` is without limit.
+    /// Returns the limit on concurrent client connections. `None` is unlimited.
     fn connection_max(&self) -> Option<u64>;
-    /// Where its data is.
+    /// Returns the path of the data directory.
     fn data_dir(&self) -> String;
-    /// Its configuration as it is now, for people to read and without secrets.
+    /// Returns the current configuration in human-readable form, without secrets.
     fn configuration(&self) -> String {
         String::new()
     }
-    /// The type of queues that say none, in vhosts that say none either; `None` is classic.
+    /// Returns the queue type used when neither the declare nor the vhost sets one. `None` means
+    /// classic.
     fn default_queue_type(&self) -> Option<QueueKind> {
         None
     }
-    /// The certificates that its listeners show.
+    /// Returns the certificates that the listeners present.
     fn certificates(&self) -> Vec<CertificateView> {
         Vec::new()
     }
-    /// How far this node has agreed on its topology; `None` where nothing is kept.
+    /// Returns this node's Raft progress, or `None` if the topology is not persisted.
     fn agreement(&self) -> Option<RaftView> {
         None
     }
-    /// What the message store tells about itself; `None` where messages are in memory only.
+    /// Returns the message store's statistics, or `None` if messages are only in memory.
     fn store(&self) -> Option<StoreView> {
         None
     }
 }
 
-/// How far a node has agreed on its topology: positions in the log of commands.
+/// A node's progress in the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct RaftView {
-    /// The term.
+    /// The current term.
     pub term: u64,
-    /// The last entry in the log.
+    /// The index of the last log entry.
     pub last_written: u64,
-    /// The last entry that is agreed on and applied.
+    /// The index of the last committed and applied entry.
     pub last_applied: u64,
-    /// The last entry in a snapshot.
+    /// The index of the last entry in the snapshot.
     pub snapshot: u64,
-    /// How long the last command took to be agreed on, in seconds.
+    /// The commit latency of the last command, in seconds.
     pub commit_latency_seconds: f64,
 }
 
-/// What the message store tells about itself: counts since it was opened, sizes now.
+/// The message store's statistics: counters since it was opened, and current sizes.
 #[derive(Clone, Debug, Default)]
 pub struct StoreView {
     /// Group commits written.
     pub groups: u64,
-    /// Bytes of content in them.
+    /// The content size of the group commits, in bytes.
     pub group_bytes: Distribution,
-    /// How long the disk took to sync, in seconds.
+    /// The fsync duration, in seconds.
     pub sync_seconds: Distribution,
-    /// Group commits whose records are still needed.
+    /// Commit records that are still needed.
     pub window_records: u64,
-    /// Bytes of these records.
+    /// Bytes of those commit records.
     pub window_bytes: u64,
-    /// Chunks of messages that outlived their records.
+    /// Chunks written for messages that outlived their commit records.
     pub chunks: u64,
     /// Chunks read back.
     pub chunk_reads: u64,
-    /// Bytes of them.
+    /// Bytes of the chunks read back.
     pub chunk_read_bytes: u64,
-    /// Bytes of tables and blobs on disk, the log of the database not included.
+    /// Bytes of tables and blobs on disk, excluding the database's write-ahead log.
     pub disk_bytes: u64,
-    /// Bytes of the database's memory tables.
+    /// Bytes of the database's memtables.
     pub memory_bytes: u64,
-    /// Writes that were held up.
+    /// Writes that stalled.
     pub slow_writes: u64,
 }
 
-/// Values in buckets.
+/// A cumulative histogram.
 #[derive(Clone, Debug, Default)]
 pub struct Distribution {
-    /// Upper bounds, rising, and how many values were at or below each.
+    /// Ascending upper bounds, each with the number of values at or below it.
     pub buckets: Vec<(f64, u64)>,
-    /// How many values there were.
+    /// The number of values.
     pub count: u64,
     /// The sum of all values.
     pub sum: f64,
 }
 
-/// Changes the broker on behalf of a person, whose rights the caller has checked.
+/// Changes the broker on behalf of a user whose permissions the caller has checked.
 pub trait Proposer: Send + Sync {
-    /// Lets somebody in.
+    /// Authenticates a login.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why the login failed.
     fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError>;
-    /// Begins to count logins anew.
+    /// Resets the login counters.
     fn forget_login_counts(&self);
-    /// Applies a command; the answer comes when it holds.
+    /// Proposes a command. Resolves once it has been applied.
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<Outcome, BrokerError>>;
     /// Deletes a queue for a user and returns how many messages were ready in it.
     fn delete_queue<'a>(
@@ -195,106 +203,106 @@ pub trait Proposer: Send + Sync {
         only: DeleteConditions,
         user: &'a Arc<str>,
     ) -> BoxFuture<'a, Result<u64, BrokerError>>;
-    /// Removes what is ready in a queue and returns how much that was.
+    /// Purges the ready messages of a queue and returns their number.
     fn purge_queue<'a>(
         &'a self,
         vhost: &'a str,
         name: &'a str,
     ) -> BoxFuture<'a, Result<u64, BrokerError>>;
-    /// Takes a message out of the queue of a delayed message exchange, so that it never comes; `false` if its time has
-    /// come or it is not there.
+    /// Cancels a message in the backing queue of a delayed message exchange. Returns false if it is
+    /// already due or does not exist.
     fn cancel_delayed(&self, queue: QueueId, id: u64) -> bool;
-    /// Publishes a message with a user's rights, and waits until queues have it.
+    /// Publishes a message with a user's permissions, and waits until its queues have accepted it.
     fn publish(
         &self,
         message: AdminPublish,
     ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>>;
-    /// Gets messages with a user's rights.
+    /// Gets messages with a user's permissions.
     fn get(&self, wanted: AdminGet) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>>;
-    /// Looks at messages of a queue that this node leads, and leaves them as they are. The caller has made sure that the
-    /// person may do that.
+    /// Returns messages of a queue that this node leads, without changing the queue. The caller
+    /// checks permissions.
     fn peek(&self, wanted: AdminPeek) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>>;
-    /// Puts messages into a queue past every exchange, and waits until it has them all. The caller has made sure that
-    /// the person may do that.
+    /// Enqueues messages directly, bypassing exchanges, and waits until the queue has accepted all
+    /// of them. The caller checks permissions.
     fn put<'a>(
         &'a self,
         vhost: &'a str,
         queue: &'a str,
         messages: Vec<PutMessage>,
     ) -> BoxFuture<'a, Result<(), AdminError>>;
-    /// Bytes of the largest message body that the broker accepts; 0 if that is not known.
+    /// Returns the maximum message body size in bytes, or 0 if it is unknown.
     fn message_bytes_max(&self) -> usize {
         0
     }
-    /// Begins to move messages, and returns the number of the work; `None` while there is too much of it under way.
+    /// Starts a redrive and returns its id, or `None` if too many are running.
     fn redrive(&self, wanted: Redrive) -> Option<u64>;
-    /// Now, by the clock of the process.
+    /// Returns the current time of the process clock.
     fn now(&self) -> Timestamp;
-    /// The redrives that are under way and the last ones that ended, oldest first.
+    /// Returns the running and recently finished redrives, oldest first.
     fn redrives(&self) -> Vec<RedriveView>;
-    /// Asks a redrive to end; `false` if there is none of this number under way.
+    /// Cancels a redrive. Returns false if no redrive with this id is running.
     fn cancel_redrive(&self, id: u64) -> bool;
-    /// Asks a client to go, with 320 and `reason`; `false` if it is gone already.
+    /// Closes a connection with reply code 320 and `reason`. Returns false if it is already closed.
     fn close_connection(&self, id: ConnectionId, reason: &str) -> bool;
 }
 
-/// Conditions of a delete.
+/// The conditions of a queue deletion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeleteConditions {
-    /// Only without consumers.
+    /// Deletes only if the queue has no consumers.
     pub if_unused: bool,
-    /// Only without ready messages.
+    /// Deletes only if the queue has no ready messages.
     pub if_empty: bool,
 }
 
-/// What a queue holds and counted.
+/// The metrics of a queue.
 #[derive(Clone, Debug, Default)]
 pub struct QueueMetrics {
-    /// What it holds now.
+    /// The current gauges.
     pub counts: QueueCounts,
-    /// What happened in it.
+    /// The cumulative counters.
     pub stats: QueueStats,
-    /// Bytes of memory of its messages.
+    /// The memory used by the queue's messages, in bytes.
     pub memory: u64,
-    /// When its oldest ready message arrived.
+    /// The arrival time of the oldest ready message.
     pub oldest_ready: Option<Timestamp>,
-    /// Whether a message that came now would be handed to a consumer at once.
+    /// Whether a message that arrived now would be delivered immediately.
     pub delivers_at_once: bool,
-    /// The tag of the consumer that has the queue for itself.
+    /// The tag of the exclusive consumer.
     pub exclusive_consumer: Option<Arc<str>>,
-    /// The tag of the consumer that is active where only one may be.
+    /// The tag of the single active consumer.
     pub single_active_consumer: Option<Arc<str>>,
 }
 
-/// Counters of messages, as RabbitMQ's `message_stats` name them. They never go down.
+/// Monotonic message counters, named as in RabbitMQ's `message_stats`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageStats {
-    /// `basic.publish`.
+    /// Messages published with `basic.publish`.
     pub publish: u64,
-    /// Publishes answered by `basic.ack`.
+    /// Publishes confirmed with `basic.ack`.
     pub confirm: u64,
     /// Mandatory messages returned.
     pub return_unroutable: u64,
     /// Messages that matched no queue and were dropped.
     pub drop_unroutable: u64,
-    /// Deliveries that wait for an ack.
+    /// Deliveries with manual acknowledgement.
     pub deliver: u64,
-    /// Deliveries that do not.
+    /// Deliveries with automatic acknowledgement.
     pub deliver_no_ack: u64,
-    /// Deliveries that were not the first.
+    /// Redeliveries.
     pub redeliver: u64,
-    /// `basic.get` with a message that waits for an ack.
+    /// Messages fetched by `basic.get` with manual acknowledgement.
     pub get: u64,
-    /// `basic.get` with a message that does not.
+    /// Messages fetched by `basic.get` with automatic acknowledgement.
     pub get_no_ack: u64,
-    /// `basic.get` of an empty queue.
+    /// `basic.get` requests that found the queue empty.
     pub get_empty: u64,
-    /// Deliveries acked.
+    /// Acknowledged deliveries.
     pub ack: u64,
 }
 
 impl MessageStats {
-    /// Adds what another set has counted.
+    /// Adds the counters of `other`.
     pub fn add(&mut self, other: &Self) {
         self.publish += other.publish;
         self.confirm += other.confirm;
@@ -309,7 +317,7 @@ impl MessageStats {
         self.ack += other.ack;
     }
 
-    /// Adds what a queue handed out.
+    /// Adds the delivery counters of a queue.
     pub fn add_delivered(&mut self, queue: &QueueStats) {
         self.deliver += queue.delivered;
         self.deliver_no_ack += queue.delivered_no_ack;
@@ -324,13 +332,13 @@ impl MessageStats {
 /// A client connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionView {
-    /// Which connection.
+    /// The connection.
     pub id: ConnectionId,
     /// The client's address and port, `127.0.0.1:5555`.
     pub peer: Arc<str>,
     /// The broker's address and port.
     pub local: Arc<str>,
-    /// What TLS has settled; `None` without TLS.
+    /// The negotiated TLS parameters, or `None` without TLS.
     pub tls: Option<Arc<TlsView>>,
     /// The user, empty before the login.
     pub user: Arc<str>,
@@ -342,17 +350,17 @@ pub struct ConnectionView {
     pub client_properties: Table,
     /// `connection_name` of the client properties.
     pub user_provided_name: Option<Arc<str>>,
-    /// RabbitMQ's word for the state: `running`, `blocked`, ...
+    /// The state as RabbitMQ names it, such as `running` or `blocked`.
     pub state: &'static str,
     /// Open channels.
     pub channels: u32,
-    /// Largest number of channels, 0 is unlimited.
+    /// The maximum number of channels. 0 is unlimited.
     pub channel_max: u16,
-    /// Largest frame in bytes, 0 is unlimited.
+    /// The maximum frame size, in bytes. 0 is unlimited.
     pub frame_max: u32,
-    /// Heartbeat in seconds, 0 is none.
+    /// The heartbeat timeout, in seconds. 0 disables heartbeats.
     pub heartbeat: u16,
-    /// When the client came.
+    /// The time at which the client connected.
     pub connected_at: Timestamp,
     /// Bytes received.
     pub received_bytes: u64,
@@ -360,58 +368,58 @@ pub struct ConnectionView {
     pub sent_bytes: u64,
     /// Frames received.
     pub received_frames: u64,
-    /// How often something was sent.
+    /// The number of writes to the client.
     pub sent_packets: u64,
 }
 
-/// What TLS has settled on a connection.
+/// The negotiated TLS parameters of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct TlsView {
-    /// `tlsv1.3`.
+    /// The protocol version, such as `tlsv1.3`.
     pub protocol: Arc<str>,
     /// The cipher suite.
     pub cipher: Arc<str>,
     /// Subject of the client's certificate.
     pub peer_cert_subject: Option<Arc<str>>,
-    /// Its issuer.
+    /// Issuer of the client's certificate.
     pub peer_cert_issuer: Option<Arc<str>>,
-    /// Its validity.
+    /// Validity period of the client's certificate.
     pub peer_cert_validity: Option<Arc<str>>,
 }
 
 /// A channel. Its user and vhost are those of its connection.
 #[derive(Clone, Debug)]
 pub struct ChannelView {
-    /// Which channel.
+    /// The channel.
     pub key: ChannelKey,
-    /// Consumers on it.
+    /// The number of consumers.
     pub consumers: u32,
-    /// Deliveries that wait for an ack.
+    /// Unacknowledged deliveries.
     pub unacked: u64,
-    /// Publishes that wait for a confirm.
+    /// Unconfirmed publishes.
     pub unconfirmed: u64,
     /// Publishes of the open transaction.
     pub uncommitted: u64,
     /// Acks of the open transaction.
     pub uncommitted_acks: u64,
-    /// The prefetch of consumers to come, 0 is unlimited.
+    /// The prefetch count for new consumers. 0 is unlimited.
     pub prefetch: u32,
-    /// The prefetch of the whole channel, 0 is unlimited.
+    /// The prefetch count of the whole channel. 0 is unlimited.
     pub global_prefetch: u32,
-    /// Whether it is in confirm mode.
+    /// Whether the channel is in confirm mode.
     pub confirm: bool,
-    /// Whether it is transactional.
+    /// Whether the channel is transactional.
     pub transactional: bool,
-    /// What it counted.
+    /// The channel's counters.
     pub stats: MessageStats,
 }
 
 /// A consumer.
 #[derive(Clone, Debug)]
 pub struct ConsumerView {
-    /// Which consumer.
+    /// The consumer.
     pub id: ConsumerId,
-    /// The channel it lives on.
+    /// The consumer's channel.
     pub channel: ChannelKey,
     /// The queue.
     pub queue: QueueId,
@@ -421,96 +429,97 @@ pub struct ConsumerView {
     pub queue_name: Arc<str>,
     /// The consumer tag.
     pub tag: Arc<str>,
-    /// Whether it acknowledges nothing.
+    /// Whether the consumer uses automatic acknowledgement.
     pub no_ack: bool,
-    /// Whether it is exclusive.
+    /// Whether the consumer is exclusive.
     pub exclusive: bool,
-    /// Whether it may be served: not waiting behind a single active consumer.
+    /// Whether the consumer receives messages, as opposed to waiting behind a single active
+    /// consumer.
     pub active: bool,
-    /// Whether the queue serves one consumer at a time.
+    /// Whether the queue has single active consumer enabled.
     pub alone: bool,
-    /// Its prefetch, 0 is unlimited.
+    /// The prefetch count. 0 is unlimited.
     pub prefetch: u16,
-    /// Deliveries that it has not acknowledged.
+    /// Unacknowledged deliveries.
     pub unacked: u32,
-    /// Milliseconds after which a delivery has to be acknowledged, where there is such a limit.
+    /// The acknowledgement timeout in milliseconds, if there is one.
     pub timeout_ms: Option<u64>,
     /// The arguments of `basic.consume`.
     pub arguments: Table,
-    /// Who consumes.
+    /// The consuming user.
     pub user: Arc<str>,
 }
 
-/// What the connections to a vhost counted since the start, those that are gone included. Never goes down.
+/// The monotonic counters of a vhost's connections since startup, including closed ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VhostTotals {
     /// Bytes received from clients.
     pub received_bytes: u64,
     /// Bytes sent to clients.
     pub sent_bytes: u64,
-    /// What their channels counted.
+    /// The message counters of their channels.
     pub messages: MessageStats,
 }
 
-/// What was published to an exchange on this node. Never goes down while the exchange is there.
+/// The counters of an exchange on this node. They are monotonic while the exchange exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExchangeTotals {
-    /// Its vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Its name.
+    /// The name.
     pub exchange: Arc<str>,
-    /// Messages that clients published to it.
+    /// Messages that clients published to the exchange.
     pub published: u64,
-    /// Those among them that were confirmed.
+    /// Published messages that were confirmed.
     pub confirmed: u64,
-    /// Copies of them that queues were given.
+    /// Routed messages, counted once per destination queue.
     pub routed: u64,
-    /// Messages that reached no queue and were sent back.
+    /// Unroutable messages that were returned.
     pub returned: u64,
-    /// Messages that reached no queue and were dropped.
+    /// Unroutable messages that were dropped.
     pub dropped: u64,
 }
 
-/// Messages that went through an exchange into a queue of its vhost.
+/// The messages routed from an exchange to a queue of its vhost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutedTotals {
     /// The vhost.
     pub vhost: Arc<str>,
-    /// The name of the exchange that they were published to.
+    /// The exchange to which the messages were published.
     pub exchange: Arc<str>,
     /// The queue's name.
     pub queue: Arc<str>,
-    /// How many.
+    /// The number of messages.
     pub messages: u64,
 }
 
-/// What a channel counted by exchange and queue, of those that there are.
+/// A channel's counters per existing exchange and queue.
 #[derive(Clone, Debug)]
 pub struct ChannelFlows {
-    /// Which channel.
+    /// The channel.
     pub key: ChannelKey,
-    /// Its vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
     /// Publishes, by the name of the exchange.
     pub exchanges: Vec<(Arc<str>, MessageStats)>,
-    /// What was handed out and acked, by the name of the queue.
+    /// Deliveries and acks, by queue name.
     pub queues: Vec<(Arc<str>, MessageStats)>,
     /// Publishes by exchange and queue.
     pub routed: Vec<RoutedTotals>,
 }
 
-/// Counters and sums of a node. The counters never go down.
+/// The gauges and monotonic counters of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Connections now.
+    /// Open connections.
     pub connections: u64,
-    /// Channels now.
+    /// Open channels.
     pub channels: u64,
-    /// Consumers now.
+    /// Current consumers.
     pub consumers: u64,
-    /// Queues led here now.
+    /// Queues that this node leads.
     pub queues: u64,
-    /// Messages ready in them.
+    /// Ready messages in those queues.
     pub ready: u64,
     /// Messages delivered and not acknowledged.
     pub unacked: u64,
@@ -518,19 +527,19 @@ pub struct Totals {
     pub ready_bytes: u64,
     /// Bytes of bodies of unacknowledged messages.
     pub unacked_bytes: u64,
-    /// When the oldest ready message of all queues arrived, or a little earlier.
+    /// The arrival time of the oldest ready message in any queue, or slightly earlier.
     pub oldest_ready: Option<Timestamp>,
-    /// Connections ever made.
+    /// Connections opened.
     pub connections_opened: u64,
-    /// Connections ended.
+    /// Connections closed.
     pub connections_closed: u64,
-    /// Channels ever opened.
+    /// Channels opened.
     pub channels_opened: u64,
     /// Channels closed.
     pub channels_closed: u64,
-    /// `queue.declare` that was answered well.
+    /// Successful `queue.declare` requests.
     pub queues_declared: u64,
-    /// Queues made.
+    /// Queues created.
     pub queues_created: u64,
     /// Queues deleted.
     pub queues_deleted: u64,
@@ -540,28 +549,30 @@ pub struct Totals {
     pub sent_bytes: u64,
     /// Frames received from clients.
     pub received_frames: u64,
-    /// How often something was sent to a client.
+    /// The number of writes to clients.
     pub sent_packets: u64,
-    /// What all channels counted, closed ones included.
+    /// The message counters of all channels, including closed ones.
     pub messages: MessageStats,
-    /// Copies of published messages that queues were given.
+    /// Routed messages, counted once per destination queue.
     pub routed: u64,
-    /// What the queues of each type delivered, deleted ones included, in the order of [`QueueKind::ALL`].
+    /// The delivery counters per queue type, including deleted queues, in the order of
+    /// [`QueueKind::ALL`].
     pub delivered: [MessageStats; QueueKind::ALL.len()],
-    /// Messages that were handed to a client who waits for a direct reply, past all queues.
+    /// Direct reply-to messages, which bypass queues.
     pub replies: u64,
     /// Bytes of bodies published.
     pub published_bytes: u64,
-    /// Publishes by the size of their body: how many exceed as many of [`MESSAGE_SIZE_BOUNDS`] as their index says.
+    /// A histogram of published body sizes. Index `i` counts the bodies that exceed exactly `i` of
+    /// the [`MESSAGE_SIZE_BOUNDS`].
     pub published_sizes: [u64; MESSAGE_SIZE_BOUNDS.len() + 1],
 }
 
-/// Bounds, in bytes, of the classes that published bodies are counted in.
+/// The bucket bounds of the body size histogram, in bytes.
 // rabbitmq: message_size_bytes
 pub const MESSAGE_SIZE_BOUNDS: [u64; 8] =
     [100, 1_000, 10_000, 100_000, 1_000_000, 10_000_000, 50_000_000, 100_000_000];
 
-/// Where a node listens.
+/// A listener of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerView {
     /// RabbitMQ's name of the protocol: `amqp`, `amqp/ssl`, `http`, `https`, `http/prometheus`.
@@ -572,26 +583,26 @@ pub struct ListenerView {
     pub port: u16,
 }
 
-/// A certificate that listeners show.
+/// A certificate that listeners present.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateView {
-    /// The file that it is in.
+    /// The certificate file.
     pub file: Arc<str>,
-    /// From when on it is no longer valid.
+    /// The expiry time.
     pub not_after: Timestamp,
 }
 
-/// A resource that has run low.
+/// A resource alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Alarm {
     /// Free disk space is below its limit.
     Disk,
-    /// Memory is beyond its watermark.
+    /// Memory use is above the high watermark.
     Memory,
 }
 
 impl Alarm {
-    /// The name of the resource, as the HTTP API and `connection.blocked` spell it.
+    /// Returns the resource's name, as used in the HTTP API and in `connection.blocked`.
     #[must_use]
     pub const fn resource(self) -> &'static str {
         match self {
@@ -606,29 +617,29 @@ impl Alarm {
 pub struct PeerAlarm {
     /// The name of the node.
     pub node: Arc<str>,
-    /// The resource that it lacks.
+    /// The resource that is low.
     pub alarm: Alarm,
 }
 
-/// What the process uses and may use. 0 where the system does not say.
+/// The resource usage and limits of the process. A value is 0 if the system does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     /// Bytes of memory in use.
     pub memory_used: u64,
-    /// Bytes beyond which the memory alarm is on.
+    /// The memory alarm threshold, in bytes.
     pub memory_limit: u64,
     /// Free bytes on the disk of the data directory.
     pub disk_free: u64,
-    /// Bytes below which the disk alarm is on.
+    /// The disk alarm threshold, in free bytes.
     pub disk_limit: u64,
     /// Open file descriptors.
     pub descriptors_used: u64,
-    /// Descriptors that may be open.
+    /// The file descriptor limit.
     pub descriptors_total: u64,
-    /// Client connections that fit into the descriptors.
+    /// The number of client connections that the descriptor limit allows.
     pub sockets_total: u64,
-    /// Cores.
+    /// The number of CPU cores.
     pub processors: u64,
-    /// The process's number.
+    /// The process id.
     pub os_pid: u32,
 }

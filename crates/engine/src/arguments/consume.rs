@@ -1,4 +1,4 @@
-//! The arguments of `basic.consume` that say how a stream is read.
+//! Parses the `basic.consume` arguments that control how a stream is read.
 // rabbitmq: streams, x-stream-offset and x-stream-filter
 
 use super::{invalid, max_age_ms};
@@ -15,7 +15,7 @@ const OFFSET: &str = "x-stream-offset";
 const FILTER: &str = "x-stream-filter";
 const UNFILTERED: &str = "x-stream-match-unfiltered";
 
-/// The arguments of a consumer that queues of some types do not have, with those that do.
+/// The type-specific consumer arguments, each with the queue types that accept it.
 const FOR_TYPES: [(&str, u8); 4] = [
     ("x-priority", kind_bit(QueueKind::Classic) | kind_bit(QueueKind::Quorum)),
     (OFFSET, kind_bit(QueueKind::Stream)),
@@ -24,11 +24,11 @@ const FOR_TYPES: [(&str, u8); 4] = [
 ];
 
 impl StreamRead {
-    /// What the arguments of a consumer of a queue of this type say.
+    /// Parses the arguments of a consumer on a queue of type `kind`.
     ///
     /// # Errors
-    /// [`BrokerError::InvalidArgument`] for an argument that queues of this type do not have, for
-    /// an offset that is none, and for more filter values than anybody needs.
+    /// [`BrokerError::InvalidArgument`] for an argument of another queue type, an invalid offset,
+    /// or too many filter values.
     pub fn from_arguments(
         arguments: &Table,
         kind: QueueKind,
@@ -62,7 +62,7 @@ impl StreamRead {
     }
 }
 
-/// A word, an age such as `1h`, a time in seconds or a position.
+/// Parses a keyword, an age such as `1h`, a timestamp in seconds or a numeric offset.
 fn offset(value: &Value) -> Option<StreamOffset> {
     Some(match value {
         Value::LongString(text) => match &text[..] {
@@ -72,12 +72,12 @@ fn offset(value: &Value) -> Option<StreamOffset> {
             age => StreamOffset::Ago(max_age_ms(age)?),
         },
         Value::Timestamp(seconds) => StreamOffset::Since(Timestamp(seconds.saturating_mul(1000))),
-        // rabbitmq: what is before the first is the first
+        // rabbitmq: a negative offset starts at the first message
         other => StreamOffset::At(u64::try_from(other.as_i64()?).unwrap_or(0)),
     })
 }
 
-/// One value or several; an argument of another type is ignored.
+/// Parses the filter, a string or an array of strings. Other types are ignored.
 fn filter(arguments: &Table) -> Option<StreamFilter> {
     let values = match arguments.get(FILTER)? {
         Value::LongString(one) => vec![one.clone()],

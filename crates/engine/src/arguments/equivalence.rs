@@ -1,4 +1,5 @@
-//! When a redeclaration means the same as what exists, and RabbitMQ's words when it does not.
+//! Checks that a redeclare is equivalent to the existing queue or exchange, with RabbitMQ's error
+//! texts.
 // rabbitmq: rabbit_misc assert_args_equivalence
 
 use super::{QUEUE_TYPE, table};
@@ -35,8 +36,8 @@ pub(crate) fn compare_queue_arguments(
     Ok(())
 }
 
-/// Whether two values count as equal in a redeclaration: integers of any width, strings and byte
-/// arrays of the same bytes.
+/// Returns whether two values are equivalent in a redeclare. Integers are compared regardless of
+/// width, and strings and byte arrays by their bytes.
 pub(crate) fn same_value(a: &Value, b: &Value) -> bool {
     match (whole_number(a), whole_number(b)) {
         (Some(a), Some(b)) => return a == b,
@@ -70,7 +71,7 @@ fn real(value: &Value) -> Option<f64> {
     }
 }
 
-/// Compares one argument of what exists with a redeclaration.
+/// Compares one argument of an existing resource with that of a redeclare.
 pub(crate) fn compare_table_value(
     argument: &str,
     resource: &ResourceName,
@@ -101,7 +102,7 @@ pub(crate) fn compare_flag(
     differs(argument, resource, Some(received), Some(current))
 }
 
-/// Compares a word.
+/// Compares a name, such as an exchange type.
 pub(crate) fn compare_word(
     argument: &str,
     resource: &ResourceName,

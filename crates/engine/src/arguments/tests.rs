@@ -1,4 +1,4 @@
-//! The arguments of `queue.declare`, value by value, as RabbitMQ 4.3 answered.
+//! Tests of `queue.declare` arguments against the responses of RabbitMQ 4.3.
 
 use super::*;
 use crate::policy::merge;
@@ -171,7 +171,7 @@ fn types_have_arguments_of_their_own() {
     accepts(Classic, "x-consumer-timeout", 5);
     accepts(Classic, "x-consumer-timeout", "soon");
     refuses(Quorum, "x-consumer-timeout", "soon", "\"expected integer, got longstr\"");
-    // Unknown names.
+    // Unknown arguments are accepted.
     for argument in ["x-ha-policy", "x-cancel-on-ha-failover", "foo"] {
         accepts(Classic, argument, "all");
     }

@@ -1,5 +1,6 @@
-//! What a bearer token allows, in the scopes of RabbitMQ's OAuth 2 plugin: `read:VHOST/NAME`, `write:VHOST/NAME/KEY`,
-//! `configure:VHOST/NAME`, `tag:TAG`. A `*` stands for anything, any other part may be percent-encoded.
+//! The permissions of a bearer token, as scopes of RabbitMQ's OAuth 2 plugin: `read:VHOST/NAME`,
+//! `write:VHOST/NAME/KEY`, `configure:VHOST/NAME` and `tag:TAG`. `*` is a wildcard, and the other
+//! parts may be percent-encoded.
 // rabbitmq: rabbit_oauth2_scope
 
 use crate::error::Permission;
@@ -7,13 +8,13 @@ use crate::time::Timestamp;
 use percent_encoding::percent_decode_str;
 use std::sync::Arc;
 
-/// What somebody may do who logged in with a token, instead of the permissions of a user.
+/// The permissions of a token login. They replace the stored permissions of the user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
     scopes: Vec<Scope>,
-    /// What it was made of, so that another node can make the same.
+    /// The original scopes, from which another node can rebuild the grant.
     text: String,
-    /// When it ends; `None` is never.
+    /// The expiry time. `None` never expires.
     pub expires_at: Option<Timestamp>,
 }
 
@@ -22,12 +23,12 @@ struct Scope {
     permission: Permission,
     vhost: Glob,
     name: Glob,
-    /// Routing keys, where the resource is a topic exchange; without it none.
+    /// The allowed routing keys on a topic exchange. `None` allows no key.
     key: Option<Glob>,
 }
 
 impl Grant {
-    /// What these scopes allow, and the tags they give. Those that mean nothing here are left out.
+    /// Parses scopes into a grant and user tags. Unrecognised scopes are ignored.
     pub fn from_scopes<'a>(
         scopes: impl IntoIterator<Item = &'a str>,
         expires_at: Option<Timestamp>,
@@ -45,25 +46,27 @@ impl Grant {
         (grant, tags)
     }
 
-    /// Its scopes and those that gave tags, with spaces between them. [`Grant::from_scopes`] makes the same of them.
+    /// Returns all scopes, including tag scopes, separated by spaces. [`Grant::from_scopes`]
+    /// rebuilds the grant from them.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Whether it opens the vhost: any scope for it does.
+    /// Returns whether any scope matches the vhost, which grants access to it.
     #[must_use]
     pub fn allows_vhost(&self, vhost: &str) -> bool {
         self.scopes.iter().any(|scope| scope.vhost.matches(vhost))
     }
 
-    /// Whether it allows this on a queue or exchange.
+    /// Returns whether the grant has this permission on a queue or exchange.
     #[must_use]
     pub fn allows(&self, permission: Permission, vhost: &str, name: &str) -> bool {
         self.of_resource(permission, vhost, name).next().is_some()
     }
 
-    /// Whether it allows this with a routing key of a topic exchange: a scope has to name keys for that.
+    /// Returns whether the grant has this permission for a routing key of a topic exchange. This
+    /// needs a scope with a key pattern.
     // rabbitmq: seen with 4.3
     #[must_use]
     pub fn allows_key(&self, permission: Permission, vhost: &str, name: &str, key: &str) -> bool {
@@ -98,7 +101,7 @@ impl Scope {
     }
 }
 
-/// A text in which `*` stands for anything, decoded between the stars.
+/// A pattern with `*` wildcards, stored as the percent-decoded parts between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Glob(Vec<Vec<u8>>);
 

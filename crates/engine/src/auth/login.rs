@@ -1,8 +1,8 @@
-//! A login, from wherever it comes.
+//! Login requests and login counters, independent of the client protocol.
 
 use std::fmt;
 
-/// By which protocol somebody logs in.
+/// The protocol of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginProtocol {
     /// AMQP 0-9-1.
@@ -11,16 +11,16 @@ pub enum LoginProtocol {
     Http,
 }
 
-/// What proves a name.
+/// The credentials that authenticate a user.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Credentials<'a> {
     /// A password.
     Password(&'a [u8]),
-    /// A certificate that was verified before.
+    /// A client certificate that has already been verified.
     Certificate,
 }
 
-/// Passwords are never shown, whoever prints a login.
+/// Hides the password from debug output.
 impl fmt::Debug for Credentials<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -30,28 +30,28 @@ impl fmt::Debug for Credentials<'_> {
     }
 }
 
-/// Somebody who says a name and proves it.
+/// A login attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct LoginRequest<'a> {
-    /// By which protocol.
+    /// The protocol.
     pub protocol: LoginProtocol,
-    /// The name.
+    /// The user name.
     pub user: &'a str,
-    /// What proves it.
+    /// The credentials.
     pub proof: Credentials<'a>,
-    /// The address that it comes from, without a port.
+    /// The client's address, without the port.
     pub address: &'a str,
-    /// Whether that is this machine.
+    /// Whether the address is a loopback address.
     pub loopback: bool,
 }
 
-/// How many logins there were by a protocol.
+/// The login counters of one protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoginCounts {
     /// The protocol.
     pub protocol: LoginProtocol,
-    /// Those that were let in.
+    /// Successful logins.
     pub succeeded: u64,
-    /// Those that were refused.
+    /// Failed logins.
     pub failed: u64,
 }

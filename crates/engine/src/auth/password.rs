@@ -8,31 +8,32 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256, Sha512};
 use std::num::NonZeroU32;
 
-/// Bytes of the longest salt.
+/// The length of the longest salt, in bytes.
 pub const SALT_BYTES: usize = 16;
 
-/// Rounds of PBKDF2, which are not kept with a hash and so never change.
+/// The PBKDF2 iteration count. It is not stored with a hash, so it must never change.
 // rabbitmq: rabbit_password_hashing_pbkdf2_sha256
 const PBKDF2_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 
-/// How a password was hashed. What is stored knows them by their order.
+/// A password hashing algorithm. The variants are stored by position and must not be reordered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HashAlgorithm {
-    /// Only in definitions files of RabbitMQ before 3.6.
+    /// Found only in definitions files of RabbitMQ before 3.6.
     Md5,
     /// The default.
     #[default]
     Sha256,
-    /// Where configured.
+    /// Used if configured.
     Sha512,
-    /// Where configured: takes about a tenth of a second, so that a stolen hash is hard to guess.
+    /// Used if configured. Takes about 0.1 s per hash, which slows down guessing from a stolen
+    /// hash.
     Pbkdf2Sha256,
 }
 
-/// Text that is no password hash.
+/// An error from parsing a password hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordError {
-    /// It is not base64.
+    /// The text is not base64.
     #[error("the password hash is not base64")]
     NotBase64,
 }
@@ -41,12 +42,12 @@ pub enum PasswordError {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordHash {
     algorithm: HashAlgorithm,
-    /// Salt and digest.
+    /// The salt followed by the digest.
     bytes: Box<[u8]>,
 }
 
 impl HashAlgorithm {
-    /// RabbitMQ's name of the algorithm, as definitions files have it.
+    /// Returns RabbitMQ's name for the algorithm, as used in definitions files.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -57,7 +58,7 @@ impl HashAlgorithm {
         }
     }
 
-    /// The algorithm of a name, with or without RabbitMQ's prefix.
+    /// Parses an algorithm name, with or without RabbitMQ's prefix.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         match name.strip_prefix("rabbit_password_hashing_").unwrap_or(name) {
@@ -69,13 +70,13 @@ impl HashAlgorithm {
         }
     }
 
-    /// Whether a hash takes so long that it is not to be made at every login.
+    /// Returns whether hashing is too slow to repeat on every login.
     #[must_use]
     pub fn is_slow(self) -> bool {
         self == Self::Pbkdf2Sha256
     }
 
-    /// Bytes of salt before the digest.
+    /// Returns the length of the salt that precedes the digest.
     fn salt_bytes(self) -> usize {
         if self == Self::Pbkdf2Sha256 { SALT_BYTES } else { 4 }
     }
@@ -99,7 +100,8 @@ impl HashAlgorithm {
 }
 
 impl PasswordHash {
-    /// Hashes a password. The salt has to be random; [`SALT_BYTES`] of it are enough for every algorithm.
+    /// Hashes a password. The salt must be random; [`SALT_BYTES`] bytes are enough for every
+    /// algorithm.
     #[must_use]
     pub fn new<const N: usize>(algorithm: HashAlgorithm, password: &[u8], salt: [u8; N]) -> Self {
         debug_assert!(N >= algorithm.salt_bytes(), "the salt is too short");
@@ -109,8 +111,8 @@ impl PasswordHash {
         Self { algorithm, bytes: bytes.into() }
     }
 
-    /// Reads a hash as definitions files have it. One of another length than its algorithm makes is kept and fits no
-    /// password, as in RabbitMQ.
+    /// Parses a hash from a definitions file. As in RabbitMQ, a hash of the wrong length is
+    /// accepted and matches no password.
     ///
     /// # Errors
     /// When the text is not base64.
@@ -119,20 +121,19 @@ impl PasswordHash {
         Ok(Self { algorithm, bytes: bytes.into() })
     }
 
-    /// The hash as definitions files have it.
+    /// Encodes the hash for a definitions file.
     #[must_use]
     pub fn to_base64(&self) -> String {
         STANDARD.encode(&self.bytes)
     }
 
-    /// How it was hashed.
+    /// Returns the algorithm.
     #[must_use]
     pub fn algorithm(&self) -> HashAlgorithm {
         self.algorithm
     }
 
-    /// Whether this is the hash of `password`, in a time that does not depend on where they differ.
-    /// A blank password never fits.
+    /// Verifies a password with a constant-time comparison. An empty password never matches.
     // rabbitmq: blank passwords are refused even if the hash would match
     #[must_use]
     pub fn verify(&self, password: &[u8]) -> bool {
@@ -143,7 +144,7 @@ impl PasswordHash {
     }
 }
 
-/// Compares without an early exit.
+/// Compares two byte strings without an early exit.
 fn same_bytes(a: &[u8], b: &[u8]) -> bool {
     let difference = a.iter().zip(b).fold(0, |sum, (x, y)| std::hint::black_box(sum | (x ^ y)));
     (a.len() == b.len()) & (difference == 0)
@@ -175,7 +176,7 @@ mod tests {
         }
     }
 
-    /// Made by Python's `hashlib.pbkdf2_hmac`.
+    /// The expected value comes from Python's `hashlib.pbkdf2_hmac`.
     #[test]
     fn slow_hashes_are_those_of_rabbitmq() {
         let algorithm = HashAlgorithm::parse("rabbit_password_hashing_pbkdf2_sha256").unwrap();

@@ -1,5 +1,5 @@
-//! Regular expressions as people write them for RabbitMQ (PCRE, unanchored), compiled once and with
-//! a bound on the work for one name.
+//! Regular expressions in RabbitMQ's dialect (PCRE, unanchored). They are compiled once, and the
+//! work per match is bounded.
 
 mod complaint;
 
@@ -18,7 +18,7 @@ pub struct Pattern {
 
 #[derive(Clone, Debug)]
 enum Matcher {
-    /// `.*` and its like: no need to look.
+    /// `.*` and equivalent patterns, which need no search.
     Everything,
     Regex(Arc<Regex>),
 }
@@ -36,7 +36,7 @@ impl Pattern {
         Ok(Self { source: source.into(), matcher })
     }
 
-    /// Compiles a pattern of a permission, where an empty one matches the empty name only.
+    /// Compiles a permission pattern. An empty pattern matches only the empty name.
     // rabbitmq: "" is ^$ in permissions
     ///
     /// # Errors
@@ -49,13 +49,14 @@ impl Pattern {
         Self::new(source)
     }
 
-    /// The pattern as it was written.
+    /// Returns the pattern's source.
     #[must_use]
     pub fn source(&self) -> &Arc<str> {
         &self.source
     }
 
-    /// Whether the pattern is found in `text`. A search that needs too many steps finds nothing.
+    /// Returns whether the pattern occurs in `text`. A search that exceeds the backtracking limit
+    /// does not match.
     #[must_use]
     pub fn matches(&self, text: &str) -> bool {
         match &self.matcher {
@@ -100,8 +101,8 @@ fn compile(source: &str) -> Result<Regex, BrokerError> {
         .map_err(|error| refused(&error.to_string()))
 }
 
-/// PCRE takes a brace that starts no repetition, and a bracket within a class, for itself; the
-/// regex library wants both escaped.
+/// Escapes the characters that PCRE takes literally and the regex library does not: a brace that
+/// starts no repetition, and a bracket inside a class.
 fn as_rust_writes_it(source: &str) -> String {
     let mut out = String::with_capacity(source.len() + 8);
     let mut rest = source;
@@ -131,7 +132,7 @@ fn as_rust_writes_it(source: &str) -> String {
     out
 }
 
-/// Copies the rest of `[:alpha:]` so that its bracket does not close the class around it.
+/// Copies the rest of `[:alpha:]`, so that its bracket does not close the enclosing class.
 fn skip_named_class<'a>(
     c: char,
     class: Option<usize>,
@@ -153,7 +154,7 @@ fn class_just_opened(out: &str, start: usize) -> bool {
     matches!(out.get(start..), Some("[" | "[^"))
 }
 
-/// Whether `after` begins with `n}`, `n,}` or `n,m}`.
+/// Returns whether `after` begins with `n}`, `n,}` or `n,m}`.
 fn starts_repetition(after: &str) -> bool {
     let Some((inside, _)) = after.split_once('}') else { return false };
     let (low, high) = inside.split_once(',').unwrap_or((inside, ""));
@@ -161,7 +162,7 @@ fn starts_repetition(after: &str) -> bool {
     !low.is_empty() && digits(low) && digits(high)
 }
 
-/// Whether what was written last is a repetition that lacks its closing brace.
+/// Returns whether `out` ends in a repetition that still lacks its closing brace.
 fn out_ends_repetition(out: &str) -> bool {
     out.rsplit_once('{').is_some_and(|(before, inside)| {
         !before.ends_with('\\') && starts_repetition(&format!("{inside}}}"))

@@ -1,4 +1,4 @@
-//! Permissions of a user in a vhost: three patterns on names, and patterns on topics.
+//! A user's permissions in a vhost: three patterns for resource names, and patterns for topics.
 
 use super::Pattern;
 use crate::command::{PermissionSpec, TopicPermissionSpec};
@@ -7,7 +7,7 @@ use crate::names::DEFAULT_EXCHANGE_ALIAS;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// What a permission is wanted on.
+/// A resource on which a permission is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource<'a> {
     /// An exchange; an empty name is the default exchange.
@@ -17,7 +17,7 @@ pub enum Resource<'a> {
 }
 
 impl<'a> Resource<'a> {
-    /// Queue or exchange.
+    /// Returns whether the resource is a queue or an exchange.
     #[must_use]
     pub fn kind(self) -> ResourceKind {
         match self {
@@ -26,7 +26,7 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// The name that patterns are searched in.
+    /// Returns the name that permission patterns are matched against.
     // rabbitmq: the default exchange is checked as amq.default
     #[must_use]
     pub fn checked_name(self) -> &'a str {
@@ -37,19 +37,19 @@ impl<'a> Resource<'a> {
     }
 }
 
-/// The compiled patterns of a user in a vhost. Having the record, even with three empty patterns,
-/// is what lets the user open the vhost.
+/// A user's compiled permission patterns in a vhost. The record's existence grants access to the
+/// vhost, even if all three patterns are empty.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Permissions {
-    /// Which user.
+    /// The user.
     pub user: Arc<str>,
-    /// Which vhost.
+    /// The vhost.
     pub vhost: Arc<str>,
-    /// Names it may declare and delete.
+    /// The names that the user may declare and delete.
     pub configure: Pattern,
-    /// Names it may publish to and bind.
+    /// The names that the user may publish to and bind to.
     pub write: Pattern,
-    /// Names it may consume from and bind from.
+    /// The names that the user may consume from and bind from.
     pub read: Pattern,
 }
 
@@ -64,7 +64,7 @@ impl Permissions {
         })
     }
 
-    /// Whether the patterns allow it.
+    /// Returns whether the patterns grant `permission` on `name`.
     #[must_use]
     pub fn allows(&self, permission: Permission, name: &str) -> bool {
         match permission {
@@ -74,7 +74,7 @@ impl Permissions {
         }
     }
 
-    /// The record as a command.
+    /// Returns the record in the form that commands use.
     #[must_use]
     pub fn spec(&self) -> PermissionSpec {
         PermissionSpec {
@@ -87,12 +87,12 @@ impl Permissions {
     }
 }
 
-/// The topic patterns of a user for one exchange. `{username}` and `{vhost}` stand for the values
-/// of the record itself, so they are filled in when it is made.
+/// A user's topic patterns for one exchange. `{username}` and `{vhost}` are substituted when the
+/// record is created.
 // rabbitmq: topic permissions
 #[derive(Clone, Debug, PartialEq)]
 pub struct TopicPermissions {
-    /// As it was set.
+    /// The record as it was set, before substitution.
     pub spec: TopicPermissionSpec,
     write: TopicPattern,
     read: TopicPattern,
@@ -116,8 +116,8 @@ impl TopicPermissions {
         })
     }
 
-    /// Whether a key is allowed. `client_id` is what the client calls itself, where its protocol
-    /// knows such a thing; AMQP 0-9-1 does not.
+    /// Returns whether a key is allowed. `client_id` is the client's identifier in protocols that
+    /// have one; AMQP 0-9-1 has none.
     #[must_use]
     pub fn allows(&self, permission: Permission, key: &str, client_id: Option<&str>) -> bool {
         match permission {

@@ -1,49 +1,47 @@
-//! Bearer tokens: who reads them, and why one is refused.
+//! The interface for validating bearer tokens, and its errors.
 
 use super::User;
 use crate::time::Timestamp;
 
-/// Reads bearer tokens. Whoever implements it has the keys.
+/// Validates bearer tokens. The implementation holds the signing keys.
 pub trait TokenValidator: Send + Sync {
-    /// The user that a token stands for.
+    /// Validates a token and returns its user.
     ///
     /// # Errors
-    /// Why it is refused.
+    /// The reason why the token is rejected.
     fn user(&self, token: &str, now: Timestamp) -> Result<User, TokenError>;
 }
 
-/// Why a token is refused. Clients are not told.
+/// The reason why a token is rejected. It is not disclosed to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It is not one.
-    #[error("it cannot be read")]
+    /// The token cannot be parsed.
+    #[error("malformed token")]
     Malformed,
-    /// No key of this name is known.
-    #[error(
-        "it names a signing key that is not known (auth.oauth2.jwks_file, auth.oauth2.jwks_url)"
-    )]
+    /// The token names an unknown signing key.
+    #[error("unknown signing key (auth.oauth2.jwks_file, auth.oauth2.jwks_url)")]
     UnknownKey,
-    /// The signature is not that of the key.
-    #[error("its signature is not valid")]
+    /// The signature does not match the key.
+    #[error("invalid signature")]
     Signature,
-    /// Its time is over.
-    #[error("it has expired at timestamp {at}, now it is {now}")]
+    /// The token has expired.
+    #[error("expired at timestamp {at} (current time {now})")]
     Expired {
-        /// When, in seconds.
+        /// The expiry time, in seconds.
         at: u64,
-        /// Now, in seconds.
+        /// The current time, in seconds.
         now: u64,
     },
-    /// Its time has not come.
-    #[error("it is not valid yet")]
+    /// The token is not valid yet.
+    #[error("not valid yet")]
     NotYet,
-    /// It is for others.
-    #[error("its audience does not name this broker (auth.oauth2.resource_server_id)")]
+    /// The audience does not include this broker.
+    #[error("audience does not include this broker (auth.oauth2.resource_server_id)")]
     Audience,
-    /// Somebody else has issued it.
-    #[error("its issuer is not the one that is trusted (auth.oauth2.issuer)")]
+    /// The issuer is not the trusted one.
+    #[error("untrusted issuer (auth.oauth2.issuer)")]
     Issuer,
-    /// It does not say whose it is.
-    #[error("it names no user (auth.oauth2.preferred_username_claims)")]
+    /// The token has no user name claim.
+    #[error("no user name claim (auth.oauth2.preferred_username_claims)")]
     NoUser,
 }

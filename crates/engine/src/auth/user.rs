@@ -1,4 +1,4 @@
-//! Users: passwords, tags, limits, and the rule that some may only come from this machine.
+//! Users, with their passwords, tags and limits.
 
 use super::{Grant, PasswordHash};
 use crate::error::AuthError;
@@ -6,41 +6,42 @@ use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Somebody who may log in.
+/// A user account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// The name.
     pub name: Arc<str>,
-    /// `None`: cannot log in with a password.
+    /// The password hash. `None` disables password login.
     pub password: Option<PasswordHash>,
-    /// What it may do in the management API; no tag gives a permission in AMQP.
+    /// The tags, which control access to the management API. Tags grant no AMQP permissions.
     pub tags: Vec<Arc<str>>,
-    /// How many connections it may have on a node.
+    /// The maximum number of connections per node.
     pub max_connections: Option<u64>,
-    /// How many channels it may have on a node.
+    /// The maximum number of channels per node.
     pub max_channels: Option<u64>,
-    /// The account that the broker runs in, which may do everything: it could change the broker's files anyway. Never
-    /// stored.
+    /// Whether this is the OS account that runs the broker. It has all permissions, because it
+    /// could change the broker's files anyway. Never stored.
     #[serde(skip)]
     pub operator: bool,
-    /// What its token allows, if it logged in with one: permissions of its name do not count then. Never stored.
+    /// The permissions of a token login, which replace those stored under the user's name. Never
+    /// stored.
     #[serde(skip)]
     pub grant: Option<Arc<Grant>>,
 }
 
-/// The operator's name, as the broker notes who did what.
+/// The user name recorded for the operator's actions.
 // rabbitmq: the acting user of its command line tools
 const OPERATOR: &str = "rmq-cli";
 
-/// Where a login comes from.
+/// The origin of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// Whether it is a loopback address.
+    /// Whether the address is a loopback address.
     pub loopback: bool,
 }
 
 impl User {
-    /// The account that the broker runs in.
+    /// Returns the user that stands for the OS account running the broker.
     #[must_use]
     pub fn operator() -> Self {
         let tags = vec!["administrator".into()];
@@ -50,7 +51,7 @@ impl User {
         Self { name, password: None, tags, max_connections, max_channels, operator, grant }
     }
 
-    /// Somebody who logged in with a token.
+    /// Creates the user of a token login.
     #[must_use]
     pub fn from_token(name: Arc<str>, tags: Vec<Arc<str>>, grant: Grant) -> Self {
         let (max_connections, max_channels) = (None, None);
@@ -58,19 +59,19 @@ impl User {
         Self { name, password: None, tags, max_connections, max_channels, operator, grant }
     }
 
-    /// When its token's time is over.
+    /// Returns the expiry time of the user's token.
     #[must_use]
     pub fn expires_at(&self) -> Option<Timestamp> {
         self.grant.as_ref()?.expires_at
     }
 
-    /// Whether the user has a tag.
+    /// Returns whether the user has a tag.
     #[must_use]
     pub fn has_tag(&self, tag: &str) -> bool {
         self.tags.iter().any(|own| &**own == tag)
     }
 
-    /// Whether the user may set another `user-id` on its messages.
+    /// Returns whether the user may publish with another user's `user-id`.
     // rabbitmq: tag impersonator
     #[must_use]
     pub fn may_impersonate(&self) -> bool {

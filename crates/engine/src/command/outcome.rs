@@ -1,4 +1,4 @@
-//! What came of a command: the answer for who sent it, and the changes the node must act on.
+//! The result of a command: the response for its sender, and the changes that the node must act on.
 
 use super::BindingSpec;
 use crate::exchange::Exchange;
@@ -6,95 +6,97 @@ use crate::queue_meta::QueueMeta;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// An applied command.
+/// The result of applying a command.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    /// The answer.
+    /// The response.
     pub outcome: Outcome,
-    /// What the node must act on, in order. Empty when nothing changed.
+    /// The changes that the node must act on, in order. Empty if nothing changed.
     pub changes: Vec<Change>,
 }
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It is done.
+    /// The command succeeded.
     Done,
     /// The record was created or replaced.
     Put {
-        /// Whether there was none before.
+        /// Whether the record is new.
         created: bool,
     },
-    /// The record is gone.
+    /// The record was deleted, or did not exist.
     Deleted {
-        /// Whether there was one.
+        /// Whether the record existed.
         existed: bool,
     },
     /// The exchange exists.
     ExchangeDeclared {
-        /// Whether the command made it.
+        /// Whether the command created the exchange.
         created: bool,
     },
     /// The queue exists.
     QueueDeclared {
-        /// Whether the command made it.
+        /// Whether the command created the queue.
         created: bool,
         /// The queue.
         queue: Arc<QueueMeta>,
     },
     /// The binding exists.
     Bound {
-        /// Whether the command made it.
+        /// Whether the command created the binding.
         created: bool,
     },
-    /// The binding is gone.
+    /// The binding was removed, or did not exist.
     Unbound {
-        /// Whether there was one.
+        /// Whether the binding existed.
         existed: bool,
     },
 }
 
-/// Something that the command changed.
+/// A change made by a command.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// A vhost with its predeclared exchanges; [`Change::ExchangeAdded`] is not said for those.
+    /// A vhost was added with its predeclared exchanges, for which there is no
+    /// [`Change::ExchangeAdded`].
     VhostAdded(Arc<str>),
-    /// A vhost; its queues and exchanges were announced before. Its connections are to be closed.
+    /// A vhost was removed, and its connections must be closed. The removals of its queues and
+    /// exchanges precede this change.
     VhostRemoved(Arc<str>),
-    /// The limits, metadata or tracing of a vhost.
+    /// The limits, metadata or tracing of a vhost changed.
     VhostChanged(Arc<str>),
-    /// A user.
+    /// A user was added.
     UserAdded(Arc<str>),
-    /// A user. Its connections are to be closed.
+    /// A user was removed, and its connections must be closed.
     UserRemoved(Arc<str>),
-    /// The password, tags or limits of a user.
+    /// The password, tags or limits of a user changed.
     UserChanged(Arc<str>),
-    /// What a user may do in a vhost.
+    /// A user's permissions in a vhost changed.
     PermissionChanged {
-        /// Which user.
+        /// The user.
         user: Arc<str>,
-        /// Which vhost.
+        /// The vhost.
         vhost: Arc<str>,
     },
-    /// A policy, operator policy or parameter of a vhost.
+    /// A policy, operator policy or parameter changed.
     ParametersChanged {
-        /// Which vhost; `None` is a global parameter.
+        /// The vhost, or `None` for a global parameter.
         vhost: Option<Arc<str>>,
     },
-    /// A queue, with its effective settings.
+    /// A queue was added. The metadata includes its effective settings.
     QueueAdded(Arc<QueueMeta>),
-    /// A queue.
+    /// A queue was removed.
     QueueRemoved(Arc<QueueMeta>),
-    /// A queue that another policy applies to now.
+    /// The policies that apply to a queue changed.
     QueueChanged(Arc<QueueMeta>),
-    /// A binding that went with one of its ends.
+    /// A binding was removed together with its source or destination.
     BindingRemoved(Arc<BindingSpec>),
-    /// An exchange.
+    /// An exchange was added.
     ExchangeAdded(Arc<Exchange>),
-    /// An exchange.
+    /// An exchange was removed.
     ExchangeRemoved(Arc<Exchange>),
-    /// An exchange that another policy applies to now.
+    /// The policy that applies to an exchange changed.
     ExchangeChanged(Arc<Exchange>),
-    /// A durable auto-delete exchange that has lost its last binding: [`Change::follow_up_command`].
+    /// A durable auto-delete exchange lost its last binding. See [`Change::follow_up_command`].
     ExchangeUnused(Arc<Exchange>),
 }

@@ -1,4 +1,4 @@
-//! Errors about arguments of declares and binds, with the values as RabbitMQ prints them.
+//! Errors about the arguments of declares and binds, with values formatted as in RabbitMQ.
 
 use super::{ResourceName, term};
 use crate::settings::QueueKind;
@@ -6,99 +6,99 @@ use leveret_codec::{Value, ValueKind};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A redeclaration that differs.
+/// A difference between a redeclare and the existing resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inequivalent {
     /// The attribute or argument.
     pub argument: Arc<str>,
-    /// Of what.
+    /// The queue or exchange.
     pub resource: ResourceName,
-    /// What the client sent.
+    /// The value that the client sent.
     pub received: Option<Compared>,
-    /// What the resource has.
+    /// The value of the existing resource.
     pub current: Option<Compared>,
 }
 
-/// One side of a comparison, as RabbitMQ prints it.
+/// One side of a comparison, formatted as in RabbitMQ.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compared {
-    /// The value, with quotes around it.
+    /// The quoted value.
     pub value: Arc<str>,
-    /// The name of its type.
+    /// The name of the value's type.
     pub kind: Arc<str>,
 }
 
 impl Compared {
-    /// A table value.
+    /// Formats a table value.
     #[must_use]
     pub fn value(value: &Value) -> Self {
         Self { value: term::quoted(value).into(), kind: value.kind().name().into() }
     }
 
-    /// A flag such as `durable`.
+    /// Formats a flag such as `durable`.
     #[must_use]
     pub fn flag(value: bool) -> Self {
         Self { value: format!("'{value}'").into(), kind: "bool".into() }
     }
 
-    /// A word such as an exchange type.
+    /// Formats a name such as an exchange type.
     #[must_use]
     pub fn word(word: &str) -> Self {
         Self { value: format!("'{word}'").into(), kind: "longstr".into() }
     }
 }
 
-/// An argument that is wrong.
+/// An invalid argument.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArgumentError {
-    /// `invalid arg 'x' for queue 'q' in vhost '/': reason`, the reason as an Erlang term.
+    /// An invalid value: `invalid arg 'x' for queue 'q' in vhost '/': reason`.
     Invalid {
-        /// Which argument.
+        /// The argument name.
         argument: Arc<str>,
-        /// Of what.
+        /// The queue or exchange.
         resource: ResourceName,
-        /// The term.
+        /// The reason, as an Erlang term.
         reason: Arc<str>,
     },
-    /// The argument exists, but not for queues of this type.
+    /// The argument belongs to other queue types.
     NotForType {
-        /// Which argument.
+        /// The argument name.
         argument: Arc<str>,
         /// The queue.
         resource: ResourceName,
-        /// Its type.
+        /// The queue type.
         kind: QueueKind,
     },
-    /// An exchange name that is no string.
+    /// An argument that names an exchange is not a string.
     WrongType {
-        /// The type it has.
+        /// The actual type.
         found: Arc<str>,
-        /// Which argument.
+        /// The argument name.
         argument: Arc<str>,
-        /// Of what.
+        /// The queue or exchange.
         resource: ResourceName,
     },
-    /// `x-match` of another word.
+    /// `x-match` has an unknown value.
     MatchValue(
-        /// As an Erlang term.
+        /// The value, as an Erlang term.
         Arc<str>,
     ),
-    /// `x-match` that is no string.
+    /// `x-match` is not a string.
     MatchType {
-        /// The type it has.
+        /// The actual type.
         found: Arc<str>,
-        /// As an Erlang term.
+        /// The value, as an Erlang term.
         value: Arc<str>,
     },
-    /// An argument or binding key that the type of the exchange refuses.
+    /// The exchange type rejects an argument or a binding key.
     ExchangeType(
-        /// The type's own words.
+        /// The exchange type's error text.
         Arc<str>,
     ),
 }
 
 impl ArgumentError {
-    /// A wrong type for an argument that names an exchange.
+    /// Creates the error for an argument that must name an exchange but is not a string.
     #[must_use]
     pub fn wrong_type(found: ValueKind, argument: &str, resource: ResourceName) -> Self {
         Self::WrongType { found: found.name().into(), argument: argument.into(), resource }

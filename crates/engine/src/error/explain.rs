@@ -1,10 +1,10 @@
-//! RabbitMQ's words and numbers for every [`BrokerError`].
+//! RabbitMQ's reply text and reply code for every [`BrokerError`].
 
 use super::{ArgumentError, BrokerError, ConnectionLimit, Inequivalent, RecordKind, ResourceKind};
 use leveret_codec::ReplyCode;
 
 impl BrokerError {
-    /// The reply code with which AMQP reports the error.
+    /// Returns the AMQP reply code.
     #[must_use]
     pub fn reply_code(&self) -> ReplyCode {
         match self {
@@ -50,7 +50,7 @@ impl BrokerError {
         }
     }
 
-    /// RabbitMQ's explanation, without the name of the reply code before it.
+    /// Returns RabbitMQ's reply text, without the reply code name that precedes it on the wire.
     #[must_use]
     pub fn explain(&self) -> String {
         match self {
@@ -164,7 +164,7 @@ impl BrokerError {
                 format!("virtual host '{vhost}' is protected from deletion")
             }
             Self::ShuttingDown => "broker forced connection closure with reason 'shutdown'".into(),
-            // The callers above took every other variant.
+            // The callers handle all other variants.
             _ => String::new(),
         }
     }

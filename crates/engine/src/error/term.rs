@@ -1,9 +1,9 @@
-//! Table values as Erlang prints them (`~p`), because clients match on RabbitMQ's texts.
+//! Formats table values as Erlang does (`~p`), because clients match on RabbitMQ's error texts.
 
 use leveret_codec::Value;
 use std::fmt::Write;
 
-/// A value in single quotes, as `rabbit_misc:val/1` prints it: strings as they are, the rest as
+/// Formats a value in single quotes like `rabbit_misc:val/1`: strings verbatim, other values as
 /// terms.
 pub(crate) fn quoted(value: &Value) -> String {
     match value {
@@ -14,35 +14,35 @@ pub(crate) fn quoted(value: &Value) -> String {
     }
 }
 
-/// A value without its type: `5`, `true`, `<<"text">>`, `undefined`.
+/// Formats a value without its type: `5`, `true`, `<<"text">>`, `undefined`.
 pub(crate) fn plain(value: &Value) -> String {
     let mut out = String::new();
     write_plain(&mut out, value);
     out
 }
 
-/// A value with its type: `{longstr,<<"text">>}`.
+/// Formats a value with its type: `{longstr,<<"text">>}`.
 pub(crate) fn typed(value: &Value) -> String {
     let mut out = String::new();
     write_typed(&mut out, value);
     out
 }
 
-/// A string as a binary: `<<"text">>`, or its bytes where it is not printable.
+/// Formats a string as a binary: `<<"text">>`, or a list of bytes if it is not printable.
 pub(crate) fn binary(bytes: &[u8]) -> String {
     let mut out = String::new();
     write_binary(&mut out, bytes);
     out
 }
 
-/// A word as an atom: quoted unless it is a plain one.
+/// Formats a name as an atom, with quotes where Erlang needs them.
 pub(crate) fn atom(word: &str) -> String {
     let is_plain = word.starts_with(|c: char| c.is_ascii_lowercase())
         && word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '@'));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "\\'")) }
 }
 
-/// A field of a table: `{<<"key">>,signedint,5}`.
+/// Formats a table field: `{<<"key">>,signedint,5}`.
 pub(crate) fn field(key: &str, value: &Value) -> String {
     let mut out = String::from("{");
     write_binary(&mut out, key.as_bytes());
@@ -105,7 +105,8 @@ fn write_display(out: &mut String, value: &impl std::fmt::Display) {
     let _ = write!(out, "{value}");
 }
 
-/// Erlang always writes the point, and an exponent where that is shorter: `1.0`, `6.0e4`.
+/// Writes a float as Erlang does: always with a point, and with an exponent if that is shorter
+/// (`1.0`, `6.0e4`).
 // rabbitmq: seen with 4.3 and 3.10
 fn write_float(out: &mut String, value: f64) {
     let with_point = |digits: &str| {

@@ -1,4 +1,4 @@
-//! The texts clients match on, word for word.
+//! Tests of the exact error texts that clients match on.
 
 use super::*;
 use leveret_codec::{ReplyCode, Value};
@@ -15,7 +15,10 @@ fn exchange(name: &str) -> ResourceName {
 fn check(error: &BrokerError, code: ReplyCode, text: &str) {
     assert_eq!(error.explain(), text);
     assert_eq!(error.reply_code(), code);
-    assert!(size_of::<BrokerError>() <= 96, "errors travel in every result");
+    assert!(
+        size_of::<BrokerError>() <= 96,
+        "BrokerError is part of every Result and must stay small"
+    );
 }
 
 #[test]

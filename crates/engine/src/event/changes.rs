@@ -1,4 +1,5 @@
-//! What a command changed, as events: queues, exchanges, bindings and vhosts. People and policies are in `records`.
+//! Events for changes to queues, exchanges, bindings and vhosts. Events for users, policies and
+//! parameters are in `definitions`.
 // rabbitmq: event exchange plugin
 
 use super::{Event, definitions};
@@ -13,25 +14,25 @@ use std::sync::Arc;
 
 pub use crate::renamed::changes::*;
 
-/// What RabbitMQ sets while it deletes an exchange.
+/// The runtime parameter that RabbitMQ sets while it deletes an exchange.
 // rabbitmq: rabbit_exchange:delete
 const DELETING: &str = "exchange-delete-in-progress";
 
-/// A command that was applied, and all that its events tell besides.
+/// An applied command, with the context that its events need.
 #[derive(Clone, Copy, Debug)]
 pub struct AppliedCommand<'a> {
     /// The command.
     pub command: &'a Command,
-    /// What came of it.
+    /// The result of the command.
     pub applied: &'a Applied,
-    /// How everything is now.
+    /// The topology after the command.
     pub topology: &'a Topology,
-    /// The node that leads the queue which the command has made; otherwise this one.
+    /// The leader of the queue that the command created, otherwise this node.
     pub node: &'a str,
 }
 
 impl AppliedCommand<'_> {
-    /// The events, in their order.
+    /// Returns the command's events, in order.
     #[must_use]
     pub fn events(&self) -> Vec<Event> {
         let command = self.command.inner();
@@ -64,7 +65,7 @@ impl AppliedCommand<'_> {
         events
     }
 
-    /// An event of what the user did.
+    /// Builds an event attributed to the acting user.
     pub(super) fn event(
         &self,
         key: &'static str,
@@ -74,7 +75,7 @@ impl AppliedCommand<'_> {
         event_by(actor, key, fill)
     }
 
-    /// An event of what follows from what the user did: some of that the broker does itself.
+    /// Builds the event of a side effect. Those of a queue deletion are attributed to the broker.
     fn consequence(&self, key: &'static str, fill: impl FnOnce(&mut TableWriter<'_>)) -> Event {
         match self.command.inner() {
             Command::DeleteQueue { .. } | Command::DeleteOwned { .. } => {
@@ -148,7 +149,7 @@ impl AppliedCommand<'_> {
 
     fn of_bindings(&self, command: &Command, events: &mut Vec<Event>) {
         let (key, spec) = match (command, &self.applied.outcome) {
-            // rabbitmq: a binding that was there is told of as well
+            // rabbitmq: the event is also emitted if the binding already existed
             (Command::Bind(spec), Outcome::Bound { .. }) => ("binding.created", spec),
             (Command::Unbind(spec), Outcome::Unbound { existed: true }) => {
                 ("binding.deleted", spec)
@@ -159,7 +160,7 @@ impl AppliedCommand<'_> {
     }
 }
 
-/// RabbitMQ's order of what goes together.
+/// Returns the rank of a change in RabbitMQ's event order.
 fn order(change: &Change) -> u8 {
     match change {
         Change::ExchangeRemoved(_) => 0,
@@ -175,7 +176,7 @@ fn event_by(actor: &str, key: &'static str, fill: impl FnOnce(&mut TableWriter<'
     })
 }
 
-/// Arguments as RabbitMQ shows them: a list of terms.
+/// Writes arguments as RabbitMQ does, as a list of Erlang terms.
 pub(super) fn put_arguments(headers: &mut TableWriter<'_>, key: &str, arguments: &Table) {
     headers.array(key, |list| {
         for (key, value) in arguments.iter() {
@@ -184,7 +185,7 @@ pub(super) fn put_arguments(headers: &mut TableWriter<'_>, key: &str, arguments:
     });
 }
 
-/// Arguments in the order of their keys.
+/// Writes arguments sorted by key.
 fn put_sorted(headers: &mut TableWriter<'_>, mut arguments: Table) {
     arguments.0.sort_by(|(a, _), (b, _)| a.cmp(b));
     put_arguments(headers, "arguments", &arguments);

@@ -1,4 +1,4 @@
-//! What clients do, as events: they log in, open channels, consume, and go.
+//! Events for logins, connections, channels and consumers.
 // rabbitmq: event exchange plugin
 
 use super::changes::put_arguments;
@@ -13,12 +13,12 @@ use std::net::IpAddr;
 
 pub use crate::renamed::clients::*;
 
-/// A client, as events show it.
+/// The client details that events include.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientInfo<'a> {
     /// The connection.
     pub id: ConnectionId,
-    /// Its address and port.
+    /// The client's address and port.
     pub peer: &'a str,
     /// The broker's address and port.
     pub local: &'a str,
@@ -28,24 +28,24 @@ pub struct ClientInfo<'a> {
     pub vhost: &'a str,
     /// The SASL mechanism.
     pub mechanism: &'a str,
-    /// Whether it uses TLS.
+    /// Whether the connection uses TLS.
     pub tls: bool,
-    /// What it says of itself.
+    /// The client properties.
     pub properties: &'a Table,
-    /// Heartbeat in seconds.
+    /// The heartbeat timeout, in seconds.
     pub heartbeat: u16,
-    /// Largest frame.
+    /// The maximum frame size, in bytes.
     pub frame_max: u32,
-    /// Largest number of channels.
+    /// The maximum number of channels.
     pub channel_max: u16,
-    /// When it came.
+    /// The time at which the client connected.
     pub connected_at: Timestamp,
     /// The node's name.
     pub node: &'a str,
 }
 
 impl ClientInfo<'_> {
-    /// The name of the connection.
+    /// Returns the name of the connection.
     #[must_use]
     pub fn name(&self) -> String {
         format!("{} -> {}", self.peer, self.local)
@@ -72,18 +72,18 @@ impl ClientInfo<'_> {
         headers.string("user_who_performed_action", self.user);
     }
 
-    /// It has proved who it is.
+    /// Builds the event for a successful login.
     #[must_use]
     pub fn logged_in(&self) -> Event {
         Event::new("user.authentication.success", |headers| self.put_login(headers))
     }
 
-    /// It was not let in.
+    /// Builds the event for a failed login.
     #[must_use]
     pub fn login_refused(&self, reason: &str) -> Event {
         Event::new("user.authentication.failure", |headers| {
             self.put_login(headers);
-            // rabbitmq: a text of Erlang, which is a list of characters
+            // rabbitmq: an Erlang string, which is a list of characters
             let error = format!("user '{}' - {reason}", self.user);
             headers.array("error", |list| {
                 error
@@ -93,7 +93,7 @@ impl ClientInfo<'_> {
         })
     }
 
-    /// It has opened its vhost.
+    /// Builds the event for a connection that has opened its vhost.
     #[must_use]
     pub fn connected(&self) -> Event {
         Event::new("connection.created", |headers| {
@@ -115,7 +115,7 @@ impl ClientInfo<'_> {
         })
     }
 
-    /// It is gone.
+    /// Builds the event for a closed connection.
     #[must_use]
     pub fn disconnected(&self) -> Event {
         Event::new("connection.closed", |headers| {
@@ -130,12 +130,12 @@ impl ClientInfo<'_> {
         put_arguments(headers, "client_properties", self.properties);
     }
 
-    /// The connection or, with its number, a channel, as RabbitMQ names its processes.
+    /// Returns the Erlang-style pid of a channel, or of the connection for channel 0.
     fn process(&self, channel: u16) -> String {
         process(self.node, self.id, channel)
     }
 
-    /// It has opened a channel.
+    /// Builds the event for an opened channel.
     #[must_use]
     pub fn channel_opened(&self, number: u16) -> Event {
         Event::new("channel.created", |headers| {
@@ -149,7 +149,7 @@ impl ClientInfo<'_> {
         })
     }
 
-    /// A channel of it is closed.
+    /// Builds the event for a closed channel.
     #[must_use]
     pub fn channel_closed(&self, number: u16, consumers: u32) -> Event {
         Event::new("channel.closed", |headers| {
@@ -159,7 +159,7 @@ impl ClientInfo<'_> {
         })
     }
 
-    /// It consumes from a queue.
+    /// Builds the event for a new consumer.
     #[must_use]
     pub fn consumer_created(&self, queue: &str, spec: &ConsumerSpec) -> Event {
         Event::new("consumer.created", |headers| {
@@ -172,8 +172,8 @@ impl ClientInfo<'_> {
         })
     }
 
-    /// It does not consume any more: it said so, or its channel is gone.
-    // rabbitmq: consumers of a channel that is gone as in 3.10, where 4.3 is silent
+    /// Builds the event for a consumer that the client cancelled or whose channel closed.
+    // rabbitmq: 3.10 emits this for the consumers of a closed channel; 4.3 does not
     #[must_use]
     pub fn cancelled(
         &self,
@@ -187,7 +187,7 @@ impl ClientInfo<'_> {
         self.consumer(queue, spec).deleted(Some(by))
     }
 
-    /// The broker has cancelled its consumer, as its channel tells of that.
+    /// Builds the channel's event for a consumer that the broker cancelled.
     #[must_use]
     pub fn cancelled_by_broker(&self, queue: &str, spec: &ConsumerSpec) -> Event {
         self.consumer(queue, spec).deleted(None)
@@ -198,22 +198,23 @@ impl ClientInfo<'_> {
     }
 }
 
-/// A consumer, as events show it.
+/// The consumer details that events include.
 #[derive(Clone, Copy, Debug)]
 pub struct ConsumerInfo<'a> {
-    /// The node that its client is connected to.
+    /// The node to which the client is connected.
     pub node: &'a str,
-    /// The vhost of its queue.
+    /// The vhost of the queue.
     pub vhost: &'a str,
-    /// The name of its queue.
+    /// The queue name.
     pub queue: &'a str,
-    /// What its client has asked for.
+    /// The consumer's parameters.
     pub spec: &'a ConsumerSpec,
 }
 
 impl ConsumerInfo<'_> {
-    /// What its queue tells when that is deleted by somebody; `None` is the broker itself.
-    // rabbitmq: only a classic queue tells of it, besides the channel
+    /// Builds the queue's event for a consumer whose queue was deleted. `by` is the acting user, or
+    /// `None` for the broker.
+    // rabbitmq: only a classic queue emits this, in addition to the channel's event
     #[must_use]
     pub fn queue_deleted(&self, settings: &QueueSettings, by: Option<&str>) -> Option<Event> {
         (!settings.quorum_consumers && settings.stream.is_none())
@@ -238,7 +239,7 @@ impl ConsumerInfo<'_> {
     }
 }
 
-/// What RabbitMQ tells of a client's certificate and cipher, empty without TLS.
+/// RabbitMQ's fields for the client certificate and cipher, which are empty without TLS.
 const CERTIFICATE_FIELDS: [&str; 8] = [
     "ssl_protocol",
     "ssl_key_exchange",
@@ -250,7 +251,7 @@ const CERTIFICATE_FIELDS: [&str; 8] = [
     "peer_cert_validity",
 ];
 
-/// An address as Erlang writes it: `{127,0,0,1}`.
+/// Formats an address as an Erlang tuple: `{127,0,0,1}`.
 fn host_term(host: &str) -> String {
     let parts = |parts: Vec<String>| format!("{{{}}}", parts.join(","));
     match host.trim_matches(['[', ']']).parse() {
@@ -260,7 +261,7 @@ fn host_term(host: &str) -> String {
     }
 }
 
-/// An address and its port; 0 where there is none.
+/// Splits an address into host and port. A missing port is 0.
 fn ends(address: &str) -> (&str, i64) {
     match address.rsplit_once(':') {
         Some((host, port)) => (host, port.parse().unwrap_or(0)),

@@ -1,56 +1,56 @@
-//! What operators are to know of the cluster: nodes that come and go, queues that change their leader or lose copies.
+//! Cluster events for operators: node membership and liveness, queue failover and replica loss.
 
 use super::Event;
 use std::sync::Arc;
 
 pub use crate::renamed::cluster::*;
 
-/// One thing that happened.
+/// A cluster event with its details.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterEventInfo {
-    /// What.
+    /// The kind of event.
     pub event: ClusterEvent,
-    /// The node it is about.
+    /// The node concerned.
     pub node: Arc<str>,
-    /// The queue it is about, if any: vhost and name.
+    /// The vhost and name of the queue concerned, if any.
     pub queue: Option<(Arc<str>, Arc<str>)>,
-    /// What happened, in words.
+    /// A human-readable description.
     pub detail: String,
 }
 
-/// What happened.
+/// The kind of a cluster event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterEvent {
     /// A node has joined.
     NodeJoined,
-    /// A node is heard of.
+    /// A node became reachable.
     NodeUp,
-    /// A node is not heard of any more.
+    /// A node became unreachable.
     NodeDown,
-    /// A node has come back without what it had on its disk.
+    /// A node came back without the data on its disk.
     NodeLostData,
-    /// A node is gone for ever.
+    /// A node was permanently removed from the cluster.
     NodeForgotten,
-    /// A mirror leads, since the leader is gone.
+    /// A follower was promoted because the leader is down.
     QueuePromoted,
-    /// A mirror leads that was not in sync: messages may be lost.
+    /// An out-of-sync follower was promoted. Messages may have been lost.
     QueuePromotedUnclean,
-    /// Another copy leads, as was asked for.
+    /// Leadership moved to another replica on request.
     QueueMoved,
     /// A queue has a leader again.
     QueueUp,
-    /// No copy of a queue can lead: it cannot be used.
+    /// No replica can become leader, so the queue is unavailable.
     QueueDown,
-    /// A mirror is in sync.
+    /// A follower is in sync.
     QueueInSync,
-    /// A mirror is no longer in sync.
+    /// A follower is no longer in sync.
     QueueLostSync,
-    /// No copy of a queue is left that has all messages.
+    /// No remaining replica has all of the queue's messages.
     QueueLost,
 }
 
 impl ClusterEvent {
-    /// All of them.
+    /// All kinds of event.
     pub const ALL: [Self; 13] = [
         Self::NodeJoined,
         Self::NodeUp,
@@ -67,7 +67,7 @@ impl ClusterEvent {
         Self::QueueLost,
     ];
 
-    /// Its name, which is the routing key of its message.
+    /// Returns the event's name, which is the routing key of its message.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -87,7 +87,7 @@ impl ClusterEvent {
         }
     }
 
-    /// Whether somebody should look.
+    /// Returns whether the event needs an operator's attention.
     #[must_use]
     pub fn is_warning(self) -> bool {
         matches!(
@@ -104,7 +104,7 @@ impl ClusterEvent {
 }
 
 impl ClusterEventInfo {
-    /// The message that tells of it.
+    /// Builds the event for the event exchange.
     #[must_use]
     pub fn event(&self) -> Event {
         Event::new(self.event.name(), |headers| {

@@ -1,4 +1,4 @@
-//! What people manage, as events: users, permissions, limits, policies and parameters.
+//! Events for users, permissions, limits, policies and parameters.
 // rabbitmq: event exchange plugin
 
 use super::Event;
@@ -10,7 +10,8 @@ use leveret_codec::{TableWriter, ValueView};
 use std::sync::Arc;
 
 impl AppliedCommand<'_> {
-    /// Told by the command, since there is little to act on.
+    /// Appends the events for definitions. They are derived from the command, because its changes
+    /// carry too little detail.
     pub(super) fn of_records(&self, command: &Command, events: &mut Vec<Event>) {
         match command {
             Command::PutVhost(spec)
@@ -43,13 +44,14 @@ impl AppliedCommand<'_> {
             Command::ClearTopicPermission { user, vhost, .. } => {
                 events.push(self.event("topic.permission.deleted", |h| put_user(h, user, vhost)));
             }
-            // rabbitmq: what is set to what it was is not told
+            // rabbitmq: setting an unchanged value emits no event
             _ if self.applied.changes.is_empty() => {}
             other => self.of_parameters(other, events),
         }
     }
 
-    /// Whether the command is about a user's own record.
+    /// Appends the events of a command that changes a user record. Returns false for other
+    /// commands.
     fn of_users(&self, command: &Command, events: &mut Vec<Event>) -> bool {
         let tags_set = |name: &Arc<str>, tags: &[Arc<str>]| {
             self.event("user.tags.set", |headers| {
@@ -66,7 +68,7 @@ impl AppliedCommand<'_> {
                 match (created, &spec.password) {
                     (true, _) if spec.tags.is_empty() => {}
                     (true, _) => events.push(tags_set(&spec.name, &spec.tags)),
-                    // rabbitmq: who loses the password loses it silently
+                    // rabbitmq: removing the password this way emits no event
                     (false, None) => {}
                     (false, Some(_)) => {
                         events.push(named("user.password.changed", &spec.name));
@@ -96,7 +98,8 @@ impl AppliedCommand<'_> {
         true
     }
 
-    /// Operator policies are parameters besides.
+    /// Appends the parameter events of an operator policy, which RabbitMQ also treats as a
+    /// parameter.
     pub(super) fn of_operators(&self, command: &Command, events: &mut Vec<Event>) {
         const COMPONENT: &str = "operator_policy";
         match command {
@@ -116,7 +119,7 @@ impl AppliedCommand<'_> {
         }
     }
 
-    /// All limits that the vhost has now.
+    /// Appends the events that list the vhost's current limits.
     fn of_vhost_limits(&self, name: &Arc<str>, events: &mut Vec<Event>) {
         let Some(vhost) = self.topology.vhost(name) else { return };
         let limits = vhost.limits();
@@ -129,7 +132,7 @@ impl AppliedCommand<'_> {
             if limits.connections.or(limits.queues).is_some() {
                 headers.table("value", put);
             } else {
-                // rabbitmq: nothing is an empty list
+                // rabbitmq: no limits are encoded as an empty list
                 headers.array("value", |_| ());
             }
         }));
@@ -139,7 +142,7 @@ impl AppliedCommand<'_> {
         }));
     }
 
-    /// Another policy applies to a queue.
+    /// Builds the event for a queue whose policy changed.
     pub(super) fn of_policy(&self, queue: &QueueMeta) -> Option<Event> {
         let fill = |headers: &mut TableWriter<'_>| {
             put_names(headers, &queue.vhost, &queue.name);
@@ -161,7 +164,7 @@ impl AppliedCommand<'_> {
 
     fn of_parameters(&self, command: &Command, events: &mut Vec<Event>) {
         events.push(match command {
-            // rabbitmq: an operator policy is told of by the same name
+            // rabbitmq: an operator policy uses the same event name
             Command::PutPolicy(spec) | Command::PutOperatorPolicy(spec) => {
                 self.event("policy.set", |headers| {
                     put_names(headers, &spec.vhost, &spec.name);
@@ -197,7 +200,7 @@ impl AppliedCommand<'_> {
     }
 }
 
-/// What all limits of a user or vhost are called together.
+/// The parameter name under which the limits of a user or vhost are reported.
 const LIMITS: &str = "limits";
 
 pub(super) fn put_user(headers: &mut TableWriter<'_>, user: &Arc<str>, vhost: &Arc<str>) {
@@ -243,7 +246,7 @@ fn put_global_name(headers: &mut TableWriter<'_>, name: &Arc<str>) {
     headers.string("component", "global");
 }
 
-/// A value of a policy or a parameter.
+/// Writes a policy or parameter value.
 fn put_parameter(headers: &mut TableWriter<'_>, key: &str, value: &ParameterValue) {
     match value {
         // rabbitmq: an atom

@@ -1,4 +1,4 @@
-//! What notices say.
+//! Tests of the content of event messages.
 
 use super::changes::AppliedCommand;
 use super::*;

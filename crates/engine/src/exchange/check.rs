@@ -1,5 +1,4 @@
-//! What the types of exchanges demand of the arguments of a declare and of their bindings, in
-//! RabbitMQ's words.
+//! Validates exchange arguments and bindings per exchange type, with RabbitMQ's error texts.
 
 use super::consistent_hash::{HASH_HEADER, HASH_PROPERTY, HashOn};
 use super::{Exchange, ExchangeKind, deduplication, headers, history};
@@ -9,18 +8,18 @@ use leveret_codec::{Table, Value};
 
 const DELAYED_TYPE: &str = "x-delayed-type";
 
-/// A binding that is to be made, as far as a type looks at it.
+/// The parts of a new binding that an exchange type validates.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BindingCheck<'a> {
     /// The binding key.
     pub(crate) key: &'a [u8],
-    /// Its arguments.
+    /// The arguments.
     pub(crate) arguments: &'a Table,
-    /// The type of the queue it leads to; `None` if it leads to an exchange.
+    /// The type of the destination queue, or `None` if the destination is an exchange.
     pub(crate) queue: Option<QueueKind>,
 }
 
-/// Whether an exchange of this type may be declared with these arguments.
+/// Validates the arguments of an exchange of this type.
 ///
 /// # Errors
 /// [`BrokerError::InvalidArgument`].
@@ -40,7 +39,7 @@ pub(crate) fn declare(kind: ExchangeKind, arguments: &Table) -> Result<(), Broke
     }
 }
 
-/// Whether this exchange may have this binding.
+/// Validates a new binding from this exchange.
 ///
 /// # Errors
 /// [`BrokerError::InvalidArgument`].
@@ -73,7 +72,7 @@ fn refused(words: impl Into<String>) -> BrokerError {
     BrokerError::InvalidArgument(Box::new(ArgumentError::ExchangeType(words.into())))
 }
 
-/// The type that routes for a delayed message exchange with these arguments.
+/// Returns the underlying type (`x-delayed-type`) of a delayed message exchange.
 pub(super) fn delayed_kind(arguments: &Table) -> Option<ExchangeKind> {
     let kind = ExchangeKind::parse(arguments.get(DELAYED_TYPE)?.as_str()?)?;
     (kind != ExchangeKind::DelayedMessage).then_some(kind)

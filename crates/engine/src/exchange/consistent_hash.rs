@@ -1,10 +1,10 @@
-//! The consistent hash exchange: a hash of the routing key, of a header or of a property chooses
-//! one destination, in proportion to the weights that are the binding keys.
+//! The consistent hash exchange. It hashes the routing key, a header or a property to select one
+//! destination, in proportion to the weights given as binding keys.
 //!
-//! The choice is by weighted rendezvous: every destination draws a number from the key and its own
-//! name, and the smallest wins. So a destination that comes or goes moves only the keys that it
-//! gains or loses, and the choice is the same on every node, after every restart and whatever the
-//! order of binding.
+//! It uses weighted rendezvous hashing: each destination gets a score from the key and its own
+//! name, and the lowest score wins. Adding or removing a destination therefore moves only the keys
+//! that it gains or loses. The result is the same on every node, after a restart, and for any
+//! binding order.
 // rabbitmq: x-consistent-hash
 
 use super::hash;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub(super) const HASH_HEADER: &str = "hash-header";
 pub(super) const HASH_PROPERTY: &str = "hash-property";
 
-/// What of a message is hashed.
+/// The part of a message that is hashed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum HashOn {
     #[default]
@@ -39,17 +39,17 @@ pub(crate) struct ConsistentHashIndex {
 #[derive(Clone, Debug)]
 struct Entry {
     target: Target,
-    /// The hash of the name.
+    /// The hash of the destination's name.
     seed: u64,
-    /// The weights of the bindings that lead there. The first in byte order counts, which after
-    /// a restart is the one that RabbitMQ takes.
+    /// The weights of all bindings to the destination. The first in byte order applies, as it does
+    /// in RabbitMQ after a restart.
     weights: SmallVec<[Arc<[u8]>; 1]>,
-    /// One divided by the weight that counts.
+    /// The reciprocal of the effective weight.
     share: f64,
 }
 
 impl HashOn {
-    /// Reads the arguments of an exchange; those that were checked are never wrong.
+    /// Reads validated exchange arguments.
     pub(super) fn read(arguments: &Table) -> Self {
         if let Some(header) = arguments.get(HASH_HEADER).and_then(Value::as_str) {
             return Self::Header(header.into());
@@ -67,7 +67,7 @@ impl HashOn {
         }
     }
 
-    /// The hash of what a message has; messages that lack it have one in common.
+    /// Hashes the selected part of a message. All messages that lack it get the same hash.
     fn of(&self, message: &Routable<'_>) -> u64 {
         const MISSING: u64 = 0;
         let properties = Properties::new(message.properties);
@@ -85,7 +85,7 @@ impl HashOn {
     }
 }
 
-/// The hash of a header with its type, as it stands in the table.
+/// Hashes the encoded value of a header, including its type tag.
 fn header(headers: Option<TableView<'_>>, name: &str) -> Option<u64> {
     let mut fields = headers?.fields().map_while(Result::ok);
     let field = fields.find(|field| field.key == name.as_bytes())?;
@@ -100,7 +100,7 @@ impl ConsistentHashIndex {
         Self { on: HashOn::read(arguments), list: Vec::new() }
     }
 
-    /// Whether messages with the same routing key go to the same destination.
+    /// Returns whether the destination depends only on the routing key.
     pub(crate) fn by_key_alone(&self) -> bool {
         self.on == HashOn::RoutingKey
     }
@@ -131,7 +131,7 @@ impl ConsistentHashIndex {
         }
     }
 
-    /// Appends the one destination of a message.
+    /// Appends the message's single destination.
     pub(crate) fn route(&self, message: &Routable<'_>, out: &mut Vec<Target>) {
         if let [only] = &*self.list {
             return out.push(only.target);
@@ -151,7 +151,7 @@ impl Entry {
     }
 }
 
-/// The name of a destination as a number.
+/// Hashes the kind and name of a destination.
 fn seed(destination: &Destination) -> u64 {
     match destination {
         Destination::Exchange(name) => hash::of_all([&b"exchange"[..], name.as_bytes()]),
@@ -159,7 +159,7 @@ fn seed(destination: &Destination) -> u64 {
     }
 }
 
-/// The number that a binding key is, if it is one and positive.
+/// Parses a binding key as a positive weight.
 fn weight(key: &[u8]) -> Option<f64> {
     str::from_utf8(key).ok()?.parse().ok().filter(|weight| *weight >= 1.0)
 }

@@ -1,11 +1,12 @@
-//! What was published to an exchange and what it handed on. Written once for each batch, read by whoever asks.
+//! Per-exchange counters of published and routed messages. They are updated once per batch and read
+//! on demand.
 
 use crate::ids::QueueId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The counters of one exchange on one node. They never go down.
+/// The monotonic counters of one exchange on one node.
 #[derive(Debug, Default)]
 pub struct ExchangeCounters {
     name: Arc<str>,
@@ -17,91 +18,91 @@ pub struct ExchangeCounters {
     queues: Mutex<ByQueue>,
 }
 
-/// Messages that each queue was given.
+/// The number of messages routed to each queue.
 #[derive(Debug, Default)]
 struct ByQueue {
     counts: BTreeMap<QueueId, u64>,
-    /// With how many queues it is time to forget those that are gone.
+    /// The number of entries at which deleted queues are pruned next.
     full: usize,
 }
 
-/// Fewer queues are not looked at for those that are gone.
+/// The minimum number of entries before deleted queues are pruned.
 const QUEUES_LOOKED_AT_MIN: usize = 1000;
 
 impl ExchangeCounters {
-    /// Counters of an exchange that nothing was published to.
+    /// Creates zeroed counters for an exchange.
     #[must_use]
     pub fn new(name: Arc<str>) -> Self {
         Self { name, ..Self::default() }
     }
 
-    /// The name of the exchange.
+    /// Returns the name of the exchange.
     #[must_use]
     pub fn name(&self) -> &Arc<str> {
         &self.name
     }
 
-    /// Counts messages that were published to it, and the copies of them that queues were given.
+    /// Counts published messages, and routed messages once per destination queue.
     pub fn add(&self, published: u64, routed: u64) {
         self.published.fetch_add(published, Ordering::Relaxed);
         self.routed.fetch_add(routed, Ordering::Relaxed);
     }
 
-    /// Counts messages among those that were published to it that reached no queue: sent back, and dropped.
+    /// Counts published messages that reached no queue and were returned or dropped.
     pub fn add_unroutable(&self, returned: u64, dropped: u64) {
         self.returned.fetch_add(returned, Ordering::Relaxed);
         self.dropped.fetch_add(dropped, Ordering::Relaxed);
     }
 
-    /// Counts messages among those that were published to it that were confirmed.
+    /// Counts published messages that were confirmed.
     pub fn add_confirmed(&self, n: u64) {
         self.confirmed.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// Counts copies by the queues that were given them.
+    /// Counts routed messages per destination queue.
     pub fn add_by_queue(&self, given: impl Iterator<Item = (QueueId, u64)>) {
         let mut queues = self.by_queue();
         given.for_each(|(queue, n)| *queues.counts.entry(queue).or_default() += n);
     }
 
-    /// Messages that were published to it.
+    /// Returns the number of published messages.
     #[must_use]
     pub fn published(&self) -> u64 {
         self.published.load(Ordering::Relaxed)
     }
 
-    /// Messages that were published to it and confirmed.
+    /// Returns the number of confirmed messages.
     #[must_use]
     pub fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::Relaxed)
     }
 
-    /// Copies of them that queues were given.
+    /// Returns the number of routed messages, counted once per destination queue.
     #[must_use]
     pub fn routed(&self) -> u64 {
         self.routed.load(Ordering::Relaxed)
     }
 
-    /// Messages that reached no queue and were sent back.
+    /// Returns the number of unroutable messages that were returned.
     #[must_use]
     pub fn returned(&self) -> u64 {
         self.returned.load(Ordering::Relaxed)
     }
 
-    /// Messages that reached no queue and were dropped.
+    /// Returns the number of unroutable messages that were dropped.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Copies by the queues that were given them, which may be gone.
+    /// Returns the routed messages per queue. The list may include deleted queues.
     #[must_use]
     pub fn routed_by_queue(&self) -> Vec<(QueueId, u64)> {
         self.by_queue().counts.iter().map(|(queue, n)| (*queue, *n)).collect()
     }
 
-    /// Forgets queues that are gone, if there may be many of them. To be called now and then: replies go to a new queue each
-    /// time.
+    /// Prunes deleted queues once the map has grown large. Call this periodically, because RPC
+    /// replies can go to a new queue each time.
     pub fn forget_queues(&self, is_there: impl Fn(QueueId) -> bool) {
         let mut queues = self.by_queue();
         if queues.counts.len() >= queues.full.max(QUEUES_LOOKED_AT_MIN) {
@@ -111,7 +112,7 @@ impl ExchangeCounters {
     }
 
     fn by_queue(&self) -> MutexGuard<'_, ByQueue> {
-        // Nothing that is done with it can leave it half done.
+        // A panic cannot leave the map inconsistent, so poisoning is ignored.
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -129,7 +130,7 @@ mod tests {
         };
         give(0..n - 1);
         counters.forget_queues(|_| false);
-        assert_eq!(counters.routed_by_queue().len() as u64, n - 1, "they are few");
+        assert_eq!(counters.routed_by_queue().len() as u64, n - 1, "below the pruning threshold");
         give(1..n);
         counters.forget_queues(|queue| queue.0 < 2);
         assert_eq!(counters.routed_by_queue(), [(QueueId(0), 1), (QueueId(1), 2)]);

@@ -21,18 +21,19 @@ const HEADER: &str = "x-deduplication-header";
 /// The low bits of a [`Stamp`], which order the keys of one millisecond.
 const STAMP_SEQUENCE_BITS: u32 = 16;
 
-/// What tells two messages apart: a digest of the header's value, so that a key has a size.
+/// The deduplication key: a digest of the header's value, so that all keys have a fixed size.
 pub(crate) type Key = [u8; 16];
 
-/// When a key was claimed. Keys are evicted in this order, which is the same on every node.
+/// The time at which a key was claimed. Keys are evicted in stamp order, which is the same on every
+/// node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// Later than the stamp of any key.
+    /// A stamp later than that of any key.
     pub const END: Self = Self(u64::MAX);
 
-    /// The first stamp of a millisecond.
+    /// Returns the first stamp of a millisecond.
     #[must_use]
     pub fn at(time: Timestamp) -> Self {
         Self(time.0.saturating_mul(1 << STAMP_SEQUENCE_BITS))
@@ -44,9 +45,9 @@ impl Stamp {
 pub struct StampedKey {
     /// The digest of the header.
     pub key: [u8; 16],
-    /// When it was claimed.
+    /// The time at which the key was claimed.
     pub stamp: Stamp,
-    /// When it is forgotten, unless it is evicted earlier.
+    /// The time at which the key expires, unless it is evicted earlier.
     pub expires_at: Option<Timestamp>,
 }
 
@@ -60,9 +61,9 @@ pub struct Candidate {
 /// The state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
-    /// It is unknown or has expired.
+    /// The key is unknown or has expired.
     New,
-    /// The publish with this ticket has claimed it, and its outcome is not known yet.
+    /// The publish with this ticket has claimed the key, and its outcome is not known yet.
     Claimed(u64),
     /// A message with this key was accepted by its queues.
     Safe,
@@ -72,16 +73,16 @@ pub enum KeyState {
 #[derive(Debug)]
 pub struct Claim {
     claimed: StampedKey,
-    /// The safe key that was evicted to make room. It returns if the claim is released.
+    /// The safe key that was evicted to make room. It is restored if the claim is released.
     evicted: Option<StampedKey>,
 }
 
-/// The deduplication headers that were seen.
+/// The deduplication cache of an exchange.
 #[derive(Debug)]
 pub struct SeenKeys {
-    /// How many are remembered; the oldest goes for a new one.
+    /// The maximum number of keys. The oldest is evicted first.
     size: usize,
-    /// How long they are, in milliseconds.
+    /// The lifetime of a key, in milliseconds.
     ttl: Option<u64>,
     seen: HashMap<Key, Seen>,
     /// The same keys, oldest first.
@@ -109,7 +110,7 @@ impl Seen {
     }
 }
 
-/// A number that may be written as text, as the plugin takes it.
+/// Reads an integer that may be given as a string, as the plugin does.
 pub(super) fn number(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_str()?.parse().ok())
 }
@@ -128,7 +129,8 @@ impl SeenKeys {
         }
     }
 
-    /// Whether a message with these headers was seen before; if not, its key is safe from now on.
+    /// Returns whether a message with these headers is a duplicate. If not, its key becomes safe
+    /// immediately.
     pub(super) fn is_duplicate(&mut self, headers: Option<TableView<'_>>, now: Timestamp) -> bool {
         let Some(candidate) = self.candidate(headers, now) else { return false };
         if self.state_of(&candidate, now) != KeyState::New {
@@ -139,7 +141,7 @@ impl SeenKeys {
         false
     }
 
-    /// The key of a message with these headers, if it has one.
+    /// Returns the key of a message with these headers, if it has one.
     pub(super) fn candidate(
         &self,
         headers: Option<TableView<'_>>,
@@ -151,7 +153,7 @@ impl SeenKeys {
         Some(Candidate { key: key_of(headers)?, expires_at: ttl.map(|ms| now.plus(ms)) })
     }
 
-    /// The state of a key at `now`.
+    /// Returns the state of a key at `now`.
     #[must_use]
     pub fn state_of(&self, candidate: &Candidate, now: Timestamp) -> KeyState {
         match self.seen.get(&candidate.key).filter(|seen| !seen.is_over(now)) {
@@ -194,7 +196,8 @@ impl SeenKeys {
         }
     }
 
-    /// The safe keys among the newest `n` or so before a stamp, and where the next page begins.
+    /// Returns the safe keys among the roughly `n` newest before a stamp, and the start of the next
+    /// page.
     #[must_use]
     pub fn page(&self, before: Stamp, n: usize) -> (Vec<StampedKey>, Option<Stamp>) {
         let (mut keys, mut next) = (Vec::new(), before);
@@ -209,7 +212,7 @@ impl SeenKeys {
         (keys, None)
     }
 
-    /// Forgets every key.
+    /// Removes all keys.
     pub fn clear(&mut self) {
         self.seen.clear();
         self.order.clear();
@@ -234,7 +237,7 @@ impl SeenKeys {
         Some(seen)
     }
 
-    /// Forgets from the oldest on, up to the first that still counts.
+    /// Removes expired keys, oldest first, and stops at the first unexpired one.
     pub fn forget_expired(&mut self, now: Timestamp) {
         while let Some((_, key)) = self.order.first().copied()
             && self.seen.get(&key).is_some_and(|seen| seen.is_over(now))
@@ -243,26 +246,26 @@ impl SeenKeys {
         }
     }
 
-    /// How many are remembered.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.seen.len()
     }
 
-    /// Whether none is remembered.
+    /// Returns whether the cache is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.seen.is_empty()
     }
 }
 
-/// The key of a message with these headers, if it has one.
+/// Returns the key of a message with these headers, if it has one.
 pub(crate) fn key_of(headers: TableView<'_>) -> Option<Key> {
     headers.get(HEADER).and_then(key)
 }
 
-/// The key of a header's value. Numbers are equal whatever their width, and so are strings and
-/// bytes; arrays, tables and decimals do not count, as in the plugin.
+/// Computes the key of a header value. Numbers are equal regardless of width, and strings equal
+/// byte arrays. Arrays, tables and decimals have no key, as in the plugin.
 fn key(value: ValueView<'_>) -> Option<Key> {
     let hash = match value {
         ValueView::Array(_) | ValueView::Table(_) | ValueView::Decimal { .. } => return None,
@@ -355,7 +358,7 @@ mod tests {
             keys.sees_key(Value::Long(now as i64 % 7), now);
             assert!(keys.len() <= 10 && keys.order.len() <= 2 * keys.len());
         }
-        // Expired keys behind one that lives on stay no longer than the others.
+        // A long-lived key must not make the cache grow with the expired keys behind it.
         assert!(!keys.sees(&[(HEADER, "long".into()), (TTL, Value::Int(i32::MAX))], 10_000));
         for now in 10_001..20_000 {
             keys.sees_key(Value::Long(now as i64), now);

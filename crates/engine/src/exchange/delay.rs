@@ -1,6 +1,8 @@
-//! The delayed message exchange: a message with a delay waits in a queue of the exchange's own, and is routed when its
-//! time has come. The queue is one like any other, so what waits survives a restart and leaves memory; here is what
-//! the header says, and what the message looks like then.
+//! The delayed message exchange. A delayed message waits in the exchange's backing queue and is
+//! routed when it is due.
+//!
+//! The backing queue is an ordinary queue, so waiting messages survive a restart and can be paged
+//! out. This module reads the header and builds the message that is released.
 // rabbitmq: x-delayed-message (community plugin)
 
 mod header;
@@ -18,35 +20,36 @@ pub use crate::renamed::delay::*;
 
 pub(crate) use header::delay_of;
 
-/// What the name of such a queue begins with; the name of its exchange follows.
+/// The prefix of a backing queue's name. The exchange name follows it.
 const PREFIX: &str = "amq.delayed.";
 
-/// The queue in which an exchange keeps what waits.
+/// Returns the name of an exchange's backing queue.
 #[must_use]
 pub fn queue_name(exchange: &str) -> String {
     format!("{PREFIX}{exchange}")
 }
 
-/// The exchange that a queue of this name belongs to, if it is one of these.
+/// Returns the delayed message exchange that this queue backs, if any.
 pub(crate) fn exchange_of(queue: &str) -> Option<&str> {
     queue.strip_prefix(PREFIX)
 }
 
-/// A message whose time has come. Its queue keeps it until it is told by
-/// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter) that its targets have it.
+/// A delayed message that is due. The backing queue keeps it until
+/// [`Queue::confirm_dead_letter`](crate::queue::Queue::confirm_dead_letter) reports that its
+/// targets have it.
 #[derive(Clone, Debug)]
 pub struct DueMessage {
-    /// Where it is.
+    /// The block that holds the message.
     pub block: Arc<Block>,
-    /// Its record.
+    /// The index of its record in the block.
     pub record: u32,
-    /// The queue it waits in.
+    /// The backing queue.
     pub source: QueueId,
-    /// Its position there.
+    /// The message's position in the backing queue.
     pub position: Seq,
     /// The vhost.
     pub vhost: Arc<str>,
-    /// The exchange that routes it.
+    /// The exchange that routes the message.
     pub exchange: Arc<str>,
 }
 
@@ -55,14 +58,14 @@ impl DueMessage {
         self.block.record(self.record)
     }
 
-    /// The keys it is routed by: its own, then those of the CC and BCC headers.
+    /// Returns the routing key, followed by the keys of the CC and BCC headers.
     #[must_use]
     pub fn routing_keys(&self) -> SmallVec<[&[u8]; 4]> {
         self.record().routing_keys()
     }
 
-    /// The record to be published now: its `x-delay` header is negative, so that whoever receives it
-    /// sees that it was delayed and no exchange delays it again. A time to live begins now.
+    /// Builds the record to publish now. Its `x-delay` header is negated, so that consumers can see
+    /// that it was delayed and no exchange delays it again. Its TTL starts now.
     #[must_use]
     pub fn released(&self, now: Timestamp) -> Block {
         let record = self.record();

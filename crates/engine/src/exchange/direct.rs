@@ -1,4 +1,4 @@
-//! The direct exchange: destinations by equal key. Hot path.
+//! The direct exchange, which matches routing keys exactly. Hot path.
 
 use super::targets::{Target, TargetSet};
 use foldhash::HashMap;

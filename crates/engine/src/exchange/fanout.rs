@@ -1,4 +1,4 @@
-//! The fanout exchange: every destination, whatever the key. Hot path.
+//! The fanout exchange, which routes to every destination and ignores the key. Hot path.
 
 use super::targets::{Target, TargetSet};
 

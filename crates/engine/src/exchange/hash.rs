@@ -1,19 +1,19 @@
-//! Hashes that are the same on every node and after every restart, for exchanges that choose a
-//! destination by one.
+//! Stable hashes for exchanges that select a destination by hash. They are the same on every node
+//! and across restarts.
 
-/// A hash of bytes: FNV-1a with a finish that spreads it over all bits.
+/// Hashes bytes with FNV-1a and a finalizer that spreads the result over all bits.
 pub(crate) fn of_bytes(bytes: &[u8]) -> u64 {
     mix(continued(FNV_START, bytes))
 }
 
-/// A hash of several byte strings, which differ from their concatenation.
+/// Hashes several byte strings. The result depends on the boundaries between them.
 pub(crate) fn of_all<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     let one =
         |hash, part: &[u8]| continued(continued(hash, part), &(part.len() as u64).to_le_bytes());
     mix(parts.into_iter().fold(FNV_START, one))
 }
 
-/// Two hashes as one.
+/// Combines two hashes.
 #[inline]
 pub(crate) fn pair(a: u64, b: u64) -> u64 {
     mix(a ^ b.wrapping_mul(0x9E37_79B9_7F4A_7C15))
@@ -26,7 +26,7 @@ fn continued(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME))
 }
 
-/// Lets every bit of the input change every bit of the output (the finish of MurmurHash3).
+/// Mixes the bits so that every input bit affects every output bit (MurmurHash3's finalizer).
 #[inline]
 pub(crate) fn mix(mut hash: u64) -> u64 {
     hash ^= hash >> 33;
@@ -36,8 +36,8 @@ pub(crate) fn mix(mut hash: u64) -> u64 {
     hash ^ (hash >> 33)
 }
 
-/// The negative natural logarithm of `hash` taken as a number between 0 and 1. By multiplication
-/// and division alone, which give the same bits on every machine.
+/// Returns the negative natural logarithm of `hash` scaled to between 0 and 1. It uses only basic
+/// arithmetic, which gives the same bits on every machine.
 #[inline]
 pub(crate) fn exponential(hash: u64) -> f64 {
     const LN_2: f64 = std::f64::consts::LN_2;
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn hashes_stay_what_they_are() {
-        // Destinations on disk and on other nodes depend on these.
+        // Messages on disk and routing on other nodes depend on these values.
         assert_eq!(of_bytes(b""), mix(FNV_START));
         assert_eq!(of_bytes(b"a"), mix(0xAF63_DC4C_8601_EC8C));
         assert_ne!(of_all([&b"ab"[..], b"c"]), of_all([&b"a"[..], b"bc"]));

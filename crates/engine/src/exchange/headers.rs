@@ -1,8 +1,8 @@
-//! The headers exchange: destinations by header values. Hot path.
+//! The headers exchange, which routes by header values. Hot path.
 //!
-//! Every binding stands in a bucket of the index: one that wants all its criteria in the bucket of
-//! the rarest of them, one that wants any in the bucket of each. A message looks into the buckets of
-//! its own headers and checks what it finds there.
+//! Bindings are indexed in buckets. An `all` binding is in the bucket of its rarest criterion, and
+//! an `any` binding in the bucket of each criterion. Routing looks up the buckets of the message's
+//! headers and fully checks the bindings found there.
 // rabbitmq: headers exchange
 
 mod criteria;
@@ -18,16 +18,18 @@ use std::hash::BuildHasher;
 
 pub(crate) use criteria::check_arguments;
 
-/// Bindings by their criteria.
+/// The bindings of a headers exchange, indexed by their criteria.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeadersIndex {
     bindings: Slab<HeadersBinding>,
-    /// Bindings that want nothing, and so match everything.
+    /// The `all` bindings without criteria, which match every message.
     always: TargetSet,
-    /// By the hash of name and value. What is found is checked in full, so hashes may collide.
+    /// The buckets, keyed by the hash of name and value. Candidates are fully checked, so
+    /// collisions are harmless.
     buckets: HashMap<u64, Bucket>,
     hasher: foldhash::fast::RandomState,
-    /// Registered criteria that want mere presence; without any, one look-up per header is saved.
+    /// The number of indexed presence-only criteria. If it is zero, routing saves one lookup per
+    /// header.
     n_presence: u32,
 }
 
@@ -51,15 +53,15 @@ struct HeadersBinding {
 struct Registered {
     criterion: Criterion,
     hash: u64,
-    /// Where in the bucket of `hash`, if it is there.
+    /// The position in the bucket of `hash`, if the criterion is indexed.
     position: Option<u32>,
 }
 
-/// The headers of a message by name; of repeated names the first counts.
+/// A message's headers, sorted by name. If a name is repeated, the first occurrence applies.
 type Fields<'a> = SmallVec<[(&'a [u8], u32, ValueView<'a>); 16]>;
 
 impl HeadersIndex {
-    /// Adds a binding and answers with the number to remove it by.
+    /// Adds a binding and returns the number with which to remove it.
     pub(crate) fn add(&mut self, arguments: &Table, target: Target) -> u32 {
         let Criteria { mode, criteria } = Criteria::read(arguments);
         if criteria.is_empty() && mode == Mode::All {
@@ -94,7 +96,8 @@ impl HeadersIndex {
         }
     }
 
-    /// Of the criteria the one whose bucket is smallest; presence only if there is nothing better.
+    /// Returns the criterion with the smallest bucket, preferring value criteria to presence-only
+    /// ones.
     fn rarest(&self, criteria: &[Registered]) -> Option<u32> {
         let cost = |(i, registered): &(usize, &Registered)| {
             let len = self.buckets.get(&registered.hash).map_or(0, |bucket| bucket.len());
@@ -136,8 +139,8 @@ impl HeadersIndex {
         }
     }
 
-    /// Appends the destinations of every binding that matches, with repetitions; says whether there
-    /// may be any.
+    /// Appends the destinations of all matching bindings. Returns whether they may contain
+    /// duplicates.
     pub(crate) fn route(&self, headers: Option<TableView<'_>>, out: &mut Vec<Target>) -> bool {
         let before = out.len();
         out.extend_from_slice(self.always.as_slice());
@@ -167,7 +170,7 @@ impl HeadersIndex {
 }
 
 impl HeadersBinding {
-    /// Whether the message matches, given that it seems to fulfil one criterion.
+    /// Returns whether the message matches, given a bucket hit on `criterion`.
     fn matches(&self, criterion: u32, fields: &Fields<'_>) -> bool {
         match self.mode {
             Mode::All => {
@@ -207,8 +210,8 @@ impl Criterion {
     }
 }
 
-/// Sorted by name, so that a hostile table of many headers costs no more than a sort. Fields behind
-/// damage are not seen.
+/// Collects the headers sorted by name, so that a hostile table with many headers costs no more
+/// than a sort. Fields after a malformed one are ignored.
 fn fields(headers: TableView<'_>) -> Fields<'_> {
     let mut fields: Fields<'_> = headers
         .iter()

@@ -1,6 +1,8 @@
-//! The recent history exchange: a fanout exchange whose last messages a new binding receives.
-//! They are in memory. A durable exchange has them in a queue of its own as well, which nobody reads until the broker
-//! starts again. RabbitMQ has kept them over a restart since 4.3.
+//! The recent history exchange: a fanout exchange that replays its last messages to each new
+//! binding.
+//!
+//! The history is in memory. A durable exchange also stores it in a backing queue, which is read
+//! only when the broker restarts. RabbitMQ has kept the history across restarts since 4.3.
 // rabbitmq: x-recent-history
 
 use super::retained::{RetainedMessage, published};
@@ -12,23 +14,24 @@ use std::collections::VecDeque;
 
 pub(super) const LENGTH: &str = "x-recent-history-length";
 const NO_STORE: &str = "x-recent-history-no-store";
-/// How many messages are kept where nobody says otherwise.
+/// The default number of retained messages.
 const LENGTH_DEFAULT: usize = 20;
 
-/// What the name of such a queue begins with; the name of its exchange follows.
+/// The prefix of a backing queue's name. The exchange name follows it.
 const PREFIX: &str = "amq.history.";
 
-/// The queue in which a durable exchange keeps its recent messages.
+/// Returns the name of a durable exchange's backing queue.
 pub(super) fn queue_name(exchange: &str) -> String {
     format!("{PREFIX}{exchange}")
 }
 
-/// Whether a queue of this name is one of these.
+/// Returns whether this queue backs a recent history exchange.
 pub(crate) fn is_queue(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
 
-/// The arguments of such a queue: it has as much as the exchange whose arguments these are.
+/// Returns the arguments of the backing queue, which give it the same limits as the exchange's
+/// history.
 pub(crate) fn queue_arguments(exchange: &Table) -> Table {
     let mut arguments = Table::new();
     arguments.insert("x-max-length", length(exchange) as i64);
@@ -55,12 +58,12 @@ impl History {
         Self { length: length(arguments), messages: VecDeque::new(), bytes: 0 }
     }
 
-    /// Whether a message with these headers is to be kept.
+    /// Returns whether a message with these headers should be retained.
     pub(super) fn wants(headers: Option<TableView<'_>>) -> bool {
         headers.and_then(|table| table.get(NO_STORE)) != Some(ValueView::Bool(true))
     }
 
-    /// Keeps a message; the oldest go where there are too many or too large ones.
+    /// Retains a message, and evicts the oldest ones that exceed the length or memory limit.
     pub(super) fn keep(&mut self, block: Block, now: Timestamp) {
         let Some(kept) = RetainedMessage::new(block, now) else { return };
         self.bytes += kept.memory();
@@ -72,19 +75,19 @@ impl History {
         }
     }
 
-    /// Keeps the messages of a block that was stored, as if they were published now.
+    /// Restores the messages of a stored block, as if they were published now.
     pub fn restore(&mut self, stored: &Block, now: Timestamp) {
         for message in (0..stored.len()).map(|at| stored.record(at)) {
             self.keep(published(&message, message.properties(), now), now);
         }
     }
 
-    /// The messages, oldest first.
+    /// Returns the messages, oldest first.
     pub fn messages(&self) -> impl Iterator<Item = &RetainedMessage> {
         self.messages.iter()
     }
 
-    /// Bytes of memory of the messages.
+    /// Returns the memory used by the messages, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -1,4 +1,4 @@
-//! The bindings of one exchange, arranged for its type. Hot path.
+//! The routing index of one exchange, specialised for its type. Hot path.
 
 use super::consistent_hash::ConsistentHashIndex;
 use super::direct::DirectIndex;
@@ -28,7 +28,7 @@ pub(crate) enum Index {
 }
 
 impl Index {
-    /// The empty index of an exchange of this kind with these arguments.
+    /// Creates the empty index of an exchange.
     pub(crate) fn new(kind: ExchangeKind, arguments: &Table) -> Self {
         match kind {
             ExchangeKind::Direct => Self::Direct(DirectIndex::default()),
@@ -44,12 +44,12 @@ impl Index {
                 Self::new(check::delayed_kind(arguments).unwrap_or(ExchangeKind::Direct), arguments)
             }
             ExchangeKind::ModulusHash => Self::ModulusHash(Box::default()),
-            // Every queue is on this node, so what is local is all.
+            // All queues count as local, so both types choose among all bindings.
             ExchangeKind::LocalRandom | ExchangeKind::Random => Self::Random(Box::default()),
         }
     }
 
-    /// Adds a binding. The number that is answered is needed to remove it.
+    /// Adds a binding and returns the number with which to remove it.
     pub(crate) fn add(&mut self, spec: &BindingSpec, target: Target) -> u32 {
         let BindingSpec { key, arguments, destination, .. } = spec;
         match self {
@@ -78,7 +78,7 @@ impl Index {
         }
     }
 
-    /// Whether the destinations depend on the routing keys alone.
+    /// Returns whether the destinations depend only on the routing keys.
     pub(crate) fn by_key_alone(&self) -> bool {
         match self {
             Self::ByName
@@ -91,8 +91,8 @@ impl Index {
         }
     }
 
-    /// Appends the destinations of a message to the targets of `out`; says whether there may be
-    /// repetitions among them. The default exchange is the caller's.
+    /// Appends a message's destinations to `out.targets`, and returns whether they may contain
+    /// duplicates. The caller handles the default exchange.
     #[inline]
     pub(crate) fn route(&self, message: &Routable<'_>, out: &mut Routed) -> bool {
         let keys = message.routing_keys;

@@ -1,12 +1,12 @@
-//! The modulus hash exchange: the hash of the keys, modulo the number of destinations, chooses one
-//! of them in the order of their names. So the choice does not depend on the order of binding.
+//! The modulus hash exchange. The hash of the routing keys, modulo the number of destinations,
+//! selects one destination. Destinations are sorted by name, so the binding order does not matter.
 // rabbitmq: x-modulus-hash
 
 use super::hash;
 use super::targets::Target;
 use crate::command::Destination;
 
-/// The destinations, each once, in the order of their names.
+/// The distinct destinations, sorted by name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ModulusHashIndex {
     list: Vec<Entry>,
@@ -14,10 +14,10 @@ pub(crate) struct ModulusHashIndex {
 
 #[derive(Clone, Debug)]
 struct Entry {
-    /// Exchanges come before queues.
+    /// Exchanges sort before queues.
     destination: Destination,
     target: Target,
-    /// Bindings that lead there.
+    /// The number of bindings to the destination.
     n_bindings: u32,
 }
 
@@ -45,7 +45,7 @@ impl ModulusHashIndex {
         }
     }
 
-    /// Appends the one destination of these keys.
+    /// Appends the single destination of these keys.
     pub(crate) fn route(&self, keys: &[&[u8]], out: &mut Vec<Target>) {
         if self.list.is_empty() {
             return;

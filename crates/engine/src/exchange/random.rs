@@ -1,15 +1,15 @@
-//! The random exchanges: one binding of all, whatever the key. The choice is the caller's random
-//! number.
+//! The random exchanges, which select one binding and ignore the key. The caller supplies the
+//! random number.
 // rabbitmq: x-random, x-local-random
 
 use super::targets::Target;
 use crate::slab::Slab;
 
-/// All bindings; a destination of several bindings is chosen so much more often.
+/// All bindings. A destination with several bindings is selected proportionally more often.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RandomIndex {
     list: Vec<Entry>,
-    /// Where each binding is in the list.
+    /// The position of each binding in the list.
     positions: Slab<u32>,
 }
 
@@ -20,7 +20,7 @@ struct Entry {
 }
 
 impl RandomIndex {
-    /// Adds a binding and answers with the number to remove it by.
+    /// Adds a binding and returns the number with which to remove it.
     pub(crate) fn add(&mut self, target: Target) -> u32 {
         let number = self.positions.insert(self.list.len() as u32);
         self.list.push(Entry { target, number });
@@ -40,7 +40,7 @@ impl RandomIndex {
     /// Appends the destination that `random` chooses.
     #[inline]
     pub(crate) fn route(&self, random: u64, out: &mut Vec<Target>) {
-        // The high half of the product: as even as the number, without a division.
+        // The high half of the product is as uniform as `random`, and avoids a division.
         let at = (u128::from(random) * self.list.len() as u128) >> 64;
         out.extend(self.list.get(at as usize).map(|entry| entry.target));
     }

@@ -1,4 +1,4 @@
-//! A message that an exchange keeps outside of any queue: in a history, or until it is due.
+//! Messages that an exchange retains in its history or until they are due.
 
 use crate::block::Block;
 use crate::record::{NewRecord, Record};
@@ -7,7 +7,8 @@ use leveret_codec::Properties;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// A message of an exchange's own queue, which keeps all, as it is published now.
+/// Builds the block that republishes a message from a backing queue. The backing queue keeps every
+/// message, so persistence and TTL are taken from `properties` again.
 pub(super) fn published(message: &Record<'_>, properties: &[u8], now: Timestamp) -> Block {
     let given = Properties::new(properties);
     let ttl = given.expiration().and_then(|text| str::from_utf8(text).ok()?.parse().ok());
@@ -23,51 +24,52 @@ pub(super) fn published(message: &Record<'_>, properties: &[u8], now: Timestamp)
     block
 }
 
-/// A message and when it was published.
+/// A retained message and its publish time.
 #[derive(Clone, Debug)]
 pub struct RetainedMessage {
-    /// One record.
+    /// A block with one record.
     block: Arc<Block>,
     at: Timestamp,
 }
 
 impl RetainedMessage {
-    /// Keeps the one record of `block`; `None` if there is none.
+    /// Retains the single record of `block`. Returns `None` if the block is empty.
     pub(super) fn new(block: Block, at: Timestamp) -> Option<Self> {
         (!block.is_empty()).then(|| Self { block: Arc::new(block), at })
     }
 
-    /// The message as it was published.
+    /// Returns the message as it was published.
     #[must_use]
     pub fn record(&self) -> Record<'_> {
         self.block.record(0)
     }
 
-    /// When it was published.
+    /// Returns the publish time.
     #[must_use]
     pub fn published_at(&self) -> Timestamp {
         self.at
     }
 
-    /// Bytes of memory.
+    /// Returns the memory used, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
         size_of::<Self>() + self.block.memory()
     }
 
-    /// The keys it is routed by: its own, then those of the CC and BCC headers.
+    /// Returns the routing key, followed by the keys of the CC and BCC headers.
     #[must_use]
     pub fn routing_keys(&self) -> SmallVec<[&[u8]; 4]> {
         self.record().routing_keys()
     }
 
-    /// When it expires if it reaches its queue now: a message's time to live begins there.
+    /// Returns the expiry time if the message is enqueued now. A message's TTL starts when it
+    /// reaches its queue.
     pub(super) fn expires_at(&self, now: Timestamp) -> Option<Timestamp> {
         let ttl = self.record().expires_at()?.since(self.at);
         Some(now.plus(ttl))
     }
 
-    /// The record to be published now.
+    /// Builds the block that replays the message now.
     #[must_use]
     pub fn to_replay_block(&self, now: Timestamp) -> Block {
         let mut block = Block::clone(&self.block);

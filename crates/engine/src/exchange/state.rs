@@ -1,5 +1,5 @@
-//! What an exchange of some types keeps between messages, and its part in routing one. It is not
-//! part of the topology: it lives where the messages are, and dies with the exchange.
+//! The state that some exchange types keep between messages, and its effect on routing. It is not
+//! part of the topology: it lives with the messages and is dropped with the exchange.
 
 use super::Exchange;
 use super::deduplication::{Candidate, SeenKeys};
@@ -10,31 +10,32 @@ use crate::block::Block;
 use crate::time::Timestamp;
 use leveret_codec::{Properties, Table};
 
-/// What such an exchange says to a message that is being routed.
+/// A stateful exchange's decision about a message that is being routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteDecision {
-    /// It goes to the exchange's destinations.
+    /// Route the message to the exchange's destinations.
     Route,
-    /// It goes to the exchange's destinations, and into the exchange's own queue.
+    /// Route the message to the destinations, and also store it in the backing queue.
     Kept,
-    /// It waits in the exchange's own queue until it is due.
+    /// Store the message in the backing queue until it is due.
     Held,
-    /// It is a duplicate and goes nowhere.
+    /// Drop the message as a duplicate.
     Duplicate,
 }
 
-/// What an exchange keeps: nothing but what its type, and the type behind a delay, needs.
+/// The state of an exchange, as needed by its type and by the underlying type of a delayed
+/// exchange.
 #[derive(Debug, Default)]
 pub struct ExchangeState {
     delays: bool,
     seen: Option<SeenKeys>,
     history: Option<History>,
-    /// Whether the exchange has a queue of its own for its history.
+    /// Whether the history is also stored in a backing queue.
     stored: bool,
 }
 
 impl ExchangeState {
-    /// The empty state of an exchange; `None` for one of a type that keeps nothing.
+    /// Creates the empty state of an exchange. Returns `None` for a stateless type.
     #[must_use]
     pub fn new(exchange: &Exchange) -> Option<Self> {
         let stored = exchange.kind == ExchangeKind::RecentHistory && exchange.durable;
@@ -61,8 +62,9 @@ impl ExchangeState {
         }
     }
 
-    /// The deduplication key that decides whether a message passes now, if there is one. A node
-    /// claims it through [`Self::seen_mut`] and does not call [`Self::admit`].
+    /// Returns the deduplication key that decides whether the message is routed now, if there is
+    /// one. In that case the node claims it through [`Self::seen_mut`] and does not call
+    /// [`Self::admit`].
     #[must_use]
     pub fn candidate(&self, properties: &[u8], now: Timestamp) -> Option<Candidate> {
         let (seen, headers) = (self.seen.as_ref()?, Properties::new(properties).headers());
@@ -70,8 +72,8 @@ impl ExchangeState {
         if is_held { None } else { seen.candidate(headers, now) }
     }
 
-    /// Lets a message pass, or not. `keep` makes the one record of the message, should it be kept.
-    /// A deduplication key is remembered at once, whatever becomes of the message.
+    /// Decides how a message is routed. `keep` builds its record if it has to be retained. A
+    /// deduplication key is remembered immediately, whether or not a queue accepts the message.
     pub fn admit(
         &mut self,
         properties: &[u8],
@@ -98,24 +100,24 @@ impl ExchangeState {
         RouteDecision::Route
     }
 
-    /// The last messages, where the exchange has a history.
+    /// Returns the history, if the exchange has one.
     #[must_use]
     pub fn history(&self) -> Option<&History> {
         self.history.as_ref()
     }
 
-    /// The same, to be given back what was stored.
+    /// Returns the history mutably, to restore stored messages.
     pub fn history_mut(&mut self) -> Option<&mut History> {
         self.history.as_mut()
     }
 
-    /// The deduplication headers that were seen, where the exchange looks at them.
+    /// Returns the deduplication cache, if the exchange has one.
     #[must_use]
     pub fn seen(&self) -> Option<&SeenKeys> {
         self.seen.as_ref()
     }
 
-    /// The same, to claim and merge keys.
+    /// Returns the deduplication cache mutably, to claim and merge keys.
     pub fn seen_mut(&mut self) -> Option<&mut SeenKeys> {
         self.seen.as_mut()
     }

@@ -1,5 +1,5 @@
-//! Where bindings lead: a queue or an exchange by its slot in the vhost, and sets of those that
-//! are read as a slice and changed in constant time. Hot path.
+//! Binding destinations, identified by their slot in the vhost, and sets of them that are read as a
+//! slice and updated in constant time. Hot path.
 
 use foldhash::HashMap;
 use foldhash::HashMapExt;
@@ -27,11 +27,10 @@ impl Target {
     }
 }
 
-/// Up to here a set is searched from end to end.
+/// The largest set that is searched linearly.
 const LINEAR_MAX: usize = 16;
 
-/// Destinations without repetition. A destination that several bindings lead to is counted, and
-/// leaves with the last of them.
+/// A set of destinations. Each is reference-counted and removed with its last binding.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TargetSet {
     list: SmallVec<[Target; 4]>,
@@ -40,9 +39,9 @@ pub(crate) struct TargetSet {
 
 #[derive(Clone, Debug, Default)]
 struct Side {
-    /// Where each destination is in the list, once the list is long.
+    /// The position of each destination, once the list is longer than `LINEAR_MAX`.
     positions: HashMap<Target, u32>,
-    /// How many further bindings lead to a destination.
+    /// The number of additional bindings to each destination.
     repeats: HashMap<Target, u32>,
 }
 
@@ -56,7 +55,7 @@ impl TargetSet {
         self.list.is_empty()
     }
 
-    /// Counts one more binding.
+    /// Adds a binding to `target`.
     pub(crate) fn add(&mut self, target: Target) {
         if self.position(target).is_some() {
             *self.side().repeats.entry(target).or_insert(0) += 1;
@@ -75,7 +74,7 @@ impl TargetSet {
         }
     }
 
-    /// Counts one binding less.
+    /// Removes a binding to `target`.
     pub(crate) fn remove(&mut self, target: Target) {
         if self.remove_repeat(target) {
             return;

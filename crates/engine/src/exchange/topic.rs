@@ -1,12 +1,12 @@
-//! The topic exchange: patterns of words. Hot path.
+//! The topic exchange, which matches routing keys against patterns of words. Hot path.
 //!
-//! A pattern without wildcards is looked up whole, as in a direct exchange. The others are in a trie:
-//! a node of the trie is the end of a prefix of patterns. Words are numbered, and an edge is found
-//! by the numbers of its node and its word, so a step costs one look-up of integers.
+//! Patterns without wildcards are looked up whole, as in a direct exchange. The others are in a
+//! trie with one node per pattern prefix. Words are interned, and edges are keyed by node and word
+//! number, so a step costs one integer lookup.
 //!
-//! A message is matched like by an automaton: word by word, with the set of nodes reached so far. A
-//! node behind a `#` stays reached for all the words that follow. Every node is reached at most once
-//! for each word, so no pattern takes more than (words of the key) × (nodes of the trie) steps.
+//! Matching simulates an NFA: it advances word by word with a set of active nodes. A `#` node stays
+//! active for all following words. Each node is activated at most once per word, so matching takes
+//! at most (words in the key) × (nodes in the trie) steps.
 // rabbitmq: topic exchange
 
 mod words;
@@ -25,17 +25,17 @@ const ROOT: u32 = 0;
 const STAR: &[u8] = b"*";
 const HASH: &[u8] = b"#";
 
-/// Bindings by their patterns.
+/// The bindings of a topic exchange, indexed by pattern.
 #[derive(Clone, Debug)]
 pub(crate) struct TopicIndex {
     /// Patterns without wildcards.
     exact: DirectIndex,
-    /// The trie of the others.
+    /// The trie of the patterns with wildcards.
     nodes: Slab<Node>,
-    /// From a node by a plain word.
+    /// The edges for literal words, keyed by parent node and word.
     edges: HashMap<u64, u32>,
     words: Words,
-    /// Nodes behind a `#`: the slot is the bit in [`TopicScratch::bits`].
+    /// The `#` nodes. A node's slot here is its bit in [`TopicScratch::bits`].
     hashes: Slab<()>,
 }
 
@@ -43,18 +43,18 @@ pub(crate) struct TopicIndex {
 struct Node {
     parent: u32,
     step: Step,
-    /// The child behind `*`.
+    /// The `*` child.
     star: u32,
-    /// The child behind `#`.
+    /// The `#` child.
     hash: u32,
-    /// Children of every kind.
+    /// The number of children of all kinds.
     children: u32,
-    /// The bit of a node behind `#`, else `NONE`.
+    /// The bit of a `#` node, otherwise `NONE`.
     bit: u32,
     targets: TargetSet,
 }
 
-/// How a node is reached from its parent.
+/// The edge from a node's parent.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Root,
@@ -63,15 +63,15 @@ enum Step {
     Word(u32),
 }
 
-/// What matching needs for a while; reused from message to message.
+/// Scratch space for matching, reused across messages.
 #[derive(Debug, Default)]
 pub(crate) struct TopicScratch {
-    /// Nodes reached by exactly the words so far.
+    /// The nodes that match exactly the words read so far.
     here: Vec<u32>,
     next: Vec<u32>,
-    /// Nodes behind `#` that stay reached.
+    /// The `#` nodes that stay active.
     staying: Vec<u32>,
-    /// Which of those are in `staying`.
+    /// A bit set of the nodes in `staying`.
     bits: Vec<u64>,
 }
 
@@ -154,7 +154,7 @@ impl TopicIndex {
         child
     }
 
-    /// Removes a node that leads nowhere, and answers with its parent.
+    /// Removes a node without children or bindings, and returns its parent.
     fn prune(&mut self, at: u32) -> Option<u32> {
         let node = self.nodes.get(at)?;
         if at == ROOT || node.children > 0 || !node.targets.is_empty() {
@@ -178,8 +178,8 @@ impl TopicIndex {
         Some(parent)
     }
 
-    /// Appends the destinations of every pattern that matches `key`; says whether there may be
-    /// repetitions.
+    /// Appends the destinations of all patterns that match `key`. Returns whether they may contain
+    /// duplicates.
     pub(crate) fn route(
         &self,
         key: &[u8],
@@ -210,12 +210,12 @@ impl TopicIndex {
         sources > 1
     }
 
-    /// Whether no pattern has a wildcard.
+    /// Returns whether no pattern has a wildcard.
     fn is_trivial(&self) -> bool {
         self.nodes.len() == 1
     }
 
-    /// From the nodes reached before a word to those reached after it.
+    /// Advances the active nodes by one word.
     fn step(&self, word: &[u8], scratch: &mut TopicScratch) {
         let number = self.words.number(word);
         scratch.next.clear();
@@ -246,7 +246,7 @@ impl TopicIndex {
         }
     }
 
-    /// Reaches a node, and with it what a `#` right behind it reaches without a word.
+    /// Activates a node, and the chain of `#` nodes below it, which can match zero words.
     fn reach(&self, at: u32, scratch: &mut TopicScratch) {
         scratch.next.push(at);
         let mut at = at;
@@ -264,7 +264,7 @@ fn has_wildcard(pattern: &[u8]) -> bool {
     split(pattern).any(|word| matches!(word, STAR | HASH))
 }
 
-/// A node and a word as one number, which is hashed in one step.
+/// Packs a node and a word into one integer, which is hashed in one step.
 fn edge(at: u32, word: u32) -> u64 {
     u64::from(at) << 32 | u64::from(word)
 }
@@ -283,7 +283,7 @@ impl TopicScratch {
         }
     }
 
-    /// Sets a bit; false if it was set.
+    /// Sets a bit. Returns false if it was already set.
     fn set(&mut self, bit: u32) -> bool {
         let Some(word) = self.bits.get_mut(bit as usize / 64) else { return false };
         let mask = 1 << (bit % 64);

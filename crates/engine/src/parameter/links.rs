@@ -1,5 +1,5 @@
-//! What parameters may say that tell RabbitMQ's plugins to move messages between brokers: shovels, and upstreams of a
-//! federation. The keys are those that RabbitMQ has had since 3.8, the texts are its own.
+//! Validates shovel and federation upstream parameters. The keys are those of RabbitMQ since 3.8,
+//! and the error texts are RabbitMQ's.
 // rabbitmq: rabbit_shovel_parameters, rabbit_federation_parameters
 
 use super::ParameterValue;
@@ -7,25 +7,25 @@ use crate::error::BrokerError;
 use crate::policy::{term, term_pairs};
 use std::sync::Arc;
 
-/// The component of shovels.
+/// The parameter component of shovels.
 pub(crate) const SHOVEL: &str = "shovel";
 
-/// The component of upstreams.
+/// The parameter component of federation upstreams.
 pub(crate) const UPSTREAM: &str = "federation-upstream";
 
-/// The component of lists of upstreams.
+/// The parameter component of federation upstream sets.
 pub(crate) const UPSTREAM_SET: &str = "federation-upstream-set";
 
-/// One key.
+/// A key of a parameter object.
 struct Key {
     name: &'static str,
     allowed: Allowed,
     needed: bool,
 }
 
-/// Which values a key takes.
+/// The values that a key accepts.
 enum Allowed {
-    /// A number from 0, or one of these words.
+    /// A non-negative number, or one of these keywords.
     DeleteAfter(&'static [&'static str]),
     Flag,
     Number,
@@ -33,7 +33,7 @@ enum Allowed {
     OneOf(&'static [&'static str]),
     Seconds,
     Text,
-    /// Where a broker is; several are tried in turn.
+    /// A broker URI, or a list of URIs to try in turn.
     Uris,
 }
 
@@ -115,7 +115,7 @@ static UPSTREAMS: &[Key] = &[needed("uri", Allowed::Uris)];
 
 static MEMBERS_OF_SETS: &[Key] = &[needed("upstream", Allowed::Text)];
 
-/// What an upstream may say, and a set of another one.
+/// The optional keys of an upstream, which a member of an upstream set may also have.
 static FOLLOWING: &[Key] = &[
     key("exchange", Allowed::Text),
     key("queue", Allowed::Text),
@@ -136,10 +136,10 @@ static FOLLOWING: &[Key] = &[
 
 pub(crate) type Object = [(Arc<str>, ParameterValue)];
 
-/// Checks the value of a parameter, if it is one of these components.
+/// Validates a shovel or federation parameter. Other components are accepted.
 ///
 /// # Errors
-/// [`BrokerError::Validation`] with everything that is wrong, a line each.
+/// [`BrokerError::Validation`] with one line per problem.
 pub(crate) fn check(
     component: &str,
     name: &str,
@@ -199,13 +199,13 @@ fn upstream_set(name: &str, value: &ParameterValue) -> Result<Vec<String>, Strin
 pub(crate) fn object(value: &ParameterValue) -> Result<&Object, String> {
     match value {
         ParameterValue::Object(fields) => Ok(fields),
-        // Erlang cannot tell an object without fields from an empty list.
+        // Erlang cannot distinguish an empty object from an empty list.
         ParameterValue::List(values) if values.is_empty() => Ok(&[]),
         other => Err(wrong("value", "a map", other)),
     }
 }
 
-/// What is wrong with the fields of an object that may have these keys.
+/// Validates an object against `keys` and returns the error messages.
 // rabbitmq: rabbit_parameter_validation proplist
 fn fields(name: &str, value: &Object, keys: &[&[Key]]) -> Vec<String> {
     let keys = || keys.iter().copied().flatten();
@@ -246,7 +246,7 @@ impl Key {
     }
 }
 
-/// What is said of a value that is of another kind than is wanted.
+/// Formats the error for a value of the wrong type.
 pub(crate) fn wrong(name: &str, wanted: &str, value: &ParameterValue) -> String {
     format!("{name} should be {wanted}, actually was {}", term(value))
 }
@@ -263,12 +263,12 @@ fn is_one_of(value: &ParameterValue, words: &[&str]) -> bool {
     value.as_str().is_some_and(|word| words.contains(&word))
 }
 
-/// Words as Erlang prints a list of them.
+/// Formats keywords as an Erlang list.
 fn list(words: &[&str]) -> String {
     term(&ParameterValue::List(words.iter().map(|word| (*word).into()).collect()))
 }
 
-/// A URI has a password in it, as a rule, so that it is not repeated.
+/// Validates URIs. The error does not quote a URI, because it usually contains a password.
 fn uris(name: &str, value: &ParameterValue) -> Option<String> {
     let uris = match value {
         ParameterValue::List(uris) => uris,
@@ -299,7 +299,8 @@ mod tests {
         ParameterValue::Object(fields.collect())
     }
 
-    /// Checks a value, and one more field if there is any, and expects what is said of it; nothing of a good one.
+    /// Validates `base` plus the fields in `more`, and asserts the error text, which is empty for a
+    /// valid value.
     fn expect(component: &str, base: &ParameterValue, more: &[(&str, ParameterValue)], said: &str) {
         let mut fields = base.as_object().unwrap().to_vec();
         fields.extend(object_of(more).as_object().unwrap().iter().cloned());

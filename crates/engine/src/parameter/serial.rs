@@ -1,5 +1,5 @@
-//! How a value is serialised: plain where people read it, tagged where the format does not describe
-//! itself.
+//! Serializes parameter values: as plain JSON in human-readable formats, and with a type tag in
+//! formats that are not self-describing.
 
 use super::ParameterValue;
 use serde::de::{MapAccess, SeqAccess, Visitor};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::sync::Arc;
 
-/// The same value with its type before it.
+/// A parameter value with a type tag.
 #[derive(Serialize, Deserialize)]
 enum Tagged {
     Null,
@@ -20,7 +20,7 @@ enum Tagged {
     Object(Vec<(Arc<str>, ParameterValue)>),
 }
 
-/// The same value with its type before it, borrowed; the variants agree with [`Tagged`].
+/// The borrowed form of [`Tagged`]. The variants of both must match.
 #[derive(Serialize)]
 enum TaggedRef<'a> {
     Null,

@@ -1,5 +1,4 @@
-//! The keys of policies: which exist, which values they take, and which queue types support them.
-//! The texts are RabbitMQ's.
+//! Validates policy definitions against the argument table. The error texts are RabbitMQ's.
 // rabbitmq: policy validators
 
 use super::{ALL_KINDS, PolicyOwner};
@@ -8,24 +7,24 @@ use crate::error::BrokerError;
 use crate::parameter::ParameterValue;
 use std::sync::Arc;
 
-/// Which values a key takes.
+/// The values that a policy key accepts.
 #[derive(Clone, Copy)]
 pub(crate) enum Allowed {
-    /// An integer that is not below this.
+    /// An integer with this minimum.
     AtLeast(i64),
     Between(u64, u64),
     OneOf(&'static [&'static str]),
     MaxAge,
     Text,
-    /// `always`, `when-synced`, or a truth value for the same.
+    /// `always` or `when-synced`, or the equivalent boolean.
     Promote,
-    /// Checked with the keys it belongs to.
+    /// Any value at this stage; `validate_ha` checks the key together with related keys.
     Any,
 }
 
 type Definition = [(Arc<str>, ParameterValue)];
 
-/// The queue types that support every key of a definition.
+/// Returns the mask of the queue types that support every key of a definition.
 pub(super) fn supporting_kinds(definition: &Definition) -> u8 {
     definition
         .iter()
@@ -33,7 +32,8 @@ pub(super) fn supporting_kinds(definition: &Definition) -> u8 {
         .fold(ALL_KINDS, |kinds, key| kinds & key.kinds)
 }
 
-/// Checks the keys and values of a definition, in the order of their names; keys that do not exist come last.
+/// Validates the keys of a definition in alphabetical order. Unknown keys are reported after
+/// invalid values.
 // rabbitmq: seen with 3.10 and 4.3
 pub(super) fn validate(definition: &Definition, owner: PolicyOwner) -> Result<(), BrokerError> {
     if definition.is_empty() {
@@ -94,13 +94,13 @@ impl PolicyKey {
     }
 }
 
-/// Whether it says which mirrors may lead. In an operator policy without `ha-mode` that is the default for policies that do
-/// not say it.
+/// Returns whether the key controls mirror promotion. An operator policy may set such a key without
+/// `ha-mode`, as a default for policies that omit it.
 fn is_promote_key(name: &str) -> bool {
     table::policy_key(name).is_some_and(|(_, merge)| merge == Merge::OperatorDefault)
 }
 
-// A truth value is accepted as well: true is always.
+// A boolean is accepted too: true means always.
 fn is_promote(value: &ParameterValue) -> bool {
     value.as_bool().is_some() || matches!(value.as_str(), Some("always" | "when-synced"))
 }
@@ -170,7 +170,7 @@ fn term_text(text: &str) -> String {
     crate::error::term::binary(text.as_bytes())
 }
 
-/// Fields as Erlang prints a list of pairs.
+/// Formats fields as an Erlang list of pairs.
 pub(crate) fn term_pairs(fields: &[&(Arc<str>, ParameterValue)]) -> String {
     let pair = |(name, value): &&(Arc<str>, ParameterValue)| {
         format!("{{{},{}}}", term_text(name), term(value))
@@ -178,7 +178,7 @@ pub(crate) fn term_pairs(fields: &[&(Arc<str>, ParameterValue)]) -> String {
     format!("[{}]", fields.iter().map(pair).collect::<Vec<_>>().join(","))
 }
 
-/// A value as Erlang prints it.
+/// Formats a value as an Erlang term.
 #[must_use]
 pub fn term(value: &ParameterValue) -> String {
     match value {

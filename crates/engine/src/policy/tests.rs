@@ -1,4 +1,4 @@
-//! Which policy applies, what its keys may be, and what the settings of a queue become.
+//! Tests of policy matching, validation and merging.
 
 use super::*;
 use crate::arguments;
@@ -115,7 +115,7 @@ fn an_operator_says_which_mirrors_lead_where_a_policy_does_not() {
     let always = [promote("always")];
     assert_eq!(merged(&[all()], &always), "always".into());
     assert_eq!(merged(&[all(), promote("when-synced")], &always), "when-synced".into());
-    // rabbitmq: of two values the operator's
+    // rabbitmq: the operator policy wins if both set the key
     let mirrored = [all(), promote("always")];
     assert_eq!(merged(&[all(), promote("when-synced")], &mirrored), "always".into());
     refused(&always, PolicyOwner::User);

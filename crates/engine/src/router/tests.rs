@@ -1,4 +1,4 @@
-//! The scratch of routing, used again and again.
+//! Tests that the routing scratch space can be reused.
 
 use super::*;
 

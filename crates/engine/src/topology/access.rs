@@ -1,4 +1,4 @@
-//! Permission checks, in one place: single ones, and those of whole methods in RabbitMQ's order.
+//! All permission checks: single checks, and those of whole AMQP methods in RabbitMQ's order.
 // rabbitmq: 7.2 permissions
 
 use super::Topology;
@@ -9,17 +9,17 @@ use crate::exchange::ExchangeKind;
 use leveret_codec::Value;
 use std::sync::Arc;
 
-/// What a declare would find.
+/// The result of looking up the resource that a declare names.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Examined<T> {
-    /// It exists and is equivalent.
+    /// The resource exists and is equivalent.
     Existing(T),
-    /// It does not exist.
+    /// The resource does not exist.
     Absent,
 }
 
 impl Topology {
-    /// Whether the user may do this to the resource.
+    /// Checks that the user has a permission on a resource.
     ///
     /// # Errors
     /// [`BrokerError::AccessRefused`].
@@ -49,9 +49,9 @@ impl Topology {
         Err(BrokerError::AccessRefused { permission, resource, user: user.name.clone() })
     }
 
-    /// Whether the user may publish with this routing key to the exchange (`Write`), or bind from it
-    /// with this binding key (`Read`). Only topic exchanges have topics, and without a record
-    /// everything is allowed.
+    /// Checks that the user may publish to the exchange with this routing key (`Write`), or bind
+    /// from it with this binding key (`Read`). Only topic exchanges are checked, and a user without
+    /// topic permissions or a token may use any key.
     ///
     /// # Errors
     /// [`BrokerError::TopicAccessRefused`].
@@ -88,7 +88,7 @@ impl Topology {
         })
     }
 
-    /// Whether the user may open the vhost.
+    /// Checks that the user may open the vhost.
     ///
     /// # Errors
     /// [`BrokerError::VhostNotFound`], [`BrokerError::VhostAccessRefused`].
@@ -107,11 +107,11 @@ impl Topology {
         Err(BrokerError::VhostAccessRefused { vhost, user })
     }
 
-    /// All checks of an active `queue.declare` but those of the command itself: name, configure,
-    /// equivalence, then read and write for a dead-letter exchange.
+    /// Runs the checks of an active `queue.declare` that precede the command: the name, configure
+    /// permission, equivalence, then read and write permission for a dead-letter exchange.
     ///
     /// # Errors
-    /// The first that fails.
+    /// The error of the first check that fails.
     pub fn authorise_queue_declare(
         &self,
         user: &User,
@@ -130,11 +130,12 @@ impl Topology {
         Ok(examined)
     }
 
-    /// All checks of an active `exchange.declare` but those of the command itself: the default
-    /// exchange, the type, configure, equivalence, then read and write for an alternate exchange.
+    /// Runs the checks of an active `exchange.declare` that precede the command: the default
+    /// exchange, the type, configure permission, equivalence, then read and write permission for an
+    /// alternate exchange.
     ///
     /// # Errors
-    /// The first that fails.
+    /// The error of the first check that fails.
     pub fn authorise_exchange_declare(
         &self,
         user: &User,
@@ -156,11 +157,11 @@ impl Topology {
         Ok(examined)
     }
 
-    /// The permissions of bind and unbind: write on the destination, read on the source, and for
-    /// a topic exchange read on the binding key. The default exchange is refused before.
+    /// Checks the permissions of bind and unbind: write on the destination, read on the source and,
+    /// for a topic exchange, read on the binding key. The default exchange is rejected first.
     ///
     /// # Errors
-    /// The first that fails.
+    /// The error of the first check that fails.
     pub fn authorise_bind(&self, user: &User, spec: &BindingSpec) -> Result<(), BrokerError> {
         let destination = match &spec.destination {
             Destination::Exchange(name) => Resource::Exchange(name),

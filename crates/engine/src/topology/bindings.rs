@@ -1,4 +1,5 @@
-//! Bindings: adding, removing, listing. Every step costs the same however many there are.
+//! Adds, removes and lists bindings. The cost of adding or removing one does not depend on how many
+//! exist.
 
 use super::vhost::Vhost;
 use super::{Changes, Topology};
@@ -11,47 +12,47 @@ use foldhash::HashMap;
 use leveret_codec::{Table, TableView};
 use std::sync::Arc;
 
-/// The bindings of a vhost by number and by identity.
+/// The bindings of a vhost, indexed by slot and by identity.
 #[derive(Debug, Default)]
 pub(super) struct Bindings {
     slots: Slab<BindingEntry>,
     by_identity: HashMap<Identity, u32>,
 }
 
-/// What makes two bindings the same.
+/// The fields that identify a binding.
 // rabbitmq: binding identity, arguments sorted by key
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Identity {
     source: u32,
     target: Target,
     key: Arc<[u8]>,
-    /// The sorted table as bytes; `None` is an empty one.
+    /// The encoded arguments, sorted by key. `None` is an empty table.
     arguments: Option<Arc<[u8]>>,
 }
 
 #[derive(Debug)]
 struct BindingEntry {
     identity: Identity,
-    /// What the index of the source needs to remove it.
+    /// The number with which the source's routing index removes the binding.
     number: u32,
-    /// Where it is in the list of its source.
+    /// The position in the source's `outgoing` list.
     at_source: u32,
-    /// Where it is in the list of its destination.
+    /// The position in the destination's `incoming` list.
     at_target: u32,
 }
 
-/// A binding as management lists it.
+/// A binding as the management API lists it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Binding {
-    /// The exchange messages come from.
+    /// The source exchange.
     pub source: Arc<str>,
-    /// Where they go.
+    /// The destination queue or exchange.
     pub destination: Destination,
     /// The binding key.
     pub key: Arc<[u8]>,
     /// The arguments, sorted by key.
     pub arguments: Table,
-    /// Whether both ends survive a restart, and so the binding does.
+    /// Whether the binding is durable, which requires both ends to be durable.
     pub durable: bool,
 }
 
@@ -71,24 +72,24 @@ fn sorted_bytes(arguments: &Table) -> Option<Arc<[u8]>> {
 }
 
 impl Vhost {
-    /// Every binding but those of the default exchange, in no particular order.
+    /// Returns all bindings except those of the default exchange, in no particular order.
     pub fn bindings(&self) -> impl Iterator<Item = Binding> {
         self.bindings.slots.iter().filter_map(|(_, entry)| self.binding(entry))
     }
 
-    /// The bindings from an exchange.
+    /// Returns the bindings from an exchange.
     pub fn bindings_from(&self, exchange: &str) -> impl Iterator<Item = Binding> {
         let numbers = self.exchanges.get(exchange).map_or(&[][..], |entry| &entry.outgoing);
         self.listed(numbers)
     }
 
-    /// The bindings to an exchange.
+    /// Returns the bindings to an exchange.
     pub fn bindings_to_exchange(&self, exchange: &str) -> impl Iterator<Item = Binding> {
         let numbers = self.exchanges.get(exchange).map_or(&[][..], |entry| &entry.incoming);
         self.listed(numbers)
     }
 
-    /// The bindings to a queue, but that of the default exchange.
+    /// Returns the bindings to a queue, except that of the default exchange.
     pub fn bindings_to_queue(&self, queue: &str) -> impl Iterator<Item = Binding> {
         let numbers = self.queues.get(queue).map_or(&[][..], |entry| &entry.incoming);
         self.listed(numbers)
@@ -128,13 +129,13 @@ impl Vhost {
         Some(Identity { source, target, key: spec.key.clone(), arguments })
     }
 
-    /// Whether the binding exists.
+    /// Returns whether the binding exists.
     pub(super) fn has_binding(&self, spec: &BindingSpec) -> bool {
         self.identity(spec)
             .is_some_and(|identity| self.bindings.by_identity.contains_key(&identity))
     }
 
-    /// Adds a binding between things that exist; false if it was there.
+    /// Adds a binding whose ends exist. Returns false if the binding already exists.
     fn add_binding(&mut self, spec: &BindingSpec) -> bool {
         let Some(identity) = self.identity(spec) else { return false };
         if self.bindings.by_identity.contains_key(&identity) {
@@ -166,7 +167,7 @@ impl Vhost {
         }
     }
 
-    /// Removes a binding and answers with its source.
+    /// Removes a binding and returns the slot of its source.
     fn remove_binding(&mut self, slot: u32) -> Option<u32> {
         let BindingEntry { identity, number, at_source, at_target } =
             self.bindings.slots.remove(slot)?;
@@ -186,7 +187,8 @@ impl Vhost {
         Some(source)
     }
 
-    /// Removes a binding because one of its ends goes, and answers with its source.
+    /// Removes a binding because one of its ends is being deleted, and returns the slot of its
+    /// source.
     pub(super) fn drop_binding(&mut self, slot: u32, changes: &mut Changes) -> Option<u32> {
         let binding = self.binding(self.bindings.slots.get(slot)?)?;
         changes.push(Change::BindingRemoved(Arc::new(BindingSpec {
@@ -199,8 +201,9 @@ impl Vhost {
         self.remove_binding(slot)
     }
 
-    /// Deletes the exchange if it is auto-delete and its last binding is gone, and with it the
-    /// bindings to it, and so on upstream. A durable one is only told of.
+    /// Deletes an auto-delete exchange that has lost its last binding, with the bindings to it, and
+    /// continues upstream. A durable exchange is only reported as unused. Returns the number of
+    /// deleted exchanges.
     // rabbitmq: exchange auto_delete
     pub(super) fn collect_unused(&mut self, exchange: u32, changes: &mut Changes) -> u64 {
         let (mut candidates, mut n) = (vec![exchange], 0);
@@ -222,7 +225,7 @@ impl Vhost {
         n
     }
 
-    /// Removes an exchange with its bindings, and answers with the exchanges that were bound to it.
+    /// Removes an exchange with its bindings, and returns the exchanges that were bound to it.
     pub(super) fn remove_exchange(&mut self, exchange: u32, changes: &mut Changes) -> Vec<u32> {
         let Some(entry) = self.exchanges.at(exchange) else { return Vec::new() };
         let meta = entry.meta.clone();
@@ -238,15 +241,15 @@ impl Vhost {
     }
 }
 
-/// Removes the entry at a position and answers with the one that took its place.
+/// Removes the entry at a position and returns the entry that replaced it.
 fn swap_remove(list: &mut Vec<u32>, position: u32) -> Option<u32> {
     list.swap_remove(position as usize);
     list.get(position as usize).copied()
 }
 
 impl Topology {
-    /// Whether a binding could be made: its ends exist, and its arguments fit. Answers whether it
-    /// exists already.
+    /// Checks that both ends of a binding exist and that its arguments are valid. Returns whether
+    /// the binding already exists.
     ///
     /// # Errors
     /// [`BrokerError::DefaultExchange`], [`BrokerError::NotFound`], the source first, or
@@ -261,7 +264,8 @@ impl Topology {
         Ok(exists)
     }
 
-    /// Like [`Topology::examine_bind`], without the pending deletions that only this node knows.
+    /// Like [`Topology::examine_bind`], but ignores pending deletions, which are local to this
+    /// node.
     fn check_bind(&self, spec: &BindingSpec) -> Result<bool, BrokerError> {
         check_default(spec)?;
         let vhost = self.known_vhost(&spec.vhost)?;
@@ -284,7 +288,7 @@ impl Topology {
         Ok(vhost.has_binding(spec))
     }
 
-    /// Whether a binding exists.
+    /// Returns whether a binding exists.
     #[must_use]
     pub fn is_bound(&self, spec: &BindingSpec) -> bool {
         self.vhost(&spec.vhost).is_some_and(|vhost| vhost.has_binding(spec))
@@ -297,7 +301,7 @@ impl Topology {
         Ok(Outcome::Bound { created: self.vhost_mut(&spec.vhost)?.add_binding(spec) })
     }
 
-    // rabbitmq: unbinding what is not there is no error
+    // rabbitmq: removing a binding that does not exist succeeds
     pub(super) fn unbind(
         &mut self,
         spec: &BindingSpec,

@@ -1,11 +1,11 @@
-//! A copy of a topology, to try commands on that shall all succeed or change nothing.
+//! Clones a topology, for a dry run of commands that must all succeed or change nothing.
 
 use super::Topology;
 use crate::time::Timestamp;
 
 impl Topology {
-    /// What makes a copy of everything as it is now. It is made by whoever calls this, at which time nobody has to wait
-    /// for the original any more.
+    /// Captures the current state and returns a closure that builds the clone. The closure does not
+    /// need the original, so the caller can release its lock first.
     pub fn deferred_clone(&self) -> impl FnOnce() -> Self + Send + use<> {
         let config = self.config.clone();
         let mut commands = self.snapshot_commands();
@@ -13,7 +13,7 @@ impl Topology {
         move || {
             let mut copy = Self::new(config);
             for command in &commands {
-                // In this order they succeed.
+                // The commands are in dependency order, so they succeed.
                 let _made = copy.carry_out(command, Timestamp(0));
             }
             copy

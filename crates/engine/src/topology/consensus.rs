@@ -1,13 +1,13 @@
-//! What of a command is agreed on and kept, and what concerns this node alone.
+//! Decides whether a command goes through Raft or is applied locally, and admits it.
 //!
-//! What is durable is agreed on: its commands stand in a log, and the log alone makes the durable part
-//! again, the same on every node. What is not (exclusive, non-durable and server-named queues,
-//! non-durable exchanges, bindings with such an end) is applied at once, costs no disk and is in no
-//! log.
+//! The durable topology is replicated with Raft: the log alone rebuilds it identically on every
+//! node. The transient topology (exclusive, non-durable and server-named queues, non-durable
+//! exchanges, and bindings with such an end) is applied immediately, without disk IO or a log
+//! entry.
 //!
-//! *Invariant:* what an agreed command does to the durable part depends on the durable part alone,
-//! never on what is transient, on the configuration or on a limit. So everything that may be refused
-//! for such a reason is refused by [`Topology::submit`], before there is anything to agree on.
+//! *Invariant:* the effect of a committed command on the durable topology depends only on the
+//! durable topology, never on transient state, the configuration or a limit. [`Topology::submit`]
+//! therefore makes all such checks before the command is proposed.
 
 use super::vhost::Vhost;
 use super::{Changes, Topology};
@@ -21,12 +21,12 @@ use crate::time::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Names of durable things that agreement is sought on, with how often. They are this node's own
-/// and in no snapshot.
+/// The names reserved by proposed but uncommitted commands, each with a count. They are local to
+/// this node and not part of snapshots.
 #[derive(Debug, Default)]
 pub(super) struct Sought(BTreeMap<Claim, u32>);
 
-/// What an agreement under way will take or give up.
+/// A name that an uncommitted command will create or delete.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
     what: Claimed,
@@ -36,11 +36,11 @@ struct Claim {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Claimed {
-    /// A durable queue of this name will be there.
+    /// A durable queue with this name is being declared.
     Queue,
-    /// A durable exchange of this name will be there.
+    /// A durable exchange with this name is being declared.
     Exchange,
-    /// An exchange that nobody uses will be gone.
+    /// An unused exchange with this name is being deleted.
     UnusedExchange,
 }
 
@@ -52,7 +52,7 @@ impl Sought {
     }
 
     fn end(&mut self, command: &Command) {
-        // The usual case on a node that follows, and when a log is read again.
+        // The usual case on a Raft follower and during log replay.
         if self.0.is_empty() {
             return;
         }
@@ -75,7 +75,7 @@ impl Sought {
         self.0.is_empty()
     }
 
-    /// Durable queues that will be there, in one vhost or in all.
+    /// Counts the durable queues being declared, in one vhost or in all.
     pub(super) fn queues(&self, vhost: Option<&Vhost>) -> u64 {
         let is_in = |claim: &&Claim| {
             claim.what == Claimed::Queue && vhost.is_none_or(|vhost| *vhost.name() == claim.vhost)
@@ -83,7 +83,7 @@ impl Sought {
         self.0.keys().filter(is_in).count() as u64
     }
 
-    /// Durable exchanges that will be there.
+    /// Counts the durable exchanges being declared.
     fn exchanges(&self) -> u64 {
         self.0.keys().filter(|claim| claim.what == Claimed::Exchange).count() as u64
     }
@@ -103,13 +103,15 @@ impl Claim {
 }
 
 impl Topology {
-    /// Takes a command from somebody on this node. `Some`: it concerned this node alone, or changed
-    /// nothing, and has been applied. `None`: it changes what is kept, and [`Topology::apply_committed`]
-    /// follows once it is agreed on.
+    /// Submits a command that originates on this node.
+    ///
+    /// Returns `Some` if the command was transient or changed nothing, and has been applied.
+    /// Returns `None` if it changes the durable topology: the caller proposes it to Raft, and calls
+    /// [`Topology::apply_committed`] once it is committed.
     ///
     /// # Errors
-    /// Whatever RabbitMQ would refuse, but for the permissions of the user behind the command: those
-    /// are the caller's to check ([`Topology::check`]). Nothing has changed then.
+    /// Any error that RabbitMQ would return, except for permissions, which the caller checks
+    /// ([`Topology::check`]). The topology is then unchanged.
     pub fn submit(
         &mut self,
         command: &Command,
@@ -131,11 +133,11 @@ impl Topology {
         }
     }
 
-    /// Applies a command that was agreed on: all of it, or nothing and an error. `now` is the time of
-    /// the command, the same on every node that applies it.
+    /// Applies a committed command atomically. `now` is the command's timestamp, which is the same
+    /// on every node.
     ///
     /// # Errors
-    /// When it no longer fits what the commands before it have made.
+    /// If earlier commands have made this one invalid. The topology is then unchanged.
     pub fn apply_committed(
         &mut self,
         command: &Command,
@@ -146,7 +148,7 @@ impl Topology {
         self.carry_out(command, now)
     }
 
-    /// Nothing depends on the time so far.
+    /// Executes a command without admission checks. No command depends on the time.
     pub(super) fn carry_out(
         &mut self,
         command: &Command,
@@ -158,7 +160,7 @@ impl Topology {
         Ok(Applied { outcome, changes: changes.0 })
     }
 
-    /// Takes a command and agrees with itself: for a topology that is kept nowhere.
+    /// Submits a command and commits it immediately, for a topology without a Raft log.
     ///
     /// # Errors
     /// As [`Topology::submit`].
@@ -177,19 +179,19 @@ impl Topology {
         Ok(applied)
     }
 
-    /// Whether a command would change the durable part, and so needs consensus.
+    /// Returns whether a command would change the durable topology, and so needs consensus.
     #[must_use]
     pub fn is_durable_change(&self, command: &Command) -> bool {
         self.is_kept(command.inner())
     }
 
-    /// Whether both ends of a binding exist and are durable.
+    /// Returns whether both ends of a binding exist and are durable.
     #[must_use]
     pub fn has_durable_ends(&self, spec: &BindingSpec) -> bool {
         self.vhost(&spec.vhost).is_some_and(|vhost| vhost.has_durable_ends(spec))
     }
 
-    /// Whether a command changes what is kept, as things are.
+    /// Returns whether a command changes the durable topology in its current state.
     fn is_kept(&self, command: &Command) -> bool {
         match command {
             Command::DeclareQueue(declare) => declare.effective_durable(),
@@ -206,7 +208,7 @@ impl Topology {
         }
     }
 
-    /// Refuses a command that concerns this node alone.
+    /// Runs the admission checks of a transient command.
     fn admit_here(&self, command: &Command) -> Result<(), BrokerError> {
         match command {
             Command::DeclareQueue(declare) => {
@@ -230,7 +232,8 @@ impl Topology {
         }
     }
 
-    /// Refuses a command before it is agreed on, or answers it where nothing would change.
+    /// Runs the admission checks of a durable command before it is proposed. Returns the outcome if
+    /// the command would change nothing.
     fn admit(&self, command: &Command) -> Result<Option<Outcome>, BrokerError> {
         match command {
             Command::DeclareQueue(declare) => self.admit_queue(declare),
@@ -303,7 +306,7 @@ impl Topology {
         Ok(())
     }
 
-    /// Refuses one more record where there are too many.
+    /// Rejects a new record if the limit for its kind is reached.
     fn admit_record(&self, command: &Command) -> Result<(), BrokerError> {
         match command {
             Command::PutUser(spec) => self.check_records(RecordKind::User, &self.users, &spec.name),
@@ -339,7 +342,7 @@ impl Topology {
         }
     }
 
-    /// Refuses one more record in a map that is full; replacing one is fine.
+    /// Rejects a new key in a full map. Replacing a record is allowed.
     fn check_records<K: Ord, V>(
         &self,
         kind: RecordKind,
@@ -355,7 +358,7 @@ impl Topology {
 }
 
 impl Vhost {
-    /// Whether a binding would survive a restart: both its ends do.
+    /// Returns whether both ends of a binding are durable, which makes the binding durable.
     // rabbitmq: durable, semi-durable and transient bindings
     fn has_durable_ends(&self, spec: &BindingSpec) -> bool {
         let durable = |name: &str| self.exchange(name).is_some_and(|exchange| exchange.durable);
@@ -366,7 +369,7 @@ impl Vhost {
             }
     }
 
-    /// Whether an auto-delete exchange has no binding from it.
+    /// Returns whether an exchange is auto-delete and the source of no binding.
     fn is_unused(&self, exchange: &str) -> bool {
         self.exchange(exchange).is_some_and(|exchange| exchange.auto_delete)
             && self.bindings_from(exchange).next().is_none()
@@ -374,8 +377,9 @@ impl Vhost {
 }
 
 impl Change {
-    /// The command that follows from the change. It is agreed on by itself, since what led to it may
-    /// have been nobody else's business, and whoever sent the command is answered after it.
+    /// Returns the command that this change triggers. It is a separate Raft entry, because its
+    /// cause may have been a transient command. The sender of the original command gets its
+    /// response after it.
     #[must_use]
     pub fn follow_up_command(&self) -> Option<Command> {
         let Self::ExchangeUnused(exchange) = self else { return None };
@@ -384,7 +388,8 @@ impl Change {
     }
 }
 
-/// A durable one of this name is about to be there, and this one differs from it.
+/// Returns the error for a transient declare whose name an uncommitted durable declare has
+/// reserved.
 fn durable_is_coming(resource: &ResourceName) -> Result<(), BrokerError> {
     compare_flag("durable", resource, true, false)
 }

@@ -1,7 +1,8 @@
 //! Queues and exchanges whose deletion is decided but not yet applied.
 //!
-//! A durable deletion takes effect only once it is committed. Until then the queue is *doomed*: nothing is routed or bound to
-//! it, and a declare treats it as absent. The marks are local to this node, and no committed command depends on them.
+//! A durable deletion takes effect only once it is committed. Until then the queue is marked as
+//! deleting: nothing is routed or bound to it, and a declare treats it as absent. The marks are
+//! local to this node, and no committed command depends on them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +16,8 @@ use crate::ids::QueueId;
 const CHAIN_MAX: usize = 8;
 
 impl Topology {
-    /// Marks a queue as doomed until `deletion` removes it. Returns false if there is no such queue.
+    /// Marks a queue as deleting until `deletion` removes it. Returns false if there is no such
+    /// queue.
     pub fn mark_queue_deleting(&mut self, queue: QueueId, deletion: Command) -> bool {
         let Some(meta) = self.queues.get(&queue) else { return false };
         let Some(vhost) = self.vhosts.get_mut(&meta.vhost) else { return false };
@@ -26,7 +28,7 @@ impl Topology {
         true
     }
 
-    /// Returns the doomed queues to service whose deletion `is_void`, and lists them.
+    /// Unmarks the queues whose deletion `is_void`, and returns them.
     pub fn unmark_deleting_queues(
         &mut self,
         is_void: impl Fn(QueueId, &Command) -> bool,
@@ -43,7 +45,8 @@ impl Topology {
         spared
     }
 
-    /// The deletion that has to complete before `command`, if that declares a doomed queue or exchange.
+    /// Returns the deletion that must complete before `command`, if that declares a queue or
+    /// exchange that is being deleted.
     #[must_use]
     pub fn pending_deletion(&self, command: &Command) -> Option<Command> {
         match command.inner() {
@@ -55,13 +58,14 @@ impl Topology {
 }
 
 impl Vhost {
-    /// The pending deletion of a queue.
+    /// Returns the pending deletion of a queue.
     pub(super) fn queue_deletion(&self, name: &str) -> Option<&Command> {
         self.doomed.get(&self.queues.slot(name)?)
     }
 
-    /// The next pending deletion on the way to removing an auto-delete exchange: its own if it has lost its last binding, or
-    /// that of a destination if all of them are doomed.
+    /// Returns the next pending deletion that leads to the removal of an auto-delete exchange: its
+    /// own if it has lost its last binding, or that of a destination if all of them are being
+    /// deleted.
     pub(super) fn exchange_deletion(&self, name: &str) -> Option<Command> {
         self.deletion_within(name, CHAIN_MAX)
     }

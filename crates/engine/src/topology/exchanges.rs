@@ -27,11 +27,11 @@ pub(super) const PREDECLARED: [(&str, ExchangeKind, bool); 7] = [
     ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
 ];
 
-/// The exchange type of a name. RabbitMQ looks at it before permissions.
+/// Parses an exchange type. RabbitMQ does this before it checks permissions.
 ///
 /// # Errors
-/// [`BrokerError::InvalidExchangeType`] for an empty name, [`BrokerError::UnknownExchangeType`]
-/// for one that does not exist.
+/// [`BrokerError::InvalidExchangeType`] for an empty name, [`BrokerError::UnknownExchangeType`] for
+/// one that does not exist.
 pub fn exchange_kind(name: &str) -> Result<ExchangeKind, BrokerError> {
     match ExchangeKind::parse(name) {
         Some(kind) => Ok(kind),
@@ -40,15 +40,15 @@ pub fn exchange_kind(name: &str) -> Result<ExchangeKind, BrokerError> {
     }
 }
 
-/// The exchange that the broker tells of what happens, in the default vhost alone.
+/// The event exchange, which exists only in the default vhost.
 // rabbitmq: event exchange plugin
 pub(super) const EVENTS: (&str, ExchangeKind, bool) =
     ("amq.rabbitmq.event", ExchangeKind::Topic, true);
 
-/// The vhost that has it.
+/// The vhost of the event exchange.
 const EVENTS_VHOST: &str = "/";
 
-/// The predeclared exchanges of a vhost.
+/// Returns the predeclared exchanges of a vhost.
 pub(super) fn predeclared(
     vhost: &str,
 ) -> impl Iterator<Item = (&'static str, ExchangeKind, bool)> + use<> {
@@ -75,7 +75,8 @@ impl Vhost {
         }
     }
 
-    /// Removes an exchange and what goes with it, and says how many exchanges that were.
+    /// Removes an exchange, its backing queue and the auto-delete exchanges that become unused.
+    /// Returns the number of removed exchanges.
     fn remove_exchange_of(&mut self, name: &str, changes: &mut Changes) -> u64 {
         let Some(slot) = self.exchanges.slot(name) else { return 0 };
         let own = self.exchange(name).and_then(|exchange| exchange.backing_queue());
@@ -90,8 +91,8 @@ impl Vhost {
         n
     }
 
-    /// Whether an exchange has a binding from it that lasts as long as itself: what is agreed on about
-    /// a durable exchange does not depend on what nobody else knows.
+    /// Returns whether an exchange is the source of a binding. For a durable exchange only durable
+    /// bindings count, because a committed command must not depend on transient state.
     fn is_used(&self, exchange: &str) -> bool {
         let durable = self.exchange(exchange).is_some_and(|exchange| exchange.durable);
         self.bindings_from(exchange).any(|binding| binding.durable || !durable)
@@ -114,8 +115,8 @@ impl Vhost {
     }
 }
 
-/// Where an exchange sends what it has no destination for: the argument counts before the policy.
-/// The default exchange is none that messages are passed on to.
+/// Returns the alternate exchange. The argument overrides the policy, and the default exchange
+/// cannot be an alternate exchange.
 // rabbitmq: alternate exchanges; an empty name routes nothing
 pub(super) fn alternate(arguments: &Table, policy: Option<&Policy>) -> Option<Arc<str>> {
     let argument = arguments.get(ALTERNATE).and_then(Value::as_str);
@@ -125,7 +126,7 @@ pub(super) fn alternate(arguments: &Table, policy: Option<&Policy>) -> Option<Ar
 
 fn equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
     let resource = exchange.resource();
-    // rabbitmq: a type is an atom, which has quotes of its own if there is a dash in it
+    // rabbitmq: a type is an atom, so it gets its own quotes if it contains a dash
     let (current, received) = (term::atom(exchange.kind.name()), term::atom(&declare.kind));
     compare_word("type", &resource, &current, &received)?;
     compare_flag("durable", &resource, exchange.durable, declare.durable)?;
@@ -134,7 +135,7 @@ fn equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), Brok
     compare_table_value(ALTERNATE, &resource, &exchange.arguments, &declare.arguments)
 }
 
-/// Whether clients may delete an exchange of this name.
+/// Checks that clients may delete an exchange with this name.
 pub(super) fn check_deletable(vhost: &Arc<str>, name: &Arc<str>) -> Result<(), BrokerError> {
     if name.is_empty() {
         return Err(BrokerError::DefaultExchange);
@@ -146,12 +147,13 @@ pub(super) fn check_deletable(vhost: &Arc<str>, name: &Arc<str>) -> Result<(), B
 }
 
 impl Topology {
-    /// Whether the exchange exists and is equivalent, or could be made. Permissions, and those for
-    /// an alternate exchange, are between this and the command.
+    /// Looks up the exchange of a declare and checks that it is equivalent or can be created. The
+    /// caller checks permissions, including those for an alternate exchange, before it submits the
+    /// command.
     ///
     /// # Errors
-    /// [`BrokerError::DefaultExchange`], an unknown type, [`BrokerError::Inequivalent`],
-    /// [`BrokerError::ReservedName`], an alternate exchange that is no string.
+    /// [`BrokerError::DefaultExchange`], [`BrokerError::Inequivalent`],
+    /// [`BrokerError::ReservedName`], an unknown type, or an invalid argument.
     // rabbitmq: exchange.declare
     pub fn examine_exchange_declare(
         &self,
@@ -215,7 +217,7 @@ impl Topology {
         Ok(Outcome::ExchangeDeclared { created: true })
     }
 
-    /// Makes the queue in which an exchange keeps messages of its own, unless a snapshot has it already.
+    /// Creates an exchange's backing queue, unless a snapshot has already restored it.
     fn add_own_queue(
         &mut self,
         name: String,
@@ -245,7 +247,8 @@ impl Topology {
         Ok(())
     }
 
-    /// What is agreed on comes before what is this node's own.
+    /// Removes a transient exchange that has the name of a new durable one. Committed state takes
+    /// precedence.
     fn make_way_for_exchange(
         &mut self,
         declare: &ExchangeDeclare,

@@ -1,5 +1,5 @@
-//! Runtime parameters. Some components are other records by another name: policies, operator
-//! policies and the limits of a vhost arrive this way in definitions files.
+//! Runtime parameters. Definitions files also use them to set policies, operator policies and vhost
+//! limits, so those components map to the corresponding records.
 // rabbitmq: runtime parameters
 
 use super::{Changes, Topology, VhostLimits};
@@ -13,16 +13,16 @@ const POLICY: &str = "policy";
 const OPERATOR_POLICY: &str = "operator_policy";
 const VHOST_LIMITS: &str = "vhost-limits";
 
-/// Components that are stored for the tools that read them.
+/// The components that are only stored, for the tools that read them.
 const STORED: [&str; 3] = [links::UPSTREAM, links::UPSTREAM_SET, links::SHOVEL];
 
 impl Topology {
-    /// Global parameters by name.
+    /// Returns the global parameters, sorted by name.
     pub fn global_parameters(&self) -> impl Iterator<Item = (&Arc<str>, &ParameterValue)> {
         self.global_parameters.iter()
     }
 
-    /// A global parameter.
+    /// Looks up a global parameter.
     #[must_use]
     pub fn global_parameter(&self, name: &str) -> Option<&ParameterValue> {
         self.global_parameters.get(name)
@@ -79,7 +79,8 @@ impl Topology {
         }
     }
 
-    /// Replaces all limits of a vhost; what the value does not name is no longer limited. Returns whether it had any.
+    /// Replaces all limits of a vhost, and clears those that `value` omits. Returns whether the
+    /// vhost had any.
     fn put_vhost_limits(
         &mut self,
         vhost: &Arc<str>,
@@ -87,7 +88,7 @@ impl Topology {
         changes: &mut Changes,
     ) -> Result<bool, BrokerError> {
         let had = self.vhost_mut(vhost)?.limits != VhostLimits::default();
-        // A negative number is no limit.
+        // A negative number means unlimited.
         let limit = |key| value.get(key).and_then(|v| u64::try_from(v.as_i64()?).ok());
         let connections = limit("max-connections");
         self.set_vhost_limit(vhost, VhostLimit::Connections, connections, changes)?;
@@ -123,7 +124,7 @@ fn unknown_component(component: &str) -> BrokerError {
     BrokerError::Validation(format!("component {component} not found").into())
 }
 
-/// Refuses what names no limits: it would take away those that are there.
+/// Rejects a malformed limits object, which would otherwise clear the existing limits.
 // rabbitmq: seen with 3.10 and 4.3
 fn check_limits(value: &ParameterValue) -> Result<(), BrokerError> {
     const LIMITS: [&str; 2] = ["max-queues", "max-connections"];
@@ -147,7 +148,7 @@ fn check_limits(value: &ParameterValue) -> Result<(), BrokerError> {
     if wrong.is_empty() { Ok(()) } else { refused(wrong.join("\n")) }
 }
 
-/// A policy as the value of a parameter has it.
+/// Parses a policy from the value of a parameter.
 fn policy(
     vhost: &Arc<str>,
     name: &Arc<str>,

@@ -1,4 +1,4 @@
-//! Setting and deleting policies, and applying them to what exists.
+//! Sets and deletes policies, and applies them to existing queues and exchanges.
 
 use super::exchanges::alternate;
 use super::vhost::Vhost;
@@ -70,7 +70,7 @@ impl Topology {
 }
 
 impl Vhost {
-    /// Gives every queue and exchange the policies that match it now.
+    /// Re-evaluates the policies of every queue and exchange.
     fn apply_policies(&mut self, changes: &mut Changes) {
         changes.push(Change::ParametersChanged { vhost: Some(self.info.name.clone()) });
         for slot in self.queues.sorted_slots() {

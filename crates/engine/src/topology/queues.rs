@@ -20,19 +20,19 @@ use std::sync::Arc;
 const DEAD_LETTER_EXCHANGE: &str = table::DEAD_LETTER_EXCHANGE.name();
 
 impl QueueDeclare {
-    /// The name as error texts show it.
+    /// Returns the resource name used in error texts.
     #[must_use]
     pub fn resource(&self) -> ResourceName {
         ResourceName::queue(&self.vhost, self.name.clone())
     }
 
-    /// Whether the queue would survive a restart: an exclusive one never does.
+    /// Returns whether the queue would survive a restart. An exclusive queue never does.
     #[must_use]
     pub fn effective_durable(&self) -> bool {
         self.durable && self.exclusive_owner.is_none()
     }
 
-    /// Whether the name is one that this client may declare. RabbitMQ looks at it before
+    /// Checks that the client may declare this name. RabbitMQ does this before it checks
     /// permissions.
     ///
     /// # Errors
@@ -46,8 +46,8 @@ impl QueueDeclare {
 }
 
 impl Vhost {
-    /// The type a declare means. Only a durable queue that is neither exclusive nor auto-delete
-    /// takes the vhost's default.
+    /// Returns the queue type of a declare. The vhost's default applies only to a durable queue
+    /// that is neither exclusive nor auto-delete.
     // rabbitmq: default_queue_type
     fn queue_kind(&self, declare: &QueueDeclare) -> Result<QueueKind, BrokerError> {
         let plain = declare.effective_durable() && !declare.auto_delete;
@@ -55,7 +55,8 @@ impl Vhost {
         arguments::queue_kind(&declare.arguments, default, &declare.resource())
     }
 
-    /// The queue that a declare names, if there is one and the declare means the same.
+    /// Returns the existing queue that a declare names, after checking that the declare is
+    /// equivalent.
     fn declared(&self, declare: &QueueDeclare) -> Result<Option<&Arc<QueueMeta>>, BrokerError> {
         let Some(queue) = self.queue(&declare.name) else { return Ok(None) };
         let kind: Cow<'_, str> = match (self.queue_kind(declare), declare.arguments.get(QUEUE_TYPE))
@@ -71,7 +72,7 @@ impl Vhost {
         Ok(Some(queue))
     }
 
-    /// A queue's policies and settings as they are now.
+    /// Returns the queue's metadata with its current policies and settings.
     pub(super) fn with_policies(&mut self, queue: &QueueMeta) -> QueueMeta {
         if let Some(exchange) = delay::exchange_of(&queue.name) {
             let delays_for = Some(exchange.into());
@@ -79,7 +80,7 @@ impl Vhost {
                 QueueSettings { durable: queue.durable, delays_for, ..QueueSettings::default() };
             return QueueMeta { settings: Arc::new(settings), ..queue.clone() };
         }
-        // Policies are for the queues of clients.
+        // Policies do not apply to backing queues.
         let of_client = !history::is_queue(&queue.name);
         let policy = self.policies.for_queue(&queue.name, queue.kind).filter(|_| of_client);
         let operator = self.operator_policies.for_queue(&queue.name, queue.kind);
@@ -108,7 +109,8 @@ impl Vhost {
         }
     }
 
-    /// Removes a queue and its bindings. Answers with the auto-delete exchanges that went with them.
+    /// Removes a queue and its bindings. Returns the number of auto-delete exchanges removed with
+    /// them.
     pub(super) fn remove_queue(&mut self, meta: &Arc<QueueMeta>, changes: &mut Changes) -> u64 {
         let Some(slot) = self.queues.slot(&*meta.name) else { return 0 };
         let incoming = self.queues.at(slot).map(|e| e.incoming.clone()).unwrap_or_default();
@@ -125,7 +127,7 @@ impl Vhost {
     }
 }
 
-/// `kind` is the type as the declare says it, which need not be one.
+/// Checks that a redeclare is equivalent. `kind` is the requested type, which may be invalid.
 fn equivalent(queue: &QueueMeta, declare: &QueueDeclare, kind: &str) -> Result<(), BrokerError> {
     if queue.exclusive_owner != declare.exclusive_owner {
         return Err(BrokerError::ResourceLocked(queue.resource()));
@@ -136,7 +138,7 @@ fn equivalent(queue: &QueueMeta, declare: &QueueDeclare, kind: &str) -> Result<(
     compare_queue_arguments(&resource, (queue.kind, &queue.arguments), (kind, &declare.arguments))
 }
 
-/// What queues of some types cannot be.
+/// Rejects the flags that the queue type does not support.
 // rabbitmq: quorum queues and streams are durable, shared and named by clients
 fn check_properties(declare: &QueueDeclare, kind: QueueKind) -> Result<(), BrokerError> {
     if kind == QueueKind::Classic {
@@ -163,24 +165,24 @@ fn check_properties(declare: &QueueDeclare, kind: QueueKind) -> Result<(), Broke
     }
 }
 
-/// Whether `n` queues of these vhosts are as many as there may be. Those of exchanges do not count.
+/// Returns whether `n` queues in these vhosts reach the limit. Backing queues do not count.
 fn is_reached<'a>(limit: u64, n: u64, vhosts: impl Iterator<Item = &'a Vhost>) -> bool {
     let own = |vhost: &Vhost| {
         vhost.exchanges().filter_map(|exchange| vhost.queue(&exchange.backing_queue()?)).count()
             as u64
     };
-    // They are counted only where it matters.
+    // Backing queues are counted only when they can change the result.
     n >= limit && n - vhosts.map(own).sum::<u64>() >= limit
 }
 
 impl Topology {
-    /// Whether the queue exists and is equivalent, or could be made. Permissions, and those for a
-    /// dead-letter exchange, are between this and the command; the other arguments and the limits
-    /// are checked by the command.
+    /// Looks up the queue of a declare and checks that it is equivalent or can be created. The
+    /// caller checks permissions, including those for a dead-letter exchange, before it submits the
+    /// command. The other arguments and the limits are checked on submission.
     ///
     /// # Errors
-    /// [`BrokerError::ReservedName`], [`BrokerError::ResourceLocked`], [`BrokerError::Inequivalent`],
-    /// a queue type or dead-letter exchange that is none.
+    /// [`BrokerError::ReservedName`], [`BrokerError::ResourceLocked`],
+    /// [`BrokerError::Inequivalent`], or an invalid queue type or dead-letter exchange.
     pub fn examine_queue_declare(
         &self,
         declare: &QueueDeclare,
@@ -219,7 +221,8 @@ impl Topology {
         Ok(Outcome::QueueDeclared { created: true, queue })
     }
 
-    /// What is agreed on comes before what is this node's own.
+    /// Removes a transient queue that has the name of a new durable one. Committed state takes
+    /// precedence.
     fn make_way_for_queue(
         &mut self,
         declare: &QueueDeclare,
@@ -233,7 +236,7 @@ impl Topology {
         Ok(())
     }
 
-    /// Whether the arguments and properties of a queue that is not there yet fit together.
+    /// Validates the arguments and flags of a new queue.
     pub(super) fn check_new_queue(&self, declare: &QueueDeclare) -> Result<(), BrokerError> {
         let kind = self.known_vhost(&declare.vhost)?.queue_kind(declare)?;
         arguments::validate(&declare.arguments, kind, &declare.resource())?;
@@ -244,7 +247,7 @@ impl Topology {
         Ok(())
     }
 
-    /// Whether there may be one more queue, those counted that are about to be there.
+    /// Checks that the queue limits allow one more queue, counting uncommitted declares.
     pub(super) fn check_queue_limits(&self, declare: &QueueDeclare) -> Result<(), BrokerError> {
         let vhost = self.known_vhost(&declare.vhost)?;
         let here = vhost.queues.len() as u64 + self.sought.queues(Some(vhost));
@@ -325,8 +328,8 @@ impl Topology {
         }
     }
 
-    /// Whether a connection has exclusive queues, so that [`crate::command::Command::DeleteOwned`]
-    /// is due when it ends.
+    /// Returns whether a connection has exclusive queues, and so needs
+    /// [`crate::command::Command::DeleteOwned`] when it closes.
     #[must_use]
     pub fn owns_queues(&self, connection: ConnectionId) -> bool {
         self.owned.contains_key(&connection)

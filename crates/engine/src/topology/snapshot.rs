@@ -1,4 +1,4 @@
-//! The durable part of a topology as the commands that make it again.
+//! Snapshots the durable topology as a list of commands.
 
 use super::Topology;
 use super::exchanges::predeclared;
@@ -14,8 +14,8 @@ use crate::queue_meta::QueueMeta;
 use std::sync::Arc;
 
 impl Topology {
-    /// The commands that make the durable part again, in an order in which they succeed: applied to
-    /// an empty topology they give one that is the same but for what was not durable.
+    /// Returns the commands that rebuild the durable topology from an empty one, in dependency
+    /// order.
     #[must_use]
     pub fn snapshot_commands(&self) -> Vec<Command> {
         let mut out = Vec::new();
@@ -59,11 +59,12 @@ impl Vhost {
         self.snapshot_exchanges(out);
         self.snapshot_queues(out);
         self.snapshot_bindings(out);
-        // After the queues: the default does not change what was declared before it was set.
+        // Set after the queues, because the default type must not affect queues declared before it
+        // was set.
         if self.info.default_queue_type.is_some() {
             out.push(Command::PutVhost(self.spec()));
         }
-        // After the queues: a limit that is lower than what exists does not remove it.
+        // Set after the queues, because existing queues may exceed a limit that was lowered later.
         let limits = [
             (VhostLimit::Connections, self.limits.connections),
             (VhostLimit::Queues, self.limits.queues),
@@ -118,7 +119,7 @@ impl Vhost {
             if !exchange.durable || predeclared(&exchange.name) {
                 continue;
             }
-            // Before its exchange, which would make another.
+            // The backing queue comes first, or the exchange would create a new one.
             if let Some(queue) = exchange.backing_queue().and_then(|name| self.queue(&name)) {
                 out.push(declare(queue));
             }
@@ -155,7 +156,7 @@ impl Vhost {
 }
 
 impl Exchange {
-    /// The declare that makes the exchange again.
+    /// Returns the declare that recreates the exchange.
     #[must_use]
     pub fn declaration(&self) -> ExchangeDeclare {
         ExchangeDeclare {
@@ -172,7 +173,7 @@ impl Exchange {
 }
 
 impl QueueMeta {
-    /// The declare that makes the queue again, with its id.
+    /// Returns the declare that recreates the queue with its id.
     #[must_use]
     pub fn declaration(&self) -> QueueDeclare {
         QueueDeclare {
@@ -189,12 +190,12 @@ impl QueueMeta {
     }
 }
 
-/// The command that makes an exchange again.
+/// Returns the command that recreates an exchange.
 pub(super) fn declare_exchange(exchange: &Exchange) -> Command {
     Command::DeclareExchange(exchange.declaration())
 }
 
-/// The command that makes a queue again.
+/// Returns the command that recreates a queue.
 pub(super) fn declare(queue: &QueueMeta) -> Command {
     Command::DeclareQueue(queue.declaration())
 }

@@ -1,4 +1,4 @@
-//! The state machine: commands and what comes of them, rule by rule.
+//! Tests of the topology state machine, and their shared helpers.
 
 mod access;
 mod consensus;
@@ -24,7 +24,7 @@ use leveret_codec::{Table, Value};
 
 const NOW: Timestamp = Timestamp(1);
 
-/// A topology with a vhost `/` and the user `guest` who may do everything.
+/// Creates a topology with the vhost `/` and the user `guest`, who has all permissions.
 fn topology() -> Topology {
     with_config(TopologyConfig::default())
 }
@@ -128,7 +128,7 @@ impl Topology {
         }
     }
 
-    /// The names of the queues that a message reaches, sorted.
+    /// Returns the sorted names of the queues that a message reaches.
     fn reached(&self, exchange: &str, keys: &[&str]) -> Vec<String> {
         self.reached_with(exchange, keys, &Table::new())
     }
@@ -149,7 +149,7 @@ impl Topology {
     }
 }
 
-/// The names of changes, for comparing.
+/// Summarises the changes as strings, for comparison.
 fn told(applied: &Applied) -> Vec<String> {
     applied
         .changes

@@ -1,5 +1,5 @@
-//! What is not durable, between nodes: each node has its own, tells the others of it, and forgets theirs when they are
-//! gone.
+//! Shares the transient topology between nodes. Each node owns a part, announces it to its peers,
+//! and drops a peer's part when that peer goes down.
 
 use super::snapshot::{declare, declare_exchange};
 use super::{QueueIds, Topology};
@@ -9,15 +9,15 @@ use crate::queue_meta::QueueMeta;
 use crate::time::Timestamp;
 
 impl Topology {
-    /// Gives transient queues ids that no other node gives: `boot` counts the starts of all nodes.
+    /// Makes transient queue ids unique in the cluster. `boot` counts the starts of all nodes.
     pub fn init_transient_ids(&mut self, boot: u32) {
         self.ids.transient = QueueIds::new(boot).transient;
     }
 
-    /// Applies what another node says of what it has that is not durable.
+    /// Applies a transient command from a peer.
     ///
     /// # Errors
-    /// When it does not fit what is here, such as a name that is taken.
+    /// If the command conflicts with the local state, for example because the name is taken.
     pub fn apply_from_peer(
         &mut self,
         command: &Command,
@@ -26,15 +26,16 @@ impl Topology {
         self.carry_out(command, now)
     }
 
-    /// What other nodes are told before a binding: its exchange, if that may just have gone there with its last one.
+    /// Returns the command to send to peers before a binding: the declare of its transient
+    /// auto-delete source, which a peer may just have deleted with its last binding.
     #[must_use]
     pub fn binding_prerequisite(&self, spec: &BindingSpec) -> Option<Command> {
         let source = self.exchange(&spec.vhost, &spec.source)?;
         (source.auto_delete && !source.durable).then(|| declare_exchange(source))
     }
 
-    /// The commands that make everything again that is not durable: exchanges, then queues that `own` says are this node's,
-    /// then bindings, but for those of other nodes' queues.
+    /// Returns the commands that rebuild the transient topology: exchanges, then the queues for
+    /// which `own` is true, then bindings. Bindings to other nodes' transient queues are omitted.
     #[must_use]
     pub fn transient_commands(&self, own: impl Fn(&QueueMeta) -> bool) -> Vec<Command> {
         let mut out = Vec::new();
@@ -66,8 +67,8 @@ impl Topology {
 }
 
 impl Applied {
-    /// If a durable auto-delete exchange was agreed to go while something that is not durable was bound to it: what makes it again,
-    /// and those bindings.
+    /// If `command` deleted a durable auto-delete exchange that still had transient bindings,
+    /// returns the declare that recreates it and those bindings.
     #[must_use]
     pub fn prematurely_deleted_exchange(
         &self,
@@ -87,8 +88,8 @@ impl Applied {
         Some((declare.filter(|_| !bindings.is_empty())?, bindings))
     }
 
-    /// What other nodes have to be told of a command that was [offered](Topology::submit) and applied at once. `own` says which queues are this
-    /// node's.
+    /// Returns the commands to send to peers for a command that was [submitted](Topology::submit)
+    /// and applied locally. `own` selects this node's queues.
     #[must_use]
     pub fn peer_commands(
         &self,
@@ -103,7 +104,8 @@ impl Applied {
                 }
                 Change::ExchangeRemoved(exchange) if !exchange.durable => {
                     let (vhost, name) = (exchange.vhost.clone(), exchange.name.clone());
-                    // One that went with its last binding stays where another has come meanwhile.
+                    // An auto-deleted exchange stays on a peer where it has gained a binding in the
+                    // meantime.
                     let if_unused = !matches!(command.inner(), Command::DeleteExchange { name: meant, .. } if *meant == name);
                     out.push(Command::DeleteExchange { vhost, name, if_unused });
                 }

@@ -1,4 +1,4 @@
-//! Users and their permissions: creating, changing, deleting.
+//! Creates, changes and deletes users and their permissions.
 
 use super::{Changes, Topology, no_record};
 use crate::auth::{PeerAddress, Permissions, TopicPermissions, User};
@@ -10,26 +10,26 @@ use crate::limits::NAME_BYTES_MAX;
 use std::sync::Arc;
 
 impl Topology {
-    /// A user by name.
+    /// Looks up a user.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&Arc<User>> {
         self.users.get(name)
     }
 
-    /// Users by name.
+    /// Returns the users, sorted by name.
     pub fn users(&self) -> impl Iterator<Item = &Arc<User>> {
         self.users.values()
     }
 
-    /// Permissions of all vhosts, by vhost and user.
+    /// Returns all permissions, sorted by vhost and user.
     pub fn permissions(&self) -> impl Iterator<Item = &Arc<Permissions>> {
         self.vhosts.values().flat_map(|vhost| vhost.permissions.values())
     }
 
-    /// The user of a name and password.
+    /// Authenticates a user by password.
     ///
     /// # Errors
-    /// [`AuthError`]; clients are not told which.
+    /// [`AuthError`], whose reason must not be disclosed to the client.
     pub fn authenticate(
         &self,
         user: &str,
@@ -42,7 +42,7 @@ impl Topology {
         Ok(user.clone())
     }
 
-    /// The user of a name that was proved in another way, as by a certificate.
+    /// Returns a user that was authenticated externally, for example by a certificate.
     ///
     /// # Errors
     /// [`AuthError`].

@@ -1,5 +1,5 @@
-//! One vhost: its exchanges, queues and bindings, its policies and permissions, and routing in it.
-//! Read here; changed by the other modules of the topology.
+//! A vhost with its exchanges, queues, bindings, policies and permissions. This module has the
+//! lookups and routing; the other topology modules make the changes.
 
 mod names;
 
@@ -26,41 +26,42 @@ pub struct Vhost {
     pub(super) limits: VhostLimits,
     pub(super) exchanges: Names<ExchangeEntry>,
     pub(super) queues: Names<QueueEntry>,
-    /// The ids of the queues by slot, side by side for routing to many.
+    /// The queue ids by slot, stored contiguously for fast routing to many queues.
     pub(super) queue_ids: Vec<QueueId>,
     /// The queues whose deletion is decided, by slot, with the command that deletes each.
     pub(super) doomed: BTreeMap<u32, Command>,
-    /// Those of the queue that was looked at last. Most queues have the same, and then share them.
+    /// The most recently computed queue settings. Most queues have equal settings and share this
+    /// allocation.
     pub(super) last_settings: Arc<QueueSettings>,
     pub(super) bindings: Bindings,
     pub(super) policies: PolicySet,
     pub(super) operator_policies: PolicySet,
-    /// By component and name.
+    /// Keyed by component and name.
     pub(super) parameters: BTreeMap<(Arc<str>, Arc<str>), ParameterValue>,
-    /// By user.
+    /// Keyed by user.
     pub(super) permissions: BTreeMap<Arc<str>, Arc<Permissions>>,
-    /// By user, then by exchange.
+    /// Keyed by user, then by exchange.
     pub(super) topic_permissions: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Arc<TopicPermissions>>>,
 }
 
-/// What a vhost is called and described as.
+/// The metadata of a vhost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VhostInfo {
-    /// Its name.
+    /// The name.
     pub name: Arc<str>,
-    /// Free text.
+    /// A free-form description.
     pub description: Arc<str>,
-    /// Free words.
+    /// Free-form tags.
     pub tags: Vec<Arc<str>>,
     /// The type of durable queues declared without one.
     pub default_queue_type: Option<QueueKind>,
-    /// Whether it cannot be deleted.
+    /// Whether the vhost is protected from deletion.
     pub protected: bool,
     /// Whether the firehose is on.
     pub tracing: bool,
 }
 
-/// The limits of a vhost; `None` is none.
+/// The limits of a vhost. `None` is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VhostLimits {
     /// `max-connections`.
@@ -69,21 +70,21 @@ pub struct VhostLimits {
     pub queues: Option<u64>,
 }
 
-/// A queue and the bindings that lead to it, by their numbers.
+/// A queue and the slots of the bindings to it.
 #[derive(Debug)]
 pub(super) struct QueueEntry {
     pub(super) meta: Arc<QueueMeta>,
     pub(super) incoming: Vec<u32>,
 }
 
-/// An exchange, its bindings arranged for its type, and the numbers of those from it and to it.
+/// An exchange, its routing index, and the slots of the bindings from it and to it.
 #[derive(Debug)]
 pub(super) struct ExchangeEntry {
     pub(super) meta: Arc<Exchange>,
     pub(super) index: Index,
-    /// Whether it is asked before it routes a message.
+    /// Whether routing consults the exchange's state first.
     pub(super) keeps_state: bool,
-    /// Whether it is a durable auto-delete exchange that has lost its last binding.
+    /// Whether this is a durable auto-delete exchange that has lost its last binding.
     pub(super) unused: bool,
     pub(super) outgoing: Vec<u32>,
     pub(super) incoming: Vec<u32>,
@@ -108,114 +109,114 @@ impl Vhost {
         }
     }
 
-    /// The name.
+    /// Returns the name.
     #[must_use]
     pub fn name(&self) -> &Arc<str> {
         &self.info.name
     }
 
-    /// Name, description, tags and the like.
+    /// Returns the metadata.
     #[must_use]
     pub fn info(&self) -> &VhostInfo {
         &self.info
     }
 
-    /// The limits.
+    /// Returns the limits.
     #[must_use]
     pub fn limits(&self) -> VhostLimits {
         self.limits
     }
 
-    /// An exchange by name; the default exchange has an empty one.
+    /// Looks up an exchange. The default exchange has an empty name.
     #[must_use]
     pub fn exchange(&self, name: &str) -> Option<&Arc<Exchange>> {
         Some(&self.exchanges.get(name)?.meta)
     }
 
-    /// A queue by name.
+    /// Looks up a queue.
     #[must_use]
     pub fn queue(&self, name: &str) -> Option<&Arc<QueueMeta>> {
         Some(&self.queues.get(name)?.meta)
     }
 
-    /// Exchanges, predeclared ones included, in no particular order.
+    /// Returns the exchanges, including predeclared ones, in no particular order.
     pub fn exchanges(&self) -> impl Iterator<Item = &Arc<Exchange>> {
         self.exchanges.iter().map(|(_, entry)| &entry.meta)
     }
 
-    /// Queues, in no particular order.
+    /// Returns the queues, in no particular order.
     pub fn queues(&self) -> impl Iterator<Item = &Arc<QueueMeta>> {
         self.queues.iter().map(|(_, entry)| &entry.meta)
     }
 
-    /// How many queues there are.
+    /// Returns the number of queues.
     #[must_use]
     pub fn n_queues(&self) -> usize {
         self.queues.len()
     }
 
-    /// How many exchanges there are, predeclared ones included.
+    /// Returns the number of exchanges, including predeclared ones.
     #[must_use]
     pub fn n_exchanges(&self) -> usize {
         self.exchanges.len()
     }
 
-    /// How many bindings there are, without those of the default exchange.
+    /// Returns the number of bindings, excluding those of the default exchange.
     #[must_use]
     pub fn n_bindings(&self) -> usize {
         self.bindings.len()
     }
 
-    /// Policies by name.
+    /// Returns the policies, sorted by name.
     pub fn policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.policies.iter()
     }
 
-    /// A policy by name.
+    /// Looks up a policy.
     #[must_use]
     pub fn policy(&self, name: &str) -> Option<&Arc<Policy>> {
         self.policies.get(name)
     }
 
-    /// Operator policies by name.
+    /// Returns the operator policies, sorted by name.
     pub fn operator_policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.operator_policies.iter()
     }
 
-    /// An operator policy by name.
+    /// Looks up an operator policy.
     #[must_use]
     pub fn operator_policy(&self, name: &str) -> Option<&Arc<Policy>> {
         self.operator_policies.get(name)
     }
 
-    /// Runtime parameters as (component, name, value), without policies and limits.
+    /// Returns the runtime parameters as (component, name, value), excluding policies and limits.
     pub fn parameters(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &ParameterValue)> {
         self.parameters.iter().map(|((component, name), value)| (component, name, value))
     }
 
-    /// A runtime parameter.
+    /// Looks up a runtime parameter.
     #[must_use]
     pub fn parameter(&self, component: &str, name: &str) -> Option<&ParameterValue> {
         self.parameters.get(&(component.into(), name.into()))
     }
 
-    /// Permissions by user.
+    /// Returns the permissions, sorted by user.
     pub fn permissions(&self) -> impl Iterator<Item = &Arc<Permissions>> {
         self.permissions.values()
     }
 
-    /// The permissions of a user; having them is what opens the vhost to it.
+    /// Looks up a user's permissions. Their existence grants access to the vhost.
     #[must_use]
     pub fn permissions_of(&self, user: &str) -> Option<&Arc<Permissions>> {
         self.permissions.get(user)
     }
 
-    /// Topic permissions by user and exchange.
+    /// Returns the topic permissions, sorted by user and exchange.
     pub fn topic_permissions(&self) -> impl Iterator<Item = &Arc<TopicPermissions>> {
         self.topic_permissions.values().flat_map(BTreeMap::values)
     }
 
-    /// The topic permissions of a user for an exchange.
+    /// Looks up a user's topic permissions for an exchange.
     #[must_use]
     pub fn topic_permissions_of(
         &self,
@@ -225,8 +226,8 @@ impl Vhost {
         self.topic_permissions.get(user)?.get(exchange)
     }
 
-    /// Finds the queues of a message; false if there is no such exchange. Exchanges that keep
-    /// something of their messages are asked through `pass` whether they let it through.
+    /// Routes a message and stores the result in `out`. Returns false if the exchange does not
+    /// exist. `pass` is called for the decision of each stateful exchange.
     pub fn route(
         &self,
         exchange: &str,
@@ -298,8 +299,8 @@ impl Vhost {
         }
     }
 
-    /// The queues that [`Vhost::route`] found, in the order of [`Routed::queues`]. Only as long as
-    /// the topology has not changed since.
+    /// Returns the queues that [`Vhost::route`] found, in the order of [`Routed::queues`]. The
+    /// result is valid only if the topology has not changed since.
     pub fn routed<'a>(&'a self, routed: &'a Routed) -> impl Iterator<Item = &'a Arc<QueueMeta>> {
         routed.slots().iter().filter_map(|&slot| Some(&self.queues.at(slot)?.meta))
     }

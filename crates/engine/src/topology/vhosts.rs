@@ -1,4 +1,4 @@
-//! Creating, changing and deleting vhosts; what a new broker starts with.
+//! Creates, changes and deletes vhosts, and defines the initial state of a new broker.
 
 use super::vhost::{Vhost, VhostInfo};
 use super::{Changes, Topology, no_record};
@@ -8,10 +8,11 @@ use crate::error::{BrokerError, RecordKind};
 use crate::limits::NAME_BYTES_MAX;
 use std::sync::Arc;
 
-/// Who makes what nobody made.
+/// The user name recorded for the broker's own actions.
 pub(crate) const INTERNAL_USER: &str = "rmq-internal";
 
-/// What a new broker starts with: a vhost, and an administrator who may do everything in it.
+/// Returns the commands that initialise a new broker: a vhost, and an administrator with all
+/// permissions in it.
 // rabbitmq: default_vhost, default_user, default_pass
 #[must_use]
 pub fn default_commands(
@@ -39,13 +40,13 @@ pub fn default_commands(
 }
 
 impl Topology {
-    /// A vhost by name.
+    /// Looks up a vhost.
     #[must_use]
     pub fn vhost(&self, name: &str) -> Option<&Vhost> {
         self.vhosts.get(name)
     }
 
-    /// Vhosts by name.
+    /// Returns the vhosts, sorted by name.
     pub fn vhosts(&self) -> impl Iterator<Item = &Vhost> {
         self.vhosts.values()
     }

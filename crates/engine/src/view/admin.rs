@@ -1,15 +1,15 @@
-//! Messages that a person publishes or looks at by hand, through management. Plain values; what they
-//! mean for a queue is what AMQP says.
+//! Requests and results for publishing, getting and inspecting messages through the management API.
+//! The operations have AMQP's semantics.
 
 use crate::auth::User;
 use crate::ids::QueueId;
 use crate::time::Timestamp;
 use std::sync::Arc;
 
-/// A message that a person publishes.
+/// A request to publish a message.
 #[derive(Clone, Debug)]
 pub struct AdminPublish {
-    /// Who publishes; the rights of this user hold.
+    /// The user whose permissions apply.
     pub user: Arc<User>,
     /// The vhost.
     pub vhost: Arc<str>,
@@ -23,100 +23,100 @@ pub struct AdminPublish {
     pub body: Vec<u8>,
 }
 
-/// What became of a message that was published by hand.
+/// The outcome of an [`AdminPublish`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminPublishOutcome {
-    /// At least one queue has it.
+    /// At least one queue accepted the message.
     Routed,
     /// No queue was reached.
     Unroutable,
-    /// A queue refused it: it is full.
+    /// A full queue rejected the message.
     Rejected,
 }
 
-/// What happens to messages that a person has looked at.
+/// How the messages of an [`AdminGet`] are settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminAckMode {
-    /// They are acknowledged as they are taken.
+    /// Acknowledge them on delivery.
     Ack,
-    /// They go back to their places by `basic.nack`.
+    /// Requeue them with `basic.nack`.
     Return,
-    /// They go back to their places by `basic.reject`.
+    /// Requeue them with `basic.reject`.
     RejectAndReturn,
-    /// They are rejected, and dead-lettered where the queue says so.
+    /// Reject them, which dead-letters them if the queue has a dead-letter exchange.
     Reject,
 }
 
-/// Messages that a person wants to see.
+/// A request to get messages from a queue.
 #[derive(Clone, Debug)]
 pub struct AdminGet {
-    /// Who looks; the rights of this user hold.
+    /// The user whose permissions apply.
     pub user: Arc<User>,
     /// The vhost.
     pub vhost: Arc<str>,
     /// The queue.
     pub queue: Arc<str>,
-    /// How many messages, at most.
+    /// The maximum number of messages.
     pub count: u64,
-    /// What happens to them then.
+    /// How the messages are settled.
     pub settle: AdminAckMode,
-    /// Bytes of payload kept of each.
+    /// The length at which each payload is truncated, in bytes.
     pub keep_bytes: usize,
 }
 
-/// Messages that a person wants to look at only.
+/// A request to inspect messages without removing them.
 #[derive(Clone, Copy, Debug)]
 pub struct AdminPeek {
     /// The queue.
     pub queue: QueueId,
-    /// How many messages, at most.
+    /// The maximum number of messages.
     pub count: u32,
-    /// Bytes of payload kept of each.
+    /// The length at which each payload is truncated, in bytes.
     pub keep_bytes: usize,
 }
 
-/// A message that was got by hand.
+/// A message returned by a get or peek.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AdminMessage {
-    /// Whether it was delivered before.
+    /// Whether the message was delivered before.
     pub redelivered: bool,
-    /// The exchange it was published to.
+    /// The exchange to which the message was published.
     pub exchange: String,
-    /// Its routing key.
+    /// The routing key.
     pub routing_key: String,
-    /// Ready messages that were left behind it.
+    /// The number of ready messages that remain behind this one.
     pub message_count: u64,
     /// Property flags and values.
     pub properties: Vec<u8>,
-    /// The payload, or its beginning.
+    /// The payload, possibly truncated.
     pub body: Vec<u8>,
-    /// Bytes of the whole payload.
+    /// The size of the whole payload, in bytes.
     pub body_bytes: u64,
 }
 
-/// A message of a delayed message exchange that waits for its time.
+/// A message that waits in a delayed message exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DelayedMessageView {
-    /// Its number, by which it can be cancelled.
+    /// The id with which the message can be cancelled.
     pub id: u64,
-    /// When its time comes.
+    /// The time at which the message is due.
     pub due: Timestamp,
-    /// What is known of it; `None` while it is on disk alone.
+    /// The message's details, or `None` while it is only on disk.
     pub message: Option<MessageSummary>,
 }
 
-/// A message that waits, without its payload.
+/// A waiting message without its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageSummary {
-    /// Its routing key.
+    /// The routing key.
     pub routing_key: String,
     /// Property flags and values.
     pub properties: Vec<u8>,
-    /// Bytes of the payload.
+    /// The size of the payload, in bytes.
     pub body_bytes: u64,
 }
 
-/// What AMQP answered instead: a reply code and its text.
+/// The AMQP reply code and text of a failed request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct AdminError {

@@ -1,55 +1,56 @@
-//! The cluster as a node shows it: its members, where queues have their copies, and a way to ask the other nodes what
-//! they know. A node that is alone has no members and nobody to ask.
+//! A node's view of the cluster: members, replica placement, and requests to peers. A standalone
+//! node has no members and no peers.
 
 use super::BoxFuture;
 use crate::error::BrokerError;
 use crate::ids::QueueId;
 use std::sync::Arc;
 
-/// The cluster as this node knows it.
+/// The cluster as seen from this node.
 pub trait Cluster: Send + Sync {
-    /// All nodes, this one included, by their numbers; none if this one is alone.
+    /// Returns all nodes including this one, sorted by number. Empty on a standalone node.
     fn members(&self) -> Vec<MemberView> {
         Vec::new()
     }
 
-    /// Who leads a queue; this node if it is alone.
+    /// Returns the leader of a queue. A standalone node leads all queues.
     fn leader(&self, _queue: QueueId) -> LeaderView {
         LeaderView::Here
     }
 
-    /// Where a queue has its copies; `None` if it has them nowhere else: it is not durable, or this node is alone.
+    /// Returns the replicas of a queue, or `None` if the queue is transient or the node is
+    /// standalone.
     fn copies(&self, _queue: QueueId) -> Option<ReplicaSetView> {
         None
     }
 
-    /// The cluster feature level that this node has applied; 0 on a standalone broker.
+    /// Returns the cluster feature level that this node has applied, or 0 on a standalone node.
     fn feature_level(&self) -> u8 {
         0
     }
 
-    /// Why clients are better served by another node, if they are.
+    /// Returns the reason why clients should use another node, if there is one.
     fn trouble(&self) -> Option<String> {
         None
     }
 
-    /// How often what operators are to know has happened, by the names of the events.
+    /// Returns the number of cluster events, by event name.
     fn notices(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
-    /// Changes the copies of a queue; the answer comes when that is agreed on.
+    /// Changes the replicas of a queue. Resolves when the change is committed.
     fn change(&self, _change: ReplicaChange) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
-        let reason = "this broker is alone: a queue has its one copy here".to_owned();
+        let reason = "this broker is standalone: a queue has only one replica".to_owned();
         Box::pin(async move { Err(ReplicaChangeError::Refused(reason)) })
     }
 
-    /// Spreads the leaders of queues over the nodes, and says how many were moved.
+    /// Rebalances queue leaders across the nodes, and returns the number that moved.
     fn rebalance(&self) -> BoxFuture<'_, Result<u64, ReplicaChangeError>> {
         Box::pin(async { Ok(0) })
     }
 
-    /// Asks another node, and waits for its answer for a bounded time.
+    /// Sends a request to a peer and waits for the response, with a timeout.
     fn ask<'a>(
         &'a self,
         node: &'a str,
@@ -59,73 +60,73 @@ pub trait Cluster: Send + Sync {
     }
 }
 
-/// A node that is alone.
+/// The [`Cluster`] of a standalone node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Standalone;
 
 impl Cluster for Standalone {}
 
-/// Who leads a queue.
+/// The leader of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaderView {
     /// This node.
     Here,
-    /// Another one, by its name.
+    /// The named peer.
     There(Arc<str>),
-    /// Nobody, for now. The queue cannot be used.
+    /// The queue has no leader and is unavailable.
     Nobody,
 }
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberView {
-    /// Its number.
+    /// The node id.
     pub number: u64,
-    /// Its name, `rabbit@host`.
+    /// The node name, `rabbit@host`.
     pub name: Arc<str>,
-    /// Where other nodes reach it.
+    /// The address at which peers reach the node.
     pub address: Arc<str>,
-    /// Whether it votes and holds no messages.
+    /// Whether the node is a witness, which votes but stores no messages.
     pub witness: bool,
-    /// How it is.
+    /// The node's liveness.
     pub state: MemberState,
-    /// Whether it is this node.
+    /// Whether this is the local node.
     pub here: bool,
-    /// Whether this node has a connection to it.
+    /// Whether the local node has a connection to this one.
     pub connected: bool,
-    /// Whether it votes on what is agreed on.
+    /// Whether the node is a Raft voter.
     pub votes: bool,
-    /// Whether it leads the agreement.
+    /// Whether the node is the Raft leader.
     pub leads_agreement: bool,
-    /// Queues that it leads.
+    /// The number of queues that the node leads.
     pub leads: u64,
-    /// Copies of queues on it.
+    /// The number of queue replicas on the node.
     pub copies: u64,
 }
 
 impl MemberView {
-    /// Whether it takes part.
+    /// Returns whether the node is up or draining.
     #[must_use]
     pub fn is_running(&self) -> bool {
         matches!(self.state, MemberState::Up | MemberState::Draining)
     }
 }
 
-/// How a node is.
+/// The liveness of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// It is heard of.
+    /// The node is reachable.
     Up,
-    /// It is heard of, and about to stop.
+    /// The node is reachable and about to stop.
     Draining,
-    /// It was stopped as it should be.
+    /// The node was shut down cleanly.
     Stopped,
-    /// It is not heard of.
+    /// The node is unreachable.
     Down,
 }
 
 impl MemberState {
-    /// Its word.
+    /// Returns the name of the state.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -137,74 +138,76 @@ impl MemberState {
     }
 }
 
-/// The copies of a queue.
+/// The replicas of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaSetView {
-    /// The name of the node that leads; nobody, for now.
+    /// The name of the leader's node, or `None` while there is no leader.
     pub leader: Option<Arc<str>>,
-    /// All copies, the oldest first.
+    /// All replicas, oldest first.
     pub copies: Vec<ReplicaView>,
-    /// How many copies have to be in sync for anything to be confirmed.
+    /// The number of in-sync replicas required to confirm a publish.
     pub min_in_sync: u32,
-    /// Whether no copy is left that has all messages.
+    /// Whether no remaining replica has all messages.
     pub lost: bool,
 }
 
-/// One copy of a queue.
+/// One replica of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaView {
-    /// The name of its node.
+    /// The name of the replica's node.
     pub node: Arc<str>,
-    /// Whether it has everything that is confirmed.
+    /// Whether the replica is in sync: it has every confirmed message.
     pub in_sync: bool,
-    /// Whether its node is heard of.
+    /// Whether the replica's node is reachable.
     pub online: bool,
 }
 
-/// A change of the copies of a queue, by hand.
+/// An operator's change to the replicas of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaChange {
-    /// Mirrors that are not in sync are copied what they lack.
+    /// Sends out-of-sync followers the messages that they lack.
     Sync(QueueId),
-    /// They are not: they are in sync when what they lack has been consumed.
+    /// Cancels the sync. The followers are then in sync once the messages that they lack have been
+    /// consumed.
     CancelSync(QueueId),
-    /// One more copy.
+    /// Adds a replica.
     Add {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// The name of the node that gets it.
+        /// The node for the new replica.
         node: Arc<str>,
     },
-    /// One copy less.
+    /// Removes a replica.
     Drop {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// The name of the node that has it.
+        /// The node that has the replica.
         node: Arc<str>,
     },
-    /// Another copy in sync is to lead.
+    /// Transfers leadership to another in-sync replica.
     Lead {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// The name of its node.
+        /// The name of the replica's node.
         node: Arc<str>,
     },
-    /// A copy that is not in sync is to lead, since no other can: what only the others had is given up.
+    /// Promotes an out-of-sync replica when no other can lead. Messages that only the other
+    /// replicas had are lost.
     Promote {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// The name of its node.
+        /// The name of the replica's node.
         node: Arc<str>,
     },
 }
 
-/// Why the copies of a queue were not changed.
+/// The reason why a replica change failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ReplicaChangeError {
-    /// It does not fit what is; in words for a person.
+    /// The change is invalid in the current state. The text is for the operator.
     #[error("{0}")]
     Refused(String),
-    /// It could not be agreed on.
+    /// The change could not be committed.
     #[error(transparent)]
     Broker(#[from] BrokerError),
 }
@@ -212,7 +215,7 @@ pub enum ReplicaChangeError {
 /// A request to the HTTP API of another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerRequest {
-    /// `GET`, `DELETE`, ...
+    /// The HTTP method.
     pub method: String,
     /// Path and query.
     pub path: String,
@@ -222,16 +225,16 @@ pub struct PeerRequest {
     pub body: Vec<u8>,
 }
 
-/// What the other node said.
+/// A peer's HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerResponse {
-    /// The status.
+    /// The HTTP status code.
     pub status: u16,
     /// The body.
     pub body: Vec<u8>,
 }
 
-/// Why another node has not answered, in words for a person.
+/// The human-readable reason why a peer did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PeerRequestError(pub String);

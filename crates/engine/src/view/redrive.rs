@@ -1,94 +1,96 @@
-//! Moving messages from one queue to others by hand: dead letters back to where they died, or a whole queue elsewhere.
-//! Plain values; who does it reads and writes them.
+//! Requests and progress reports for redrives, which move dead letters back to their original
+//! queues or a whole queue elsewhere. This module has only the data types.
 
 use crate::auth::User;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Failures that are kept of one redrive; what is beyond is counted.
+/// The number of failures that a redrive lists. Further failures are only counted.
 pub const REDRIVE_FAILURES_KEPT: usize = 100;
 
-/// Which messages go where.
+/// A redrive request: the messages to move, and their destination.
 #[derive(Clone, Debug)]
 pub struct Redrive {
-    /// Who asks; reads the queue with the rights of this user.
+    /// The user whose permissions apply to reading the queue.
     pub user: Arc<User>,
     /// The vhost.
     pub vhost: Arc<str>,
-    /// The queue that messages are taken from.
+    /// The source queue.
     pub queue: Arc<str>,
-    /// Where they go; `None`: each to the queue that it died in first.
+    /// The destination queue. With `None`, each message goes to the queue from which it was first
+    /// dead-lettered.
     pub to: Option<Arc<str>>,
-    /// Only what died in this queue first.
+    /// Selects only messages first dead-lettered from this queue.
     pub died_in: Option<Arc<str>>,
-    /// Only what died for this reason first.
+    /// Selects only messages first dead-lettered for this reason.
     pub reason: Option<Arc<str>>,
-    /// Only what died before this moment.
+    /// Selects only messages dead-lettered before this time.
     pub before: Option<Timestamp>,
-    /// Messages in a second, at most; `None`: as fast as it goes.
+    /// The maximum number of messages per second. `None` is unlimited.
     pub rate: Option<u32>,
-    /// Messages in all, at most; `None`: as many as are ready when it begins.
+    /// The maximum number of messages. `None` is the number that are ready at the start.
     pub limit: Option<u64>,
-    /// Whether nothing is moved, only counted.
+    /// Whether messages are only counted, not moved.
     pub dry_run: bool,
 }
 
-/// How far a redrive is.
+/// The state of a redrive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RedriveState {
-    /// Under way.
+    /// In progress.
     Running,
-    /// At its end.
+    /// Completed.
     Done,
-    /// Ended by a person. What was moved stays moved.
+    /// Cancelled by a user. Messages already moved stay moved.
     Cancelled,
-    /// Ended by an error. What was moved stays moved.
+    /// Stopped by an error. Messages already moved stay moved.
     Failed(String),
 }
 
-/// A message that stayed where it was.
+/// A message that could not be moved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedriveFailure {
-    /// Its place in the queue when the redrive looked at it, counted from 1.
+    /// The message's 1-based position in the queue when it was examined.
     pub position: u64,
-    /// Its message id, if it has one.
+    /// The `message-id` property, if set.
     pub message_id: Option<String>,
-    /// The queue it was for, as far as known.
+    /// The destination queue, if known.
     pub queue: Option<Arc<str>>,
-    /// Why it stayed.
+    /// The reason for the failure.
     pub reason: String,
 }
 
-/// What a redrive has done.
+/// The progress of a redrive.
 #[derive(Clone, Debug)]
 pub struct RedriveView {
-    /// Its number.
+    /// The redrive's id.
     pub id: u64,
-    /// What was asked for.
+    /// The request.
     pub wanted: Redrive,
-    /// How far it is.
+    /// The state.
     pub state: RedriveState,
-    /// When it began.
+    /// The start time.
     pub started: Timestamp,
-    /// When it ended.
+    /// The end time.
     pub ended: Option<Timestamp>,
-    /// Messages that it is going to look at.
+    /// The number of messages to examine.
     pub total: u64,
-    /// Messages it has looked at.
+    /// The number of messages examined.
     pub looked: u64,
-    /// Messages that do not fit what was asked for.
+    /// The number of messages skipped because they do not match the filters.
     pub passed: u64,
-    /// Messages that were moved, or would be by a dry run; by the queue they went to.
+    /// The number of messages moved, per destination queue. A dry run counts those that it would
+    /// move.
     pub moved: BTreeMap<Arc<str>, u64>,
-    /// Messages that could not be moved.
+    /// The number of messages that could not be moved.
     pub failed: u64,
-    /// The first of them.
+    /// The first failures, up to [`REDRIVE_FAILURES_KEPT`].
     pub failures: Vec<RedriveFailure>,
 }
 
 impl RedriveView {
-    /// One that has just begun.
+    /// Creates the progress of a redrive that has just started.
     #[must_use]
     pub fn new(id: u64, wanted: Redrive, started: Timestamp) -> Self {
         Self {
@@ -107,12 +109,12 @@ impl RedriveView {
     }
 }
 
-/// A message that goes into a queue as it is, past every exchange.
+/// A message that is enqueued unchanged, bypassing exchanges.
 #[derive(Clone, Debug)]
 pub struct PutMessage {
-    /// The exchange that it is to have come through, at most 255 bytes.
+    /// The exchange name to record for the message, at most 255 bytes.
     pub exchange: Vec<u8>,
-    /// The routing key that it is to have come with, at most 255 bytes.
+    /// The routing key to record for the message, at most 255 bytes.
     pub routing_key: Vec<u8>,
     /// Property flags and values.
     pub properties: Vec<u8>,

@@ -1,9 +1,10 @@
-//! What is wrong with a regular expression, in the words of PCRE: people search for them, and tools compare them.
+//! Diagnoses invalid regular expressions with PCRE's error texts, which users search for and tools
+//! compare.
 
-/// What is wrong, and up to which byte of the expression that was read.
+/// An error text, and the byte offset at which parsing stopped.
 type Complaint = (&'static str, usize);
 
-/// What is wrong; `None` if it is nothing that is looked for here.
+/// Returns the first syntax error, or `None` if the pattern has none of the errors detected here.
 pub(super) fn complaint(source: &str) -> Option<Complaint> {
     read(source.as_bytes()).err()
 }
@@ -49,7 +50,7 @@ fn read(bytes: &[u8]) -> Result<(), Complaint> {
     if open > 0 { Err(("missing closing parenthesis", at)) } else { Ok(()) }
 }
 
-/// Where the class whose inside begins at `at` is over.
+/// Returns the offset after the character class whose content starts at `at`.
 fn class_end(bytes: &[u8], at: usize) -> Result<usize, Complaint> {
     let negated = usize::from(bytes.get(at) == Some(&b'^'));
     let first = at + negated;
@@ -72,7 +73,7 @@ fn class_end(bytes: &[u8], at: usize) -> Result<usize, Complaint> {
     }
 }
 
-/// Where the inside of the group begins whose parenthesis is before `at`.
+/// Returns the offset of the content of the group whose opening parenthesis precedes `at`.
 fn group_start(bytes: &[u8], at: usize) -> Result<usize, Complaint> {
     let rest = bytes.get(at..).unwrap_or_default();
     let named = rest.starts_with(b"?<") && !matches!(rest.get(2), Some(b'=' | b'!'));
@@ -80,11 +81,11 @@ fn group_start(bytes: &[u8], at: usize) -> Result<usize, Complaint> {
         let message = "syntax error in subpattern name (missing terminator?)";
         return Err((message, bytes.len()));
     }
-    // What follows `?` says what kind of group it is, and is no quantifier.
+    // A `?` here introduces the group type and is not a quantifier.
     Ok(if rest.first() == Some(&b'?') { at + 1 } else { at })
 }
 
-/// Looks at `n,m}` after a brace.
+/// Checks the `n,m}` after an opening brace.
 fn repetition(bytes: &[u8], at: usize) -> Result<(), Complaint> {
     let rest = bytes.get(at..).unwrap_or_default();
     let Some(end) = rest.iter().position(|byte| *byte == b'}') else { return Ok(()) };

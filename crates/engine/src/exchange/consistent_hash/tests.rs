@@ -1,4 +1,4 @@
-//! Even spread, weights, and few keys that move.
+//! Tests of distribution, weights and key stability.
 
 use super::*;
 use leveret_codec::PropertiesWriter;
@@ -114,7 +114,7 @@ fn with_argument(name: &str, value: &str) -> ConsistentHashIndex {
     index
 }
 
-/// How many destinations messages reach that differ in what `properties` makes of a number.
+/// Counts the distinct destinations of 200 messages whose properties come from `properties`.
 fn reached(index: &ConsistentHashIndex, properties: impl Fn(u32) -> Vec<u8>) -> usize {
     let mut reached = std::collections::BTreeSet::new();
     for n in 0..200 {

@@ -1,4 +1,4 @@
-//! The `x-delay` header: what it asks for, and what becomes of it when the time has come.
+//! Reads the `x-delay` header, and negates it when the message is due.
 // rabbitmq: x-delayed-message, x-delay
 
 use crate::limits::DELAY_MS_MAX;
@@ -8,14 +8,14 @@ use leveret_codec::{
 
 const DELAY: &[u8] = b"x-delay";
 
-/// How many milliseconds a message with these headers is to wait; `None` if not at all: without the
-/// header, with one that is no number, with one that is not positive, or with one that is too large.
+/// Returns the requested delay in milliseconds, or `None` if the header is missing, not a number,
+/// not positive or too large.
 pub(crate) fn delay_of(headers: Option<TableView<'_>>) -> Option<u64> {
     let delay = u64::try_from(number(headers?.get(DELAY)?)?).ok()?;
     (1..=DELAY_MS_MAX).contains(&delay).then_some(delay)
 }
 
-/// A number as the plugin reads it: fractions are cut off, text is a whole number.
+/// Reads a number as the plugin does: fractions are truncated, and a string must hold an integer.
 fn number(value: ValueView<'_>) -> Option<i64> {
     match value {
         ValueView::Float(value) => whole(f64::from(value)),
@@ -32,7 +32,7 @@ fn whole(value: f64) -> Option<i64> {
     value.is_finite().then(|| value.trunc() as i64)
 }
 
-/// The properties with the opposite of `x-delay` in its place.
+/// Returns the properties with `x-delay` negated.
 pub(super) fn negated(properties: Properties<'_>) -> Vec<u8> {
     let headers = properties.headers().unwrap_or_default();
     let mut table = Vec::with_capacity(headers.as_bytes().len() + 8);
@@ -47,7 +47,7 @@ pub(super) fn negated(properties: Properties<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     match rewrite(properties.as_bytes(), &changes, &mut out) {
         Ok(()) => out,
-        // They were checked when the message was published.
+        // The properties were validated when the message was published.
         Err(_) => properties.as_bytes().to_vec(),
     }
 }

@@ -1,4 +1,4 @@
-//! What a binding of a headers exchange wants, read from its arguments.
+//! Parses the arguments of a headers binding into match criteria.
 
 use super::value::MatchValue;
 use crate::error::{ArgumentError, BrokerError, term};
@@ -6,18 +6,18 @@ use leveret_codec::{Table, Value, key_bytes};
 
 const X_MATCH: &str = "x-match";
 
-/// How many criteria a message has to fulfil.
+/// Whether a message must meet all criteria or any one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     All,
     Any,
 }
 
-/// A header that a message has to have.
+/// A header that a message must have.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Criterion {
     pub(super) name: Box<[u8]>,
-    /// `None` is any value.
+    /// The required value. `None` matches any value.
     pub(super) value: Option<MatchValue>,
 }
 
@@ -35,8 +35,8 @@ pub(super) struct Criteria {
 }
 
 impl Criteria {
-    /// Reads checked arguments. Names with `x-` count only if `x-match` says so; of repeated names
-    /// the first counts.
+    /// Reads validated arguments. Names that start with `x-` count only in the `-with-x` modes. If
+    /// a name is repeated, the first occurrence applies.
     pub(super) fn read(arguments: &Table) -> Self {
         let (mode, with_x) = match arguments.get(X_MATCH).and_then(Value::as_bytes) {
             Some(b"any") => (Mode::Any, false),
@@ -56,10 +56,10 @@ impl Criteria {
     }
 }
 
-/// Checks the arguments of a binding to a headers exchange.
+/// Validates the arguments of a headers binding.
 ///
 /// # Errors
-/// [`BrokerError::InvalidArgument`] for an `x-match` that is none.
+/// [`BrokerError::InvalidArgument`] for an invalid `x-match`.
 pub(crate) fn check_arguments(arguments: &Table) -> Result<(), BrokerError> {
     let error = match arguments.get(X_MATCH) {
         None => return Ok(()),

@@ -1,4 +1,4 @@
-//! The index against a matcher that looks at every binding, and RabbitMQ's own answers.
+//! Tests of the index against a naive matcher and against results recorded from RabbitMQ.
 
 use super::*;
 use leveret_codec::Value;
@@ -33,7 +33,7 @@ fn index(bindings: &[Table]) -> HeadersIndex {
     index
 }
 
-/// The messages of RabbitMQ's answers below.
+/// The messages for which RabbitMQ's results below were recorded.
 fn messages() -> Vec<Table> {
     let a = |value| table(&[("a", value)]);
     vec![
@@ -236,7 +236,7 @@ fn names_that_are_no_text_are_compared_octet_by_octet() {
     assert_eq!((routed(b"\x01\xE9V"), routed(b"\x01\xE8V")), (vec![0], vec![]));
 }
 
-/// The rule, for one binding and one message.
+/// The reference implementation, for one binding and one message.
 fn naive(arguments: &Table, message: &Table) -> bool {
     let mode = arguments.get("x-match").and_then(Value::as_str).unwrap_or("all");
     let with_x = mode.ends_with("-with-x");

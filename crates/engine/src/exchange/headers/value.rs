@@ -1,12 +1,12 @@
-//! Header values as a headers exchange compares them: the width of an integer or a float does not
-//! matter, its type otherwise does. A timestamp equals the same timestamp. Hot path.
+//! Compares and hashes header values for the headers exchange. Types must match, but the width of
+//! an integer or float is ignored. A timestamp equals only the same timestamp. Hot path.
 // rabbitmq: 4.3 compares decoded values exactly; 3.x also took an integer for a float or a
 // timestamp
 
 use leveret_codec::{ArrayView, Table, TableView, Value, ValueView};
 use std::hash::{BuildHasher, Hasher};
 
-/// A value that a binding wants.
+/// A value that a binding requires.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum MatchValue {
     Bool(bool),
@@ -20,14 +20,14 @@ pub(super) enum MatchValue {
     Table(Vec<(String, Element)>),
 }
 
-/// A value within an array or table, where void is a value of its own.
+/// An element of an array or table, where void is an ordinary value.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Element {
     Void,
     Value(MatchValue),
 }
 
-// What keeps values of different types apart in a hash.
+// Type tags that separate the hashes of different types.
 const PRESENCE: u8 = 0;
 const BOOL: u8 = 1;
 const INTEGER: u8 = 2;
@@ -40,7 +40,8 @@ const ARRAY: u8 = 8;
 const TABLE: u8 = 9;
 
 impl MatchValue {
-    /// `None` for void, which wants presence only.
+    /// Converts a binding argument. Returns `None` for void, which only requires the header to be
+    /// present.
     pub(super) fn new(value: &Value) -> Option<Self> {
         Some(match value {
             Value::Void => return None,
@@ -57,7 +58,7 @@ impl MatchValue {
         })
     }
 
-    /// Agrees with [`hash`] on values that are equal.
+    /// Returns the same hash as [`hash`] does for an equal value.
     pub(super) fn hash(&self, hasher: &impl BuildHasher, name: &[u8]) -> u64 {
         match self {
             Self::Bool(value) => finish(hasher, name, BOOL, &[(*value).into()]),
@@ -105,7 +106,7 @@ impl Element {
     }
 }
 
-/// The bucket of a header with this value.
+/// Returns the bucket of a header with this value.
 #[inline]
 pub(super) fn hash(hasher: &impl BuildHasher, name: &[u8], value: ValueView<'_>) -> u64 {
     match value {
@@ -125,7 +126,7 @@ pub(super) fn hash(hasher: &impl BuildHasher, name: &[u8], value: ValueView<'_>)
     }
 }
 
-/// The bucket of those that want a header whatever its value.
+/// Returns the bucket of the bindings that only require this header to be present.
 #[inline]
 pub(super) fn hash_presence(hasher: &impl BuildHasher, name: &[u8]) -> u64 {
     finish(hasher, name, PRESENCE, &[])
@@ -139,7 +140,7 @@ fn finish(hasher: &impl BuildHasher, name: &[u8], class: u8, value: &[u8]) -> u6
     state.finish()
 }
 
-/// Both zeros are one number, and a value that is no number equals itself.
+/// Returns canonical bits: both zeros are equal, and NaN equals itself.
 fn real_bits(value: f64) -> u64 {
     if value == 0.0 {
         0

@@ -1,4 +1,4 @@
-//! The trie against a matcher that knows nothing of tries, and RabbitMQ's own answers.
+//! Tests of the trie against a naive matcher and against results recorded from RabbitMQ.
 
 use super::*;
 use proptest::prelude::*;
@@ -12,7 +12,7 @@ fn routed(index: &TopicIndex, key: &str) -> Vec<u32> {
     slots
 }
 
-/// The rule as the specification says it.
+/// The reference implementation, as in the specification.
 fn matches(pattern: &[&[u8]], key: &[&[u8]]) -> bool {
     match (pattern, key) {
         ([], []) => true,
@@ -31,7 +31,7 @@ fn naive(pattern: &str, key: &str) -> bool {
     matches(&pattern, &key)
 }
 
-/// What RabbitMQ 4.3 answered: every key, and the patterns it reached.
+/// Results recorded from RabbitMQ 4.3: each key with the patterns that it matched.
 #[test]
 fn the_matrix_of_rabbitmq() {
     let patterns = [

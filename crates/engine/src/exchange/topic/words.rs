@@ -1,27 +1,27 @@
-//! Words of topic patterns as numbers, each as long as a pattern has it. Hot path.
+//! Interns the words of topic patterns. A word is kept while a pattern uses it. Hot path.
 
 use crate::slab::Slab;
 use foldhash::HashMap;
 use smallvec::SmallVec;
 
-/// What separates words.
+/// The word separator.
 const SEPARATOR: u8 = b'.';
 
-/// The words of a key. An empty key has none; `a.` has two, the second one empty.
+/// Splits a key into words. An empty key has none; `a.` has two, the second one empty.
 // rabbitmq: topic exchange, split_topic_key
 pub(crate) fn split(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let skip = usize::from(key.is_empty());
     key.split(|&byte| byte == SEPARATOR).skip(skip)
 }
 
-/// Numbers of words.
+/// A reference-counted map from words to numbers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Words {
     numbers: HashMap<Text, u32>,
     words: Slab<Word>,
 }
 
-/// Most words are short, and then stand in the table itself.
+/// The bytes of a word. Most words are short and are stored inline.
 type Text = SmallVec<[u8; 16]>;
 
 #[derive(Clone, Debug)]
@@ -31,13 +31,13 @@ struct Word {
 }
 
 impl Words {
-    /// The number of a word that a pattern has.
+    /// Returns the number of a word, if a pattern uses it.
     #[inline]
     pub(super) fn number(&self, word: &[u8]) -> Option<u32> {
         self.numbers.get(word).copied()
     }
 
-    /// The number of a word that one more edge needs.
+    /// Adds a reference to a word and returns its number.
     pub(super) fn take(&mut self, text: &[u8]) -> u32 {
         if let Some(number) = self.number(text)
             && let Some(word) = self.words.get_mut(number)
@@ -51,7 +51,7 @@ impl Words {
         number
     }
 
-    /// Forgets a word that no edge needs any more.
+    /// Releases a reference to a word, and removes the word with its last reference.
     pub(super) fn release(&mut self, number: u32) {
         let Some(word) = self.words.get_mut(number) else { return };
         word.uses -= 1;

@@ -1,4 +1,4 @@
-//! Logging in, and what a user may do.
+//! Tests of logins and permissions.
 
 use super::*;
 use crate::auth::{PeerAddress, Resource};

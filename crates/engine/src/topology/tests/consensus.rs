@@ -1,4 +1,4 @@
-//! What is durable depends on what is durable alone: the agreed commands by themselves make it again.
+//! Tests that the durable topology depends only on committed commands.
 
 use super::*;
 use crate::command::ApplyTo;
@@ -6,7 +6,7 @@ use crate::limits::TopologyLimits;
 use proptest::prelude::*;
 use std::collections::VecDeque;
 
-/// A node whose agreements take their time, and the log of what it agreed on.
+/// A node whose proposals commit later, with its log of committed commands.
 struct Node {
     topology: Topology,
     under_way: VecDeque<Command>,
@@ -48,11 +48,11 @@ impl Node {
     }
 }
 
-/// The same log on a node that had nothing of its own and other limits.
+/// Replays a log on a node without transient state and with other limits.
 fn read_again(log: &[Command]) -> Topology {
     let mut topology = Topology::new(TopologyConfig::default());
     for command in log {
-        // A command that was refused is refused again.
+        // A command that failed the first time fails again.
         let _ = topology.apply_committed(command, NOW);
     }
     topology
@@ -180,13 +180,13 @@ fn a_durable_auto_delete_exchange_goes_by_agreement_whatever_its_last_binding_wa
     node.propose(Command::Bind(to_queue("x", "t", ""))).unwrap();
     node.propose(Command::Bind(to_queue("x", "d", ""))).unwrap();
     node.agree_on_all();
-    // The transient binding holds the exchange; for whoever reads the log there is none.
+    // The transient binding keeps the exchange alive, although it is not in the log.
     node.propose(Command::Unbind(to_queue("x", "d", ""))).unwrap();
     node.agree_on_all();
     assert!(node.topology.exchange("/", "x").is_some());
     assert!(read_again(&node.log).exchange("/", "x").is_some());
     node.propose(Command::Unbind(to_queue("x", "t", ""))).unwrap();
-    // Nobody can hold on to it any more.
+    // The deletion is proposed, so new bindings are rejected.
     let error = node.propose(Command::Bind(to_queue("x", "t", ""))).unwrap_err();
     assert!(matches!(error, BrokerError::NotFound(_)));
     node.agree_on_all();
@@ -281,7 +281,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![3 => command.prop_map(Step::Do), 2 => Just(Step::Agree)]
 }
 
-/// Exchanges that nothing holds and nobody has collected.
+/// Returns the auto-delete exchanges that have no bindings but still exist.
 fn forgotten(topology: &Topology) -> Vec<Arc<str>> {
     let vhost = topology.vhost("/").unwrap();
     let was_bound = |name: &str| name.starts_with('x');
@@ -366,7 +366,7 @@ fn what_is_not_durable_is_told_to_another_node_and_made_there() {
     }
     let theirs = other.topology.queue("/", "t").unwrap();
     assert_eq!(theirs.id, one.topology.queue("/", "t").unwrap().id);
-    // Its queue and what is bound to it are the first node's to tell of.
+    // Only the first node announces its queue and the bindings to it.
     assert_eq!(all(&other.topology, 4), told[..1]);
     let own = other.propose(Command::DeclareQueue(transient_queue("u"))).unwrap().unwrap();
     assert_eq!(own.peer_commands(&told[1], |queue| queue.id.boot() == 4).len(), 1);

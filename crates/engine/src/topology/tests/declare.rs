@@ -1,4 +1,4 @@
-//! Declaring, deleting and owning queues.
+//! Tests of declaring and deleting queues, and of exclusive queues.
 
 use super::*;
 use crate::topology::Examined;
@@ -125,7 +125,7 @@ fn names_of_the_broker_are_reserved() {
     );
     let made = topology.declare(QueueDeclare { server_named: true, ..queue(&name) });
     assert_eq!(*made.name, *name);
-    // Even its own client cannot declare it again by name.
+    // Even the client that created it cannot redeclare it by name.
     assert!(topology.examine_queue_declare(&queue(&name)).is_err());
 }
 
@@ -135,7 +135,7 @@ fn limits_of_queues() {
     let limit =
         |value| Command::SetVhostLimit { vhost: "/".into(), limit: VhostLimit::Queues, value };
     topology.does(limit(Some(2)));
-    // Its own queue does not count.
+    // The exchange's backing queue does not count.
     topology.exchanges(&[("recent", "x-recent-history")]);
     topology.queues(&["q1"]);
     topology.declare(QueueDeclare { exclusive_owner: Some(ConnectionId(1)), ..queue("e") });

@@ -1,4 +1,4 @@
-//! Declaring and deleting exchanges, binding, and where messages go.
+//! Tests of declaring and deleting exchanges, bindings and routing.
 
 use super::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -224,7 +224,7 @@ fn auto_delete_exchanges_go_with_their_last_binding() {
     let applied = topology.does(delete);
     assert_eq!(told(&applied), ["-queue q", "-exchange c", "-exchange b", "-exchange a"]);
     assert_eq!((topology.n_exchanges(), topology.vhost("/").unwrap().n_bindings()), (8, 0));
-    // One that never had a binding stays, and being a destination does not count.
+    // An exchange that was never a source stays; being a destination does not count.
     topology.does(Command::DeclareExchange(auto("d")));
     topology.exchanges(&[("s", "fanout")]);
     topology.bind_all(&[to_exchange("s", "d", "")]);
@@ -300,7 +300,7 @@ fn the_alternate_exchange_takes_what_finds_nothing() {
     ]);
     assert_eq!(topology.reached("x", &["k"]), ["q"]);
     assert_eq!(topology.reached("x", &["other"]), ["lost"]);
-    // A bound exchange that drops everything is a destination all the same.
+    // A bound exchange counts as a destination even if it routes nowhere.
     assert_eq!(topology.reached("x", &["h"]), [""; 0]);
     topology.does(delete("ae", false));
     assert_eq!(topology.reached("x", &["other"]), [""; 0]);

@@ -1,4 +1,4 @@
-//! Random commands against a model that keeps lists and routes by looking at all of them.
+//! Tests random commands against a model that routes by scanning lists.
 
 use super::*;
 use crate::exchange::hash;
@@ -16,7 +16,7 @@ enum Step {
     Unbind(Edge),
 }
 
-/// From an exchange to a queue or an exchange.
+/// A binding from an exchange to a queue or an exchange.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Edge {
     source: u8,
@@ -37,7 +37,7 @@ fn kind_of(exchange: u8) -> &'static str {
     KINDS[exchange as usize % KINDS.len()]
 }
 
-/// Exchange `n` has a kind, an alternate exchange and an auto-delete flag by its number.
+/// Derives the type, alternate exchange and auto-delete flag of an exchange from its number.
 fn declare_of(n: u8) -> ExchangeDeclare {
     let mut declare = exchange(&format!("x{n}"), kind_of(n));
     if let Some(alternate) = alternate_of(n) {
@@ -146,7 +146,7 @@ impl Model {
     }
 }
 
-/// One edge for each destination, the lowest in order, by the destinations' kinds and names.
+/// Returns the lowest edge to each destination, keyed by the destination's kind and name.
 fn destinations<'a>(edges: &[&'a Edge]) -> BTreeMap<(bool, String), &'a Edge> {
     let mut out = BTreeMap::new();
     for edge in edges.iter().rev() {
@@ -257,7 +257,7 @@ proptest! {
     ) {
         let (mut topology, mut model) = (topology(), Model::default());
         for step in &steps {
-            // A bind between things that are not there is refused, and the model ignores it.
+            // A bind with a missing end fails, and the model ignores it.
             let _ = topology.apply(&command(step), NOW);
             model.apply(step);
         }

@@ -1,4 +1,4 @@
-//! Policies applied to what exists.
+//! Tests of applying policies to existing queues and exchanges.
 
 use super::*;
 
@@ -113,7 +113,7 @@ fn parameters_may_be_policies_and_limits() {
     ] {
         assert_eq!(topology.refuses(parameter("vhost-limits", value)), reason);
     }
-    assert_eq!(topology.vhost("/").unwrap().limits().queues, Some(1), "it is kept");
+    assert_eq!(topology.vhost("/").unwrap().limits().queues, Some(1), "the limit is unchanged");
     topology.does(parameter("vhost-limits", object(&[("max-connections", (-1).into())])));
     assert_eq!(topology.vhost("/").unwrap().limits(), VhostLimits::default());
     let policy = object(&[

@@ -1,4 +1,4 @@
-//! Vhosts, users and their limits.
+//! Tests of vhosts, users and their limits.
 
 use super::*;
 use crate::command::{UserLimit, VhostLimit};
@@ -86,7 +86,7 @@ fn records_have_limits() {
         topology.refuses(Command::Bind(to_queue("x", "q", "k"))),
         "406 cannot add a binding: binding limit in vhost '/' (1) is reached"
     );
-    // Setting a record again is no new one.
+    // Replacing a record does not count against the limit.
     let everything: Arc<str> = ".*".into();
     topology.does(Command::SetPermission(PermissionSpec {
         user: "guest".into(),

@@ -1,4 +1,4 @@
-//! A snapshot makes the same topology again, but for what is not durable.
+//! Tests that a snapshot restores exactly the durable topology.
 
 use super::*;
 use crate::command::{TopicPermissionSpec, UserLimit, VhostLimit};

@@ -1,4 +1,4 @@
-//! Things by name and by slot.
+//! A collection indexed by name and by slot.
 
 use crate::slab::Slab;
 use foldhash::HashMap;
@@ -6,7 +6,7 @@ use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// Things that are found by name, given as text or as the bytes of a routing key.
+/// Values that are looked up by name, given as a string or as the bytes of a routing key.
 #[derive(Debug)]
 pub(in crate::topology) struct Names<T> {
     by_name: HashMap<Name, u32>,
@@ -73,7 +73,7 @@ impl<T> Names<T> {
         self.slots.iter()
     }
 
-    /// Slots in the order of their names, whatever the order of the commands was.
+    /// Returns the slots sorted by name, independent of the order of commands.
     pub(in crate::topology) fn sorted_slots(&self) -> Vec<u32> {
         let mut named: Vec<_> = self.by_name.iter().collect();
         named.sort_unstable_by(|(a, _), (b, _)| a.0.cmp(&b.0));
