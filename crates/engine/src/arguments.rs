@@ -13,7 +13,7 @@ use leveret_codec::{Table, Value};
 use std::sync::Arc;
 
 pub(crate) use equivalence::{
-    compare_flag, compare_queue_arguments, compare_table_value, compare_word,
+    compare_flag, compare_name, compare_queue_arguments, compare_table_value,
 };
 pub(crate) use row::{Merge, PolicyKey, Row};
 pub(crate) use validate::{check_stream_sizes, validate};

@@ -227,7 +227,7 @@ impl Command {
     pub fn inner(&self) -> &Self {
         match self {
             Self::By { command, .. } | Self::InEpoch { command, .. } => command.inner(),
-            deed => deed,
+            inner => inner,
         }
     }
 

@@ -90,7 +90,7 @@ impl Event {
 
 /// Formats a connection (channel 0) or a channel as an Erlang-style pid. The pid is unique, so it
 /// correlates events.
-fn process(node: &str, connection: ConnectionId, channel: u16) -> String {
+fn erlang_pid(node: &str, connection: ConnectionId, channel: u16) -> String {
     let ConnectionId(id) = connection;
     format!("<{node}.{}.{}.{channel}>", id >> 32, id & u64::from(u32::MAX))
 }

@@ -49,7 +49,7 @@ pub enum ExchangeKind {
     ConsistentHash,
     /// Routes like another type, after the delay given in a header.
     DelayedMessage,
-    /// Routes to one random binding among those on the publisher's node.
+    /// Routes to one random binding. Unlike in RabbitMQ, queues on other nodes are eligible too.
     LocalRandom,
     /// Routes to every binding, unless the message's deduplication header was seen before.
     Deduplication,

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn line_breaks_are_cut_off() {
+    fn line_breaks_are_stripped() {
         assert_eq!(strip("a\r\nb\n"), "ab");
         assert!(matches!(strip("ab"), Cow::Borrowed("ab")));
     }
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn reply_addresses_that_nobody_made_up_are_known() {
+    fn malformed_reply_tokens_are_rejected() {
         let random = URL_SAFE_NO_PAD.encode([7; 16]);
         assert!(is_reply_token(&random) && is_reply_token(&format!("3.{random}")));
         for nonsense in ["", "x", "nonsense", &random[1..], "3."] {

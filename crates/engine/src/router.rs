@@ -43,10 +43,10 @@ impl<'a> Routable<'a> {
 pub struct Routed {
     queues: Vec<QueueId>,
     slots: Vec<u32>,
-    by_key_alone: bool,
+    depends_only_on_keys: bool,
     refused: bool,
     /// The number of the queues that are backing queues of exchanges.
-    n_held: usize,
+    n_backing: usize,
     /// The generator state for random exchanges.
     random: u64,
     pub(crate) targets: Vec<Target>,
@@ -66,9 +66,9 @@ impl Routed {
         Self {
             queues: Vec::new(),
             slots: Vec::new(),
-            by_key_alone: true,
+            depends_only_on_keys: true,
             refused: false,
-            n_held: 0,
+            n_backing: 0,
             random: seed,
             targets: Vec::new(),
             topic: TopicScratch::default(),
@@ -94,7 +94,7 @@ impl Routed {
     /// with the same exchange and keys goes to the same queues.
     #[must_use]
     pub fn depends_only_on_keys(&self) -> bool {
-        self.by_key_alone
+        self.depends_only_on_keys
     }
 
     /// Returns whether an exchange on the route could not store the message, which must then not be
@@ -108,14 +108,14 @@ impl Routed {
     /// it later.
     #[must_use]
     pub fn is_only_delayed(&self) -> bool {
-        self.n_held > 0 && self.n_held == self.queues.len()
+        self.n_backing > 0 && self.n_backing == self.queues.len()
     }
 
     /// Adds an exchange's backing queue to the destinations.
-    pub(crate) fn hold(&mut self, queue: u32) {
+    pub(crate) fn add_backing_queue(&mut self, queue: u32) {
         self.repeated |= !self.slots.is_empty();
         self.slots.push(queue);
-        self.n_held += 1;
+        self.n_backing += 1;
     }
 
     pub(crate) fn refuse(&mut self) {
@@ -137,14 +137,14 @@ impl Routed {
         }
         self.visited.clear();
         self.visited.push(exchange);
-        self.by_key_alone = true;
+        self.depends_only_on_keys = true;
         self.refused = false;
-        self.n_held = 0;
+        self.n_backing = 0;
         self.repeated = false;
     }
 
     pub(crate) fn depends_on_more_than_keys(&mut self) {
-        self.by_key_alone = false;
+        self.depends_only_on_keys = false;
     }
 
     /// Returns the next random number (SplitMix64).
@@ -203,10 +203,10 @@ impl Routed {
     }
 
     /// Sets an empty result, for an exchange that does not exist.
-    pub(crate) fn nothing(&mut self) {
+    pub(crate) fn set_empty(&mut self) {
         self.queues.clear();
         self.slots.clear();
-        self.by_key_alone = true;
+        self.depends_only_on_keys = true;
     }
 }
 

@@ -73,7 +73,7 @@ pub struct Topology {
     queues: foldhash::HashMap<QueueId, Arc<QueueMeta>>,
     ids: QueueIds,
     n_exchanges: u64,
-    sought: consensus::Sought,
+    reservations: consensus::Reservations,
     routing_version: Arc<AtomicU64>,
 }
 
@@ -135,7 +135,7 @@ impl Topology {
             owned: HashMap::new(),
             queues: foldhash::HashMap::default(),
             n_exchanges: 0,
-            sought: consensus::Sought::default(),
+            reservations: consensus::Reservations::default(),
             routing_version: Arc::new(AtomicU64::new(1)),
         }
     }
@@ -210,7 +210,7 @@ impl Topology {
 
     /// Updates the queue id map and the routing version after a command.
     fn note_changes(&mut self, outcome: &Outcome, changes: &Changes) {
-        if !changes.0.is_empty() || bound(outcome) {
+        if !changes.0.is_empty() || changed_binding(outcome) {
             self.routing_version.fetch_add(1, Ordering::Release);
         }
         for change in &changes.0 {
@@ -288,12 +288,12 @@ impl Topology {
         self.vhosts.get_mut(name).ok_or_else(|| no_record(RecordKind::Vhost, name))
     }
 
-    fn known_vhost(&self, name: &str) -> Result<&Vhost, BrokerError> {
+    fn require_vhost(&self, name: &str) -> Result<&Vhost, BrokerError> {
         self.vhosts.get(name).ok_or_else(|| no_record(RecordKind::Vhost, name))
     }
 }
 
-fn bound(outcome: &Outcome) -> bool {
+fn changed_binding(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Bound { created: true } | Outcome::Unbound { existed: true })
 }
 

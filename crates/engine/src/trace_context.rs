@@ -19,7 +19,7 @@ pub struct TraceContext {
 impl TraceContext {
     /// Parses `00-TRACE-PARENT-FLAGS`. Returns `None` if the text is malformed or the publisher did
     /// not sample the trace.
-    fn of(text: &[u8]) -> Option<Self> {
+    fn parse(text: &[u8]) -> Option<Self> {
         let mut parts = str::from_utf8(text).ok()?.split('-');
         let mut number = |digits| hex(parts.next()?, digits);
         let (version, trace, parent, flags) = (number(2)?, number(32)?, number(16)?, number(2)?);
@@ -44,8 +44,8 @@ pub struct TraceSampler(u64);
 impl TraceSampler {
     /// Creates a sampler with a ratio from 0 to 1.
     #[must_use]
-    pub fn new(part: f64) -> Self {
-        Self((part.clamp(0.0, 1.0) * u64::MAX as f64) as u64)
+    pub fn new(ratio: f64) -> Self {
+        Self((ratio.clamp(0.0, 1.0) * u64::MAX as f64) as u64)
     }
 
     /// Returns whether no trace is sampled.
@@ -61,7 +61,7 @@ impl TraceSampler {
         if self.is_none() {
             return None;
         }
-        let context = TraceContext::of(headers?.get(HEADER)?.as_bytes()?)?;
+        let context = TraceContext::parse(headers?.get(HEADER)?.as_bytes()?)?;
         (context.trace as u64 <= self.0).then_some(context)
     }
 }
@@ -71,33 +71,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contexts_are_read_as_the_standard_says() {
+    fn traceparent_is_parsed_per_w3c_spec() {
         let (trace, parent) = (0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736, 0x00f0_67aa_0ba9_02b7);
         let known = Some(TraceContext { trace, parent });
-        let of = |version: &str, rest: &str| {
+        let parse = |version: &str, rest: &str| {
             let ids = "4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7";
-            TraceContext::of(format!("{version}-{ids}-{rest}").as_bytes())
+            TraceContext::parse(format!("{version}-{ids}-{rest}").as_bytes())
         };
-        assert_eq!(of("00", "01"), known);
-        assert_eq!(of("00", "03"), known);
-        assert_eq!(of("01", "01-more"), known);
+        assert_eq!(parse("00", "01"), known);
+        assert_eq!(parse("00", "03"), known);
+        assert_eq!(parse("01", "01-more"), known);
         for (version, rest) in
             [("00", "00"), ("00", "01-more"), ("ff", "01"), ("0", "01"), ("00", "1"), ("+0", "01")]
         {
-            assert_eq!(of(version, rest), None, "{version} {rest}");
+            assert_eq!(parse(version, rest), None, "{version} {rest}");
         }
         for text in ["", "00", &format!("00-{:032}-{:016x}-01", 0, 1), "00-1-1-01", "\u{e9}"] {
-            assert_eq!(TraceContext::of(text.as_bytes()), None, "{text}");
+            assert_eq!(TraceContext::parse(text.as_bytes()), None, "{text}");
         }
     }
 
     #[test]
-    fn a_share_takes_the_same_traces_everywhere() {
+    fn sampling_depends_only_on_the_trace_id() {
         let mut bytes = Vec::new();
         let text = format!("00-{:032x}-{:016x}-01", u64::MAX / 4, 7);
         leveret_codec::TableWriter::new(&mut bytes).string(HEADER, text);
         let headers = Some(TableView::new(&bytes));
-        let taken = |part| TraceSampler::new(part).context(headers).is_some();
+        let taken = |ratio| TraceSampler::new(ratio).context(headers).is_some();
         assert_eq!([0.0, 0.2, 0.3, 1.0].map(taken), [false, false, true, true]);
         assert!(
             TraceSampler::default().is_none() && TraceSampler::new(1.0).context(None).is_none()

@@ -16,7 +16,7 @@ const FILTER: &str = "x-stream-filter";
 const UNFILTERED: &str = "x-stream-match-unfiltered";
 
 /// The type-specific consumer arguments, each with the queue types that accept it.
-const FOR_TYPES: [(&str, u8); 4] = [
+const TYPE_SPECIFIC: [(&str, u8); 4] = [
     ("x-priority", kind_bit(QueueKind::Classic) | kind_bit(QueueKind::Quorum)),
     (OFFSET, kind_bit(QueueKind::Stream)),
     (FILTER, kind_bit(QueueKind::Stream)),
@@ -43,7 +43,9 @@ impl StreamRead {
         };
         let foreign =
             |name: &str, kinds: u8| kinds & kind_bit(kind) == 0 && arguments.contains_key(name);
-        if let Some((argument, _)) = FOR_TYPES.iter().find(|(name, kinds)| foreign(name, *kinds)) {
+        if let Some((argument, _)) =
+            TYPE_SPECIFIC.iter().find(|(name, kinds)| foreign(name, *kinds))
+        {
             return Err(BrokerError::InvalidArgument(Box::new(ArgumentError::NotForType {
                 argument: (*argument).into(),
                 resource: queue.clone(),

@@ -28,7 +28,7 @@ pub(crate) fn compare_queue_arguments(
 ) -> Result<(), BrokerError> {
     for &argument in &COMPARISON_ORDER[kind as usize] {
         if argument == QUEUE_TYPE {
-            compare_word(QUEUE_TYPE, resource, kind.name(), received_kind)?;
+            compare_name(QUEUE_TYPE, resource, kind.name(), received_kind)?;
         } else {
             compare_table_value(argument, resource, current, received)?;
         }
@@ -103,7 +103,7 @@ pub(crate) fn compare_flag(
 }
 
 /// Compares a name, such as an exchange type.
-pub(crate) fn compare_word(
+pub(crate) fn compare_name(
     argument: &str,
     resource: &ResourceName,
     current: &str,

@@ -141,7 +141,7 @@ fn queue_types() {
 }
 
 #[test]
-fn dead_letter_keys_need_an_exchange() {
+fn dead_letter_routing_key_requires_an_exchange() {
     let key = "x-dead-letter-routing-key";
     refuses(Classic, key, "k", "routing_key_but_no_dlx_defined");
     refuses(Classic, key, 5, "{unacceptable_type,signedint}");
@@ -152,7 +152,7 @@ fn dead_letter_keys_need_an_exchange() {
 }
 
 #[test]
-fn types_have_arguments_of_their_own() {
+fn arguments_of_other_queue_types_are_rejected() {
     for argument in [
         "x-max-age",
         "x-delivery-limit",
@@ -178,7 +178,7 @@ fn types_have_arguments_of_their_own() {
 }
 
 #[test]
-fn the_first_of_repeated_names_counts() {
+fn first_duplicate_argument_wins() {
     let twice = |a, b| {
         let fields = vec![("x-max-length", Value::Int(a)), ("x-max-length", Value::Int(b))];
         outcome(&table(fields), Classic)
@@ -188,14 +188,14 @@ fn the_first_of_repeated_names_counts() {
 }
 
 #[test]
-fn of_several_bad_arguments_rabbitmqs_first_is_named() {
+fn first_invalid_argument_in_rabbitmq_order_is_reported() {
     let fields = vec![("x-max-length", Value::Int(-1)), ("x-message-ttl", Value::Int(-2))];
     let error = outcome(&table(fields), Classic).unwrap_err();
     assert!(error.contains("'x-message-ttl'"), "{error}");
 }
 
 #[test]
-fn values_are_compared_by_what_they_say() {
+fn equivalence_ignores_integer_width_and_string_type() {
     let (text, bytes) = (Value::from("ae"), Value::ByteArray(b"ae".to_vec()));
     assert!(equivalence::same_value(&Value::Int(10), &Value::Long(10)));
     assert!(equivalence::same_value(&Value::Byte(10), &Value::UnsignedInt(10)));

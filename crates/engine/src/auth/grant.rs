@@ -39,7 +39,7 @@ impl Grant {
             grant.text.push(' ');
             match scope.split_once(':') {
                 Some(("tag", tag)) => tags.push(Arc::from(tag)),
-                Some((permission, rest)) => grant.scopes.extend(Scope::of(permission, rest)),
+                Some((permission, rest)) => grant.scopes.extend(Scope::parse(permission, rest)),
                 None => {}
             }
         }
@@ -62,7 +62,7 @@ impl Grant {
     /// Returns whether the grant has this permission on a queue or exchange.
     #[must_use]
     pub fn allows(&self, permission: Permission, vhost: &str, name: &str) -> bool {
-        self.of_resource(permission, vhost, name).next().is_some()
+        self.matching_scopes(permission, vhost, name).next().is_some()
     }
 
     /// Returns whether the grant has this permission for a routing key of a topic exchange. This
@@ -70,11 +70,11 @@ impl Grant {
     // rabbitmq: seen with 4.3
     #[must_use]
     pub fn allows_key(&self, permission: Permission, vhost: &str, name: &str, key: &str) -> bool {
-        self.of_resource(permission, vhost, name)
+        self.matching_scopes(permission, vhost, name)
             .any(|scope| scope.key.as_ref().is_some_and(|pattern| pattern.matches(key)))
     }
 
-    fn of_resource<'a>(
+    fn matching_scopes<'a>(
         &'a self,
         permission: Permission,
         vhost: &'a str,
@@ -87,7 +87,7 @@ impl Grant {
 }
 
 impl Scope {
-    fn of(permission: &str, rest: &str) -> Option<Self> {
+    fn parse(permission: &str, rest: &str) -> Option<Self> {
         let permission = match permission {
             "configure" => Permission::Configure,
             "read" => Permission::Read,
@@ -96,8 +96,8 @@ impl Scope {
         };
         let mut parts = rest.splitn(3, '/');
         let (vhost, name) = (parts.next()?, parts.next()?);
-        let key = parts.next().map(Glob::of);
-        Some(Self { permission, vhost: Glob::of(vhost), name: Glob::of(name), key })
+        let key = parts.next().map(Glob::parse);
+        Some(Self { permission, vhost: Glob::parse(vhost), name: Glob::parse(name), key })
     }
 }
 
@@ -106,7 +106,7 @@ impl Scope {
 struct Glob(Vec<Vec<u8>>);
 
 impl Glob {
-    fn of(pattern: &str) -> Self {
+    fn parse(pattern: &str) -> Self {
         Self(pattern.split('*').map(|part| percent_decode_str(part).collect()).collect())
     }
 
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scope_is_for_one_permission_on_what_its_patterns_match() {
+    fn scope_grants_one_permission_on_matching_resources() {
         let grant =
             grant(&["read:%2F/orders-*", "write:*/exchange/user.*.created", "configure:v/*"]);
         for (permission, vhost, name, allowed) in [
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_topic_exchanges_need_a_scope_that_names_them() {
+    fn topic_keys_require_a_scope_with_a_key_pattern() {
         let grant = grant(&["write:*/x/user.*.created", "write:*/y"]);
         let writes = |name, key| grant.allows_key(Permission::Write, "/", name, key);
         assert!(writes("x", "user.5.created") && !writes("x", "user.5.gone"));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_scopes_too_and_what_means_nothing_is_left_out() {
+    fn tag_scopes_become_tags_and_unknown_scopes_are_ignored() {
         let scopes =
             ["tag:administrator", "openid", "read:novhost", "delete:a/b", "tag:monitoring"];
         let (grant, tags) = Grant::from_scopes(scopes, Some(Timestamp(5)));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn stars_match_any_text_in_their_order() {
+    fn glob_wildcards_match_in_order() {
         for (pattern, text, matches) in [
             ("*", "", true),
             ("a*b*c", "a-b-c", true),
@@ -193,7 +193,7 @@ mod tests {
             ("%zz", "%zz", true),
             ("", "", true),
         ] {
-            assert_eq!(Glob::of(pattern).matches(text), matches, "{pattern} {text}");
+            assert_eq!(Glob::parse(pattern).matches(text), matches, "{pattern} {text}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Password hashes in RabbitMQ's form: base64 of a salt followed by the digest of the salt and the password.
+//! Password hashes in RabbitMQ's format: base64 of the salt followed by the digest of salt and
+//! password.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -140,12 +141,12 @@ impl PasswordHash {
         let salt = self.algorithm.salt_bytes();
         let Some((salt, digest)) = self.bytes.split_at_checked(salt) else { return false };
         let computed = self.algorithm.digest(salt, password);
-        same_bytes(digest, &computed) & !password.is_empty()
+        constant_time_eq(digest, &computed) & !password.is_empty()
     }
 }
 
 /// Compares two byte strings without an early exit.
-fn same_bytes(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     let difference = a.iter().zip(b).fold(0, |sum, (x, y)| std::hint::black_box(sum | (x ^ y)));
     (a.len() == b.len()) & (difference == 0)
 }
@@ -156,7 +157,7 @@ mod tests {
 
     /// From RabbitMQ's documentation of password hashes: salt 908DC60A, password test12.
     #[test]
-    fn the_documented_hash_fits() {
+    fn hash_matches_rabbitmq_documentation() {
         let salt = [0x90, 0x8D, 0xC6, 0x0A];
         let hash = PasswordHash::new(HashAlgorithm::Sha256, b"test12", salt);
         assert_eq!(hash.to_base64(), "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR");
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn every_algorithm_survives_base64() {
+    fn hashes_round_trip_through_base64() {
         for algorithm in [HashAlgorithm::Md5, HashAlgorithm::Sha256, HashAlgorithm::Sha512] {
             let hash = PasswordHash::new(algorithm, b"secret", [1, 2, 3, 4]);
             let read = PasswordHash::from_base64(algorithm, &hash.to_base64()).unwrap();
@@ -178,7 +179,7 @@ mod tests {
 
     /// The expected value comes from Python's `hashlib.pbkdf2_hmac`.
     #[test]
-    fn slow_hashes_are_those_of_rabbitmq() {
+    fn pbkdf2_hash_matches_reference() {
         let algorithm = HashAlgorithm::parse("rabbit_password_hashing_pbkdf2_sha256").unwrap();
         assert!(algorithm.is_slow());
         let salt: [u8; SALT_BYTES] = std::array::from_fn(|n| n as u8);
@@ -191,12 +192,12 @@ mod tests {
     }
 
     #[test]
-    fn a_blank_password_never_fits() {
+    fn empty_password_never_matches() {
         assert!(!PasswordHash::new(HashAlgorithm::Sha256, b"", [0; 4]).verify(b""));
     }
 
     #[test]
-    fn what_is_no_base64_is_refused_and_what_is_no_hash_fits_nothing() {
+    fn invalid_base64_is_rejected_and_malformed_hash_never_matches() {
         let read = |text: &str| PasswordHash::from_base64(HashAlgorithm::Sha256, text);
         assert_eq!(read("not base64!"), Err(PasswordError::NotBase64));
         let other = PasswordHash::new(HashAlgorithm::Sha512, b"secret", [1; 4]);

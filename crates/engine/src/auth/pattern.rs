@@ -1,7 +1,7 @@
 //! Regular expressions in RabbitMQ's dialect (PCRE, unanchored). They are compiled once, and the
 //! work per match is bounded.
 
-mod complaint;
+mod syntax_error;
 
 use crate::error::BrokerError;
 use crate::limits::{PATTERN_BYTES_MAX, REGEX_BACKTRACK_MAX, REGEX_BYTES_MAX};
@@ -87,13 +87,13 @@ impl<'de> Deserialize<'de> for Pattern {
 
 fn compile(source: &str) -> Result<Regex, BrokerError> {
     let refused = |reason: &str| {
-        let (reason, at) = complaint::complaint(source).unwrap_or((reason, 0));
+        let (reason, at) = syntax_error::diagnose(source).unwrap_or((reason, 0));
         BrokerError::InvalidPattern { pattern: source.into(), reason: reason.into(), at }
     };
     if source.len() > PATTERN_BYTES_MAX {
         return Err(refused("too long"));
     }
-    RegexBuilder::new(&as_rust_writes_it(source))
+    RegexBuilder::new(&escape_pcre_literals(source))
         .backtrack_limit(REGEX_BACKTRACK_MAX)
         .delegate_size_limit(REGEX_BYTES_MAX)
         .delegate_dfa_size_limit(REGEX_BYTES_MAX)
@@ -103,7 +103,7 @@ fn compile(source: &str) -> Result<Regex, BrokerError> {
 
 /// Escapes the characters that PCRE takes literally and the regex library does not: a brace that
 /// starts no repetition, and a bracket inside a class.
-fn as_rust_writes_it(source: &str) -> String {
+fn escape_pcre_literals(source: &str) -> String {
     let mut out = String::with_capacity(source.len() + 8);
     let mut rest = source;
     let mut class: Option<usize> = None; // where the open class began in `out`
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_pcre_takes_literally_is_literal() {
+    fn pcre_literal_braces_and_brackets_match_literally() {
         check("^{client_id}$", &["{client_id}"], &["client_id"]);
         check("^a{b}$", &["a{b}"], &["ab"]);
         check("^a{2}$", &["aa"], &["a{2}"]);
@@ -222,14 +222,14 @@ mod tests {
     }
 
     #[test]
-    fn bad_patterns_are_named() {
+    fn invalid_patterns_are_rejected() {
         let error = Pattern::new("(").unwrap_err();
         assert!(error.explain().starts_with("Invalid regular expression '(': "));
         assert!(Pattern::new(&"a".repeat(PATTERN_BYTES_MAX + 1)).is_err());
     }
 
     #[test]
-    fn a_pattern_that_explodes_ends() {
+    fn catastrophic_backtracking_is_bounded() {
         let pattern = Pattern::new("^(a+)+(?=b)$").unwrap();
         assert!(!pattern.matches(&"a".repeat(255)));
     }

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_topic_patterns_are_filled_in() {
+    fn topic_pattern_variables_are_substituted() {
         let allows = |write, key, client| topic(write).allows(Permission::Write, key, client);
         assert!(allows("^{username}\\.{vhost}$", "u.v", None));
         assert!(!allows("^{username}\\.{vhost}$", "x.v", None));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_exchange_has_a_name() {
+    fn default_exchange_is_checked_as_amq_default() {
         assert_eq!(Resource::Exchange("").checked_name(), "amq.default");
         assert_eq!(Resource::Queue("").checked_name(), "");
     }

@@ -79,7 +79,7 @@ impl BrokerError {
             Self::NotEmpty(queue) => format!("{queue} not empty"),
             Self::ReservedName(resource) => format!(
                 "{} name '{}' contains reserved prefix 'amq.*'",
-                kind_word(resource.kind),
+                kind_name(resource.kind),
                 resource.name
             ),
             Self::SystemExchange(exchange) => {
@@ -96,7 +96,7 @@ impl BrokerError {
             Self::InvalidProperty { property, queue } => {
                 format!("invalid property '{property}' for {queue}")
             }
-            Self::NameTooLong(kind) => format!("{} name too long", kind_word(*kind)),
+            Self::NameTooLong(kind) => format!("{} name too long", kind_name(*kind)),
             Self::ServerNamed(kind) => {
                 format!("Cannot declare a server-named queue for type {}", kind.module())
             }
@@ -124,7 +124,7 @@ impl BrokerError {
                 )
             }
             Self::RecordLimit { kind, limit } => {
-                format!("cannot add a {}: limit of {limit} is reached", record_word(*kind))
+                format!("cannot add a {}: limit of {limit} is reached", record_name(*kind))
             }
             Self::VhostLimit(limit) => {
                 format!("cannot create vhost: vhost limit of {limit} is reached")
@@ -155,7 +155,7 @@ impl BrokerError {
     fn explain_record(&self) -> String {
         match self {
             Self::NoSuchRecord { kind, name } => {
-                format!("no such {}: '{name}'", record_word(*kind))
+                format!("no such {}: '{name}'", record_name(*kind))
             }
             Self::InvalidPattern { pattern, reason, .. } => {
                 format!("Invalid regular expression '{pattern}': {reason}")
@@ -229,14 +229,14 @@ fn argument(error: &ArgumentError) -> String {
     }
 }
 
-fn kind_word(kind: ResourceKind) -> &'static str {
+fn kind_name(kind: ResourceKind) -> &'static str {
     match kind {
         ResourceKind::Exchange => "exchange",
         ResourceKind::Queue => "queue",
     }
 }
 
-fn record_word(kind: RecordKind) -> &'static str {
+fn record_name(kind: RecordKind) -> &'static str {
     match kind {
         RecordKind::GlobalParameter => "global parameter",
         RecordKind::OperatorPolicy => "operator policy",

@@ -49,19 +49,19 @@ impl AppliedCommand<'_> {
                 headers.bool("value", true);
             }));
         }
-        self.of_operators(command, &mut events);
+        self.push_operator_policy_events(command, &mut events);
         let mut changes: Vec<&Change> = self.applied.changes.iter().collect();
         if !matches!(command, Command::DeleteVhost { .. }) {
             changes.sort_by_key(|change| order(change));
         }
-        changes.into_iter().for_each(|change| self.of_change(change, &mut events));
+        changes.into_iter().for_each(|change| self.push_change_events(change, &mut events));
         if let Some((vhost, name)) = deleting {
             events.push(self.event("parameter.cleared", |headers| {
                 definitions::put_parameter_name(headers, DELETING, vhost, name);
             }));
         }
-        self.of_bindings(command, &mut events);
-        self.of_records(command, &mut events);
+        self.push_binding_events(command, &mut events);
+        self.push_definition_events(command, &mut events);
         events
     }
 
@@ -76,7 +76,11 @@ impl AppliedCommand<'_> {
     }
 
     /// Builds the event of a side effect. Those of a queue deletion are attributed to the broker.
-    fn consequence(&self, key: &'static str, fill: impl FnOnce(&mut TableWriter<'_>)) -> Event {
+    fn side_effect_event(
+        &self,
+        key: &'static str,
+        fill: impl FnOnce(&mut TableWriter<'_>),
+    ) -> Event {
         match self.command.inner() {
             Command::DeleteQueue { .. } | Command::DeleteOwned { .. } => {
                 event_by(INTERNAL_USER, key, fill)
@@ -85,7 +89,7 @@ impl AppliedCommand<'_> {
         }
     }
 
-    fn of_change(&self, change: &Change, events: &mut Vec<Event>) {
+    fn push_change_events(&self, change: &Change, events: &mut Vec<Event>) {
         let event = match change {
             Change::QueueAdded(queue) => {
                 self.event("queue.created", |headers| put_queue(headers, queue, self.node))
@@ -96,18 +100,20 @@ impl AppliedCommand<'_> {
                     headers.string("type", queue.kind.module());
                 };
                 match self.command.inner() {
-                    Command::DeleteOwned { .. } => self.consequence("queue.deleted", fill),
+                    Command::DeleteOwned { .. } => self.side_effect_event("queue.deleted", fill),
                     _ => self.event("queue.deleted", fill),
                 }
             }
             Change::ExchangeAdded(exchange) => {
                 self.event("exchange.created", |headers| put_exchange(headers, exchange))
             }
-            Change::ExchangeRemoved(exchange) => self.consequence("exchange.deleted", |headers| {
-                put_names(headers, &exchange.vhost, &exchange.name);
-            }),
+            Change::ExchangeRemoved(exchange) => {
+                self.side_effect_event("exchange.deleted", |headers| {
+                    put_names(headers, &exchange.vhost, &exchange.name);
+                })
+            }
             Change::BindingRemoved(spec) => {
-                self.consequence("binding.deleted", |headers| put_binding(headers, spec))
+                self.side_effect_event("binding.deleted", |headers| put_binding(headers, spec))
             }
             Change::VhostAdded(name) => return self.vhost_added(name, events),
             Change::VhostRemoved(name) => {
@@ -130,7 +136,7 @@ impl AppliedCommand<'_> {
                     definitions::put_user(headers, user, vhost)
                 })
             }
-            Change::QueueChanged(queue) => match self.of_policy(queue) {
+            Change::QueueChanged(queue) => match self.queue_policy_event(queue) {
                 Some(event) => event,
                 None => return,
             },
@@ -147,7 +153,7 @@ impl AppliedCommand<'_> {
         events.push(self.event("vhost.created", |headers| put_vhost(headers, vhost, self.node)));
     }
 
-    fn of_bindings(&self, command: &Command, events: &mut Vec<Event>) {
+    fn push_binding_events(&self, command: &Command, events: &mut Vec<Event>) {
         let (key, spec) = match (command, &self.applied.outcome) {
             // rabbitmq: the event is also emitted if the binding already existed
             (Command::Bind(spec), Outcome::Bound { .. }) => ("binding.created", spec),
@@ -206,7 +212,7 @@ fn put_queue(headers: &mut TableWriter<'_>, queue: &QueueMeta, node: &str) {
         headers.bool("exclusive", queue.exclusive_owner.is_some());
     }
     if queue.kind == QueueKind::Classic {
-        let owner = queue.exclusive_owner.map(|owner| super::process(node, owner, 0));
+        let owner = queue.exclusive_owner.map(|owner| super::erlang_pid(node, owner, 0));
         headers.string("owner_pid", owner.unwrap_or_default());
         headers.string("leader", node);
         headers.array("members", |members| members.string(node));

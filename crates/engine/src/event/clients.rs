@@ -2,7 +2,7 @@
 // rabbitmq: event exchange plugin
 
 use super::changes::put_arguments;
-use super::{Event, process};
+use super::{Event, erlang_pid};
 use crate::ids::ConnectionId;
 use crate::queue::delivery::consumers::{ConsumerSpec, HandOver};
 use crate::settings::QueueSettings;
@@ -55,11 +55,12 @@ impl ClientInfo<'_> {
         headers.string("connection_type", "network");
         headers.string("name", self.user);
         headers.string("connection_name", self.name());
-        self.put_ends(headers);
+        self.put_endpoints(headers);
     }
 
-    fn put_ends(&self, headers: &mut TableWriter<'_>) {
-        let ((peer_host, peer_port), (host, _)) = (ends(self.peer), ends(self.local));
+    fn put_endpoints(&self, headers: &mut TableWriter<'_>) {
+        let ((peer_host, peer_port), (host, _)) =
+            (split_host_port(self.peer), split_host_port(self.local));
         headers.string("peer_host", host_term(peer_host));
         headers.long("peer_port", peer_port);
         headers.string("host", host_term(host));
@@ -99,8 +100,8 @@ impl ClientInfo<'_> {
         Event::new("connection.created", |headers| {
             headers.string("type", "network");
             headers.string("name", self.name());
-            self.put_ends(headers);
-            headers.long("port", ends(self.local).1);
+            self.put_endpoints(headers);
+            headers.long("port", split_host_port(self.local).1);
             headers.string("user", self.user);
             headers.string("vhost", self.vhost);
             headers.long("timeout", self.heartbeat.into());
@@ -110,7 +111,7 @@ impl ClientInfo<'_> {
                 headers.string(unknown, "");
             }
             headers.long("connected_at", i64::try_from(self.connected_at.0).unwrap_or(0));
-            self.put_self(headers);
+            self.put_connection_identity(headers);
             self.put_actor(headers);
         })
     }
@@ -120,28 +121,28 @@ impl ClientInfo<'_> {
     pub fn disconnected(&self) -> Event {
         Event::new("connection.closed", |headers| {
             headers.string("name", self.name());
-            self.put_self(headers);
+            self.put_connection_identity(headers);
         })
     }
 
-    fn put_self(&self, headers: &mut TableWriter<'_>) {
-        headers.string("pid", self.process(0));
+    fn put_connection_identity(&self, headers: &mut TableWriter<'_>) {
+        headers.string("pid", self.erlang_pid(0));
         headers.string("node", self.node);
         put_arguments(headers, "client_properties", self.properties);
     }
 
     /// Returns the Erlang-style pid of a channel, or of the connection for channel 0.
-    fn process(&self, channel: u16) -> String {
-        process(self.node, self.id, channel)
+    fn erlang_pid(&self, channel: u16) -> String {
+        erlang_pid(self.node, self.id, channel)
     }
 
     /// Builds the event for an opened channel.
     #[must_use]
     pub fn channel_opened(&self, number: u16) -> Event {
         Event::new("channel.created", |headers| {
-            headers.string("pid", self.process(number));
+            headers.string("pid", self.erlang_pid(number));
             headers.string("name", format!("{} ({number})", self.name()));
-            headers.string("connection", self.process(0));
+            headers.string("connection", self.erlang_pid(0));
             headers.long("number", number.into());
             headers.string("user", self.user);
             headers.string("vhost", self.vhost);
@@ -153,7 +154,7 @@ impl ClientInfo<'_> {
     #[must_use]
     pub fn channel_closed(&self, number: u16, consumers: u32) -> Event {
         Event::new("channel.closed", |headers| {
-            headers.string("pid", self.process(number));
+            headers.string("pid", self.erlang_pid(number));
             headers.long("consumer_count", consumers.into());
             self.put_actor(headers);
         })
@@ -233,7 +234,7 @@ impl ConsumerInfo<'_> {
     fn put(&self, headers: &mut TableWriter<'_>) {
         let channel = self.spec.channel;
         headers.string("consumer_tag", self.spec.tag.as_bytes());
-        headers.string("channel", process(self.node, channel.connection, channel.number));
+        headers.string("channel", erlang_pid(self.node, channel.connection, channel.number));
         headers.string("queue", self.queue);
         headers.string("vhost", self.vhost);
     }
@@ -262,7 +263,7 @@ fn host_term(host: &str) -> String {
 }
 
 /// Splits an address into host and port. A missing port is 0.
-fn ends(address: &str) -> (&str, i64) {
+fn split_host_port(address: &str) -> (&str, i64) {
     match address.rsplit_once(':') {
         Some((host, port)) => (host, port.parse().unwrap_or(0)),
         None => (address, 0),

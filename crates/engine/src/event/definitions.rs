@@ -12,7 +12,7 @@ use std::sync::Arc;
 impl AppliedCommand<'_> {
     /// Appends the events for definitions. They are derived from the command, because its changes
     /// carry too little detail.
-    pub(super) fn of_records(&self, command: &Command, events: &mut Vec<Event>) {
+    pub(super) fn push_definition_events(&self, command: &Command, events: &mut Vec<Event>) {
         match command {
             Command::PutVhost(spec)
                 if self.applied.outcome == (Outcome::Put { created: false }) =>
@@ -23,8 +23,8 @@ impl AppliedCommand<'_> {
                     headers.bool("deletion_protection", vhost.info().protected);
                 }));
             }
-            Command::SetVhostLimit { vhost, .. } => self.of_vhost_limits(vhost, events),
-            _ if self.of_users(command, events) => {}
+            Command::SetVhostLimit { vhost, .. } => self.push_vhost_limit_events(vhost, events),
+            _ if self.push_user_events(command, events) => {}
             Command::SetPermission(spec) => {
                 events.push(self.event("permission.created", |headers| {
                     put_user(headers, &spec.user, &spec.vhost);
@@ -46,13 +46,13 @@ impl AppliedCommand<'_> {
             }
             // rabbitmq: setting an unchanged value emits no event
             _ if self.applied.changes.is_empty() => {}
-            other => self.of_parameters(other, events),
+            other => self.push_parameter_events(other, events),
         }
     }
 
     /// Appends the events of a command that changes a user record. Returns false for other
     /// commands.
-    fn of_users(&self, command: &Command, events: &mut Vec<Event>) -> bool {
+    fn push_user_events(&self, command: &Command, events: &mut Vec<Event>) -> bool {
         let tags_set = |name: &Arc<str>, tags: &[Arc<str>]| {
             self.event("user.tags.set", |headers| {
                 headers.string("name", name.as_bytes());
@@ -100,7 +100,7 @@ impl AppliedCommand<'_> {
 
     /// Appends the parameter events of an operator policy, which RabbitMQ also treats as a
     /// parameter.
-    pub(super) fn of_operators(&self, command: &Command, events: &mut Vec<Event>) {
+    pub(super) fn push_operator_policy_events(&self, command: &Command, events: &mut Vec<Event>) {
         const COMPONENT: &str = "operator_policy";
         match command {
             _ if self.applied.changes.is_empty() => {}
@@ -120,7 +120,7 @@ impl AppliedCommand<'_> {
     }
 
     /// Appends the events that list the vhost's current limits.
-    fn of_vhost_limits(&self, name: &Arc<str>, events: &mut Vec<Event>) {
+    fn push_vhost_limit_events(&self, name: &Arc<str>, events: &mut Vec<Event>) {
         let Some(vhost) = self.topology.vhost(name) else { return };
         let limits = vhost.limits();
         let put = |headers: &mut TableWriter<'_>| {
@@ -143,7 +143,7 @@ impl AppliedCommand<'_> {
     }
 
     /// Builds the event for a queue whose policy changed.
-    pub(super) fn of_policy(&self, queue: &QueueMeta) -> Option<Event> {
+    pub(super) fn queue_policy_event(&self, queue: &QueueMeta) -> Option<Event> {
         let fill = |headers: &mut TableWriter<'_>| {
             put_names(headers, &queue.vhost, &queue.name);
             headers.string("type", queue.kind.module());
@@ -162,7 +162,7 @@ impl AppliedCommand<'_> {
         }
     }
 
-    fn of_parameters(&self, command: &Command, events: &mut Vec<Event>) {
+    fn push_parameter_events(&self, command: &Command, events: &mut Vec<Event>) {
         events.push(match command {
             // rabbitmq: an operator policy uses the same event name
             Command::PutPolicy(spec) | Command::PutOperatorPolicy(spec) => {

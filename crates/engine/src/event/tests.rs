@@ -6,8 +6,8 @@ use crate::command::{BindingSpec, Command, Destination, QueueDeclare, VhostSpec}
 use crate::topology::{Topology, TopologyConfig};
 use leveret_codec::{Properties, Table, TableView, ValueView};
 
-fn headers(notice: &EventMessage) -> Vec<(String, String)> {
-    let record = notice.block.record(0);
+fn headers(message: &EventMessage) -> Vec<(String, String)> {
+    let record = message.block.record(0);
     let headers = Properties::new(record.properties()).headers().unwrap();
     headers
         .iter()
@@ -40,12 +40,17 @@ fn show(value: ValueView<'_>) -> String {
     }
 }
 
-fn told(topology: &mut Topology, command: &Command) -> Vec<(String, Vec<(String, String)>)> {
+fn apply_and_collect_events(
+    topology: &mut Topology,
+    command: &Command,
+) -> Vec<(String, Vec<(String, String)>)> {
     let applied = topology.apply(command, Timestamp(0)).unwrap();
-    let deed = AppliedCommand { command, applied: &applied, topology, node: "rabbit@a" };
-    let notices =
-        deed.events().into_iter().filter_map(|event| event.into_message(Timestamp(5_500)));
-    notices.map(|notice| (text(&notice.key), headers(&notice))).collect()
+    let applied_command = AppliedCommand { command, applied: &applied, topology, node: "rabbit@a" };
+    let messages = applied_command
+        .events()
+        .into_iter()
+        .filter_map(|event| event.into_message(Timestamp(5_500)));
+    messages.map(|message| (text(&message.key), headers(&message))).collect()
 }
 
 fn field<'a>(headers: &'a [(String, String)], key: &str) -> Option<&'a str> {
@@ -60,26 +65,26 @@ fn with_vhost() -> Topology {
 }
 
 #[test]
-fn events_have_a_time_and_no_body() {
+fn events_have_a_timestamp_and_no_body() {
     let mut topology = with_vhost();
     let command = Command::DeleteVhost { name: "v".into() };
     let applied = topology.apply(&command, Timestamp(0)).unwrap();
-    let deed =
+    let applied_command =
         AppliedCommand { command: &command, applied: &applied, topology: &topology, node: "n" };
-    let event = deed.events().into_iter().nth_back(1).unwrap();
-    let notice = event.into_message(Timestamp(5_500)).unwrap();
-    assert_eq!(notice.key, b"vhost.deleted");
+    let event = applied_command.events().into_iter().nth_back(1).unwrap();
+    let message = event.into_message(Timestamp(5_500)).unwrap();
+    assert_eq!(message.key, b"vhost.deleted");
     let expected =
         [("name", "v"), ("user_who_performed_action", "rmq-internal"), ("timestamp_in_ms", "5500")];
     let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    assert_eq!(headers(&notice), expected);
-    let record = notice.block.record(0);
+    assert_eq!(headers(&message), expected);
+    let record = message.block.record(0);
     assert_eq!((record.body_len(), record.persistent()), (0, true));
     assert_eq!(Properties::new(record.properties()).timestamp(), Some(5));
 }
 
 #[test]
-fn events_say_who_did_it_and_what_followed_by_itself() {
+fn side_effects_are_attributed_to_the_internal_user() {
     let mut topology = with_vhost();
     let ann = "ann".into();
     let declare = Command::DeclareQueue(QueueDeclare {
@@ -93,7 +98,7 @@ fn events_say_who_did_it_and_what_followed_by_itself() {
         user: "ann".into(),
         id: None,
     });
-    told(&mut topology, &declare);
+    apply_and_collect_events(&mut topology, &declare);
     let bind = Command::Bind(BindingSpec {
         vhost: "v".into(),
         source: "amq.direct".into(),
@@ -101,12 +106,12 @@ fn events_say_who_did_it_and_what_followed_by_itself() {
         key: b"k".as_slice().into(),
         arguments: Table::new(),
     });
-    let events = told(&mut topology, &bind.by(&ann));
+    let events = apply_and_collect_events(&mut topology, &bind.by(&ann));
     assert_eq!(events[0].0, "binding.created");
     assert_eq!(field(&events[0].1, "user_who_performed_action"), Some("ann"));
 
     let delete = Command::DeleteQueue { vhost: "v".into(), name: "q".into(), id: None };
-    let events = told(&mut topology, &delete.by(&ann));
+    let events = apply_and_collect_events(&mut topology, &delete.by(&ann));
     let by = |(key, headers): &(String, Vec<_>)| {
         (key.clone(), field(headers, "user_who_performed_action").unwrap().to_owned())
     };

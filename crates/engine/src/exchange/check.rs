@@ -27,7 +27,7 @@ pub(crate) fn declare(kind: ExchangeKind, arguments: &Table) -> Result<(), Broke
     match kind {
         ExchangeKind::ConsistentHash => hash_arguments(arguments),
         ExchangeKind::Deduplication => deduplication_arguments(arguments),
-        ExchangeKind::DelayedMessage => declare(behind_delay(arguments)?, arguments),
+        ExchangeKind::DelayedMessage => declare(require_delayed_kind(arguments)?, arguments),
         ExchangeKind::RecentHistory => history_length(arguments),
         ExchangeKind::Direct
         | ExchangeKind::Fanout
@@ -45,17 +45,20 @@ pub(crate) fn declare(kind: ExchangeKind, arguments: &Table) -> Result<(), Broke
 /// [`BrokerError::InvalidArgument`].
 pub(crate) fn binding(exchange: &Exchange, check: BindingCheck<'_>) -> Result<(), BrokerError> {
     let kind = match exchange.kind {
-        ExchangeKind::DelayedMessage => behind_delay(&exchange.arguments)?,
+        ExchangeKind::DelayedMessage => require_delayed_kind(&exchange.arguments)?,
         kind => kind,
     };
-    binding_of(kind, check)
+    check_binding_for_kind(kind, check)
 }
 
-fn binding_of(kind: ExchangeKind, binding: BindingCheck<'_>) -> Result<(), BrokerError> {
+fn check_binding_for_kind(
+    kind: ExchangeKind,
+    binding: BindingCheck<'_>,
+) -> Result<(), BrokerError> {
     match kind {
         ExchangeKind::ConsistentHash => weight(binding.key),
         ExchangeKind::Headers => headers::check_arguments(binding.arguments),
-        ExchangeKind::LocalRandom => local(binding),
+        ExchangeKind::LocalRandom => check_local_random_binding(binding),
         ExchangeKind::Deduplication
         | ExchangeKind::DelayedMessage
         | ExchangeKind::Direct
@@ -67,9 +70,9 @@ fn binding_of(kind: ExchangeKind, binding: BindingCheck<'_>) -> Result<(), Broke
     }
 }
 
-fn refused(words: impl Into<String>) -> BrokerError {
-    let words: String = words.into();
-    BrokerError::InvalidArgument(Box::new(ArgumentError::ExchangeType(words.into())))
+fn invalid(text: impl Into<String>) -> BrokerError {
+    let text: String = text.into();
+    BrokerError::InvalidArgument(Box::new(ArgumentError::ExchangeType(text.into())))
 }
 
 /// Returns the underlying type (`x-delayed-type`) of a delayed message exchange.
@@ -79,12 +82,12 @@ pub(super) fn delayed_kind(arguments: &Table) -> Option<ExchangeKind> {
 }
 
 // rabbitmq: x-delayed-message, validate
-fn behind_delay(arguments: &Table) -> Result<ExchangeKind, BrokerError> {
+fn require_delayed_kind(arguments: &Table) -> Result<ExchangeKind, BrokerError> {
     let name = arguments.get(DELAYED_TYPE).and_then(Value::as_str);
     match name.map(ExchangeKind::parse) {
         Some(Some(kind)) if kind != ExchangeKind::DelayedMessage => Ok(kind),
         Some(None) => Err(BrokerError::UnknownExchangeType(name.unwrap_or_default().into())),
-        _ => Err(refused("Invalid argument, 'x-delayed-type' must be an existing exchange type")),
+        _ => Err(invalid("Invalid argument, 'x-delayed-type' must be an existing exchange type")),
     }
 }
 
@@ -92,16 +95,16 @@ fn behind_delay(arguments: &Table) -> Result<ExchangeKind, BrokerError> {
 fn deduplication_arguments(arguments: &Table) -> Result<(), BrokerError> {
     let positive = |value: &Value| deduplication::number(value).is_some_and(|n| n > 0);
     if !arguments.get(deduplication::SIZE).is_some_and(positive) {
-        return Err(refused(
+        return Err(invalid(
             "Missing or invalid argument, 'x-cache-size' must be an integer greater than 0",
         ));
     }
     if !arguments.get(deduplication::TTL).is_none_or(positive) {
-        return Err(refused("Invalid argument, 'x-cache-ttl' must be an integer greater than 0"));
+        return Err(invalid("Invalid argument, 'x-cache-ttl' must be an integer greater than 0"));
     }
     match arguments.get(deduplication::PERSISTENCE).map(Value::as_str) {
         None | Some(Some("disk" | "memory")) => Ok(()),
-        Some(_) => Err(refused(
+        Some(_) => Err(invalid(
             "Invalid argument, 'x-cache-persistence' must be either 'disk' or 'memory'",
         )),
     }
@@ -114,7 +117,7 @@ fn history_length(arguments: &Table) -> Result<(), BrokerError> {
         return Ok(());
     }
     let length = term::plain(length);
-    Err(refused(format!(
+    Err(invalid(format!(
         "Invalid argument {length}, 'x-recent-history-length' must be a positive integer"
     )))
 }
@@ -124,13 +127,13 @@ fn hash_arguments(arguments: &Table) -> Result<(), BrokerError> {
     let (header, property) = (arguments.get(HASH_HEADER), arguments.get(HASH_PROPERTY));
     for (name, value) in [(HASH_HEADER, header), (HASH_PROPERTY, property)] {
         if value.is_some_and(|value| value.as_str().is_none()) {
-            return Err(refused(format!("{name} must be a string")));
+            return Err(invalid(format!("{name} must be a string")));
         }
     }
     match (header, property.and_then(Value::as_str)) {
-        (Some(_), Some(_)) => Err(refused("hash-header and hash-property are mutually exclusive")),
+        (Some(_), Some(_)) => Err(invalid("hash-header and hash-property are mutually exclusive")),
         (None, Some(name)) if HashOn::property(name).is_none() => {
-            Err(refused(format!("Unsupported property: {name}")))
+            Err(invalid(format!("Unsupported property: {name}")))
         }
         _ => Ok(()),
     }
@@ -144,27 +147,27 @@ fn weight(key: &[u8]) -> Result<(), BrokerError> {
     };
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         let key = term::binary(key);
-        return Err(refused(format!("The binding key must be an integer: {key}")));
+        return Err(invalid(format!("The binding key must be an integer: {key}")));
     }
     if negative || digits.iter().all(|digit| *digit == b'0') {
-        return Err(refused("The binding key must be greater than 0"));
+        return Err(invalid("The binding key must be greater than 0"));
     }
     Ok(())
 }
 
 // rabbitmq: x-local-random, validate_binding
-fn local(binding: BindingCheck<'_>) -> Result<(), BrokerError> {
+fn check_local_random_binding(binding: BindingCheck<'_>) -> Result<(), BrokerError> {
     if !binding.key.is_empty() {
         let key = String::from_utf8_lossy(binding.key);
-        return Err(refused(format!("Non empty binding '{key}' key not permitted")));
+        return Err(invalid(format!("Non empty binding '{key}' key not permitted")));
     }
     match binding.queue {
         Some(QueueKind::Classic) => Ok(()),
         Some(other) => {
             let module = other.module();
-            Err(refused(format!("Queue type {module} not valid for this exchange type")))
+            Err(invalid(format!("Queue type {module} not valid for this exchange type")))
         }
-        None => Err(refused("Destination not found")),
+        None => Err(invalid("Destination not found")),
     }
 }
 
@@ -172,7 +175,7 @@ fn local(binding: BindingCheck<'_>) -> Result<(), BrokerError> {
 mod tests {
     use super::*;
 
-    fn says(result: Result<(), BrokerError>) -> String {
+    fn error_text(result: Result<(), BrokerError>) -> String {
         result.map_or_else(|error| error.explain(), |()| "fine".into())
     }
 
@@ -181,10 +184,10 @@ mod tests {
     }
 
     #[test]
-    fn a_consistent_hash_exchange_hashes_one_thing() {
+    fn consistent_hash_accepts_one_hash_source() {
         let declare = |fields: &[(&str, Value)]| {
             let table = Table(fields.iter().map(|(k, v)| ((*k).into(), v.clone())).collect());
-            says(declare(ExchangeKind::ConsistentHash, &table))
+            error_text(declare(ExchangeKind::ConsistentHash, &table))
         };
         assert_eq!(declare(&[]), "fine");
         assert_eq!(declare(&[("hash-header", text("h"))]), "fine");
@@ -200,12 +203,15 @@ mod tests {
     #[test]
     fn weights_are_positive_integers() {
         for key in ["1", "20", "+3", "007", "99999999999999999999999999"] {
-            assert_eq!(says(weight(key.as_bytes())), "fine", "{key}");
+            assert_eq!(error_text(weight(key.as_bytes())), "fine", "{key}");
         }
         for key in ["0", "-1", "-0", "000"] {
-            assert_eq!(says(weight(key.as_bytes())), "The binding key must be greater than 0");
+            assert_eq!(
+                error_text(weight(key.as_bytes())),
+                "The binding key must be greater than 0"
+            );
         }
-        let integer = |key: &str| says(weight(key.as_bytes()));
+        let integer = |key: &str| error_text(weight(key.as_bytes()));
         assert_eq!(integer("abc"), "The binding key must be an integer: <<\"abc\">>");
         assert_eq!(integer("1.5"), "The binding key must be an integer: <<\"1.5\">>");
         assert_eq!(integer(""), "The binding key must be an integer: <<>>");
@@ -213,43 +219,49 @@ mod tests {
     }
 
     #[test]
-    fn a_delayed_exchange_needs_another_type_behind_it() {
+    fn delayed_exchange_requires_an_underlying_type() {
         let declare = |kind: Option<Value>| {
             let fields = kind.into_iter().map(|kind| (DELAYED_TYPE.to_owned(), kind)).collect();
-            says(declare(ExchangeKind::DelayedMessage, &Table(fields)))
+            error_text(declare(ExchangeKind::DelayedMessage, &Table(fields)))
         };
         for kind in ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-random"] {
             assert_eq!(declare(Some(text(kind))), "fine");
         }
-        let refused = "Invalid argument, 'x-delayed-type' must be an existing exchange type";
-        assert_eq!(declare(None), refused);
-        assert_eq!(declare(Some(Value::Int(1))), refused);
-        assert_eq!(declare(Some(text("x-delayed-message"))), refused);
+        let invalid = "Invalid argument, 'x-delayed-type' must be an existing exchange type";
+        assert_eq!(declare(None), invalid);
+        assert_eq!(declare(Some(Value::Int(1))), invalid);
+        assert_eq!(declare(Some(text("x-delayed-message"))), invalid);
         assert_eq!(declare(Some(text("none"))), "unknown exchange type 'none'");
     }
 
     #[test]
     fn sizes_and_lengths_are_positive() {
-        let one = |kind, name: &str, value| says(declare(kind, &Table(vec![(name.into(), value)])));
+        let one =
+            |kind, name: &str, value| error_text(declare(kind, &Table(vec![(name.into(), value)])));
         let history = |value| one(ExchangeKind::RecentHistory, history::LENGTH, value);
         assert_eq!(history(Value::Long(5)), "fine");
-        let refused = "'x-recent-history-length' must be a positive integer";
-        assert_eq!(history(Value::Int(0)), format!("Invalid argument 0, {refused}"));
-        assert_eq!(history(text("5")), format!("Invalid argument <<\"5\">>, {refused}"));
+        let invalid = "'x-recent-history-length' must be a positive integer";
+        assert_eq!(history(Value::Int(0)), format!("Invalid argument 0, {invalid}"));
+        assert_eq!(history(text("5")), format!("Invalid argument <<\"5\">>, {invalid}"));
         let size = |value| one(ExchangeKind::Deduplication, deduplication::SIZE, value);
         assert_eq!(size(Value::Int(1)), "fine");
         assert_eq!(size(text("10")), "fine");
         for value in [Value::Int(0), text("ten")] {
             assert!(size(value).ends_with("'x-cache-size' must be an integer greater than 0"));
         }
-        assert!(says(declare(ExchangeKind::Deduplication, &Table::new())).starts_with("Missing"));
+        assert!(
+            error_text(declare(ExchangeKind::Deduplication, &Table::new())).starts_with("Missing")
+        );
     }
 
     #[test]
-    fn a_local_random_exchange_leads_to_classic_queues() {
+    fn local_random_binds_only_classic_queues() {
         let check = |key: &str, queue| {
             let (key, arguments) = (key.as_bytes(), &Table::new());
-            says(binding_of(ExchangeKind::LocalRandom, BindingCheck { key, arguments, queue }))
+            error_text(check_binding_for_kind(
+                ExchangeKind::LocalRandom,
+                BindingCheck { key, arguments, queue },
+            ))
         };
         assert_eq!(check("", Some(QueueKind::Classic)), "fine");
         assert_eq!(check("a", Some(QueueKind::Classic)), "Non empty binding 'a' key not permitted");

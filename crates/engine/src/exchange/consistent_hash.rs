@@ -45,7 +45,7 @@ struct Entry {
     /// in RabbitMQ after a restart.
     weights: SmallVec<[Arc<[u8]>; 1]>,
     /// The reciprocal of the effective weight.
-    share: f64,
+    inverse_weight: f64,
 }
 
 impl HashOn {
@@ -68,7 +68,7 @@ impl HashOn {
     }
 
     /// Hashes the selected part of a message. All messages that lack it get the same hash.
-    fn of(&self, message: &Routable<'_>) -> u64 {
+    fn hash(&self, message: &Routable<'_>) -> u64 {
         const MISSING: u64 = 0;
         let properties = Properties::new(message.properties);
         match self {
@@ -101,20 +101,20 @@ impl ConsistentHashIndex {
     }
 
     /// Returns whether the destination depends only on the routing key.
-    pub(crate) fn by_key_alone(&self) -> bool {
+    pub(crate) fn depends_only_on_keys(&self) -> bool {
         self.on == HashOn::RoutingKey
     }
 
     pub(crate) fn add(&mut self, key: &Arc<[u8]>, destination: &Destination, target: Target) {
         let at = self.list.iter().position(|entry| entry.target == target);
         let at = at.unwrap_or_else(|| {
-            let (seed, weights, share) = (seed(destination), SmallVec::new(), 0.0);
-            self.list.push(Entry { target, seed, weights, share });
+            let (seed, weights, inverse_weight) = (seed(destination), SmallVec::new(), 0.0);
+            self.list.push(Entry { target, seed, weights, inverse_weight });
             self.list.len() - 1
         });
         if let Some(entry) = self.list.get_mut(at) {
             entry.weights.push(key.clone());
-            entry.weigh();
+            entry.update_weight();
         }
     }
 
@@ -127,7 +127,7 @@ impl ConsistentHashIndex {
         if entry.weights.is_empty() {
             self.list.swap_remove(at);
         } else {
-            entry.weigh();
+            entry.update_weight();
         }
     }
 
@@ -136,18 +136,19 @@ impl ConsistentHashIndex {
         if let [only] = &*self.list {
             return out.push(only.target);
         }
-        let key = self.on.of(message);
-        let draw = |entry: &Entry| hash::exponential(hash::pair(key, entry.seed)) * entry.share;
-        let first = self.list.iter().min_by(|a, b| draw(a).total_cmp(&draw(b)));
+        let key = self.on.hash(message);
+        let score =
+            |entry: &Entry| hash::exponential(hash::pair(key, entry.seed)) * entry.inverse_weight;
+        let first = self.list.iter().min_by(|a, b| score(a).total_cmp(&score(b)));
         out.extend(first.map(|entry| entry.target));
     }
 }
 
 impl Entry {
-    fn weigh(&mut self) {
+    fn update_weight(&mut self) {
         self.weights.sort_unstable();
         let weight = self.weights.first().and_then(|key| weight(key));
-        self.share = 1.0 / weight.unwrap_or(1.0);
+        self.inverse_weight = 1.0 / weight.unwrap_or(1.0);
     }
 }
 

@@ -23,11 +23,11 @@ pub struct ExchangeCounters {
 struct ByQueue {
     counts: BTreeMap<QueueId, u64>,
     /// The number of entries at which deleted queues are pruned next.
-    full: usize,
+    prune_at: usize,
 }
 
 /// The minimum number of entries before deleted queues are pruned.
-const QUEUES_LOOKED_AT_MIN: usize = 1000;
+const PRUNE_THRESHOLD_MIN: usize = 1000;
 
 impl ExchangeCounters {
     /// Creates zeroed counters for an exchange.
@@ -105,9 +105,9 @@ impl ExchangeCounters {
     /// replies can go to a new queue each time.
     pub fn forget_queues(&self, is_there: impl Fn(QueueId) -> bool) {
         let mut queues = self.by_queue();
-        if queues.counts.len() >= queues.full.max(QUEUES_LOOKED_AT_MIN) {
+        if queues.counts.len() >= queues.prune_at.max(PRUNE_THRESHOLD_MIN) {
             queues.counts.retain(|queue, _| is_there(*queue));
-            queues.full = 2 * queues.counts.len();
+            queues.prune_at = 2 * queues.counts.len();
         }
     }
 
@@ -122,9 +122,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queues_that_are_gone_are_forgotten_before_they_are_many() {
+    fn deleted_queues_are_pruned_at_the_threshold() {
         let counters = ExchangeCounters::default();
-        let n = QUEUES_LOOKED_AT_MIN as u64;
+        let n = PRUNE_THRESHOLD_MIN as u64;
         let give = |queues: std::ops::Range<u64>| {
             counters.add_by_queue(queues.map(|queue| (QueueId(queue), 1)));
         };

@@ -100,7 +100,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn is_over(self, now: Timestamp) -> bool {
+    fn is_expired(self, now: Timestamp) -> bool {
         self.expires_at.is_some_and(|at| at <= now)
     }
 
@@ -156,7 +156,7 @@ impl SeenKeys {
     /// Returns the state of a key at `now`.
     #[must_use]
     pub fn state_of(&self, candidate: &Candidate, now: Timestamp) -> KeyState {
-        match self.seen.get(&candidate.key).filter(|seen| !seen.is_over(now)) {
+        match self.seen.get(&candidate.key).filter(|seen| !seen.is_expired(now)) {
             None => KeyState::New,
             Some(seen) => seen.claimant.map_or(KeyState::Safe, KeyState::Claimed),
         }
@@ -240,7 +240,7 @@ impl SeenKeys {
     /// Removes expired keys, oldest first, and stops at the first unexpired one.
     pub fn forget_expired(&mut self, now: Timestamp) {
         while let Some((_, key)) = self.order.first().copied()
-            && self.seen.get(&key).is_some_and(|seen| seen.is_over(now))
+            && self.seen.get(&key).is_some_and(|seen| seen.is_expired(now))
         {
             self.remove(&key);
         }
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_forgotten_when_its_time_is_up() {
+    fn key_expires_after_its_ttl() {
         let mut keys = seen_keys(&[(SIZE, Value::Int(100)), (TTL, "1000".into())]);
         assert!(!keys.sees_key("a", 0));
         assert!(keys.sees_key("a", 999) && !keys.sees_key("a", 1000));
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_key_goes_for_a_new_one() {
+    fn full_cache_evicts_the_oldest_key() {
         let mut keys = seen_keys(&[(SIZE, Value::Int(3))]);
         for key in ["a", "b", "c", "d"] {
             assert!(!keys.sees_key(key, 0));
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_stays_bounded() {
+    fn cache_size_stays_bounded() {
         let mut keys = seen_keys(&[(SIZE, Value::Int(10)), (TTL, Value::Int(5))]);
         for now in 0..10_000 {
             keys.sees_key(Value::Long(now as i64 % 7), now);
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_released_claim_gives_its_place_back_to_the_key_it_evicted() {
+    fn releasing_a_claim_restores_the_evicted_key() {
         let mut keys = seen_keys(&[(SIZE, Value::Int(1))]);
         let first = claim(&mut keys, 1, 0);
         keys.commit(first);

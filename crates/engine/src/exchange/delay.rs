@@ -7,7 +7,7 @@
 
 mod header;
 
-use super::retained::published;
+use super::retained::republish_block;
 use crate::block::Block;
 use crate::ids::{QueueId, Seq};
 use crate::record::Record;
@@ -70,7 +70,7 @@ impl DueMessage {
     pub fn released(&self, now: Timestamp) -> Block {
         let record = self.record();
         let before = Properties::new(record.properties());
-        let mut block = published(&record, &header::negated(before), now);
+        let mut block = republish_block(&record, &header::negated(before), now);
         if record.redelivered() {
             block.mark_redelivered(0, record.failures());
         }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_logarithm_is_one() {
+    fn exponential_matches_natural_logarithm() {
         for hash in [0, 1 << 11, 1 << 40, 1 << 63, u64::MAX - (1 << 60), u64::MAX] {
             let uniform = ((hash >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;
             let difference = exponential(hash) + uniform.ln();
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_stay_what_they_are() {
+    fn hash_values_are_stable() {
         // Messages on disk and routing on other nodes depend on these values.
         assert_eq!(of_bytes(b""), mix(FNV_START));
         assert_eq!(of_bytes(b"a"), mix(0xAF63_DC4C_8601_EC8C));

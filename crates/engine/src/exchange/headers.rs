@@ -148,16 +148,16 @@ impl HeadersIndex {
             let fields = fields(headers.unwrap_or_default());
             for &(name, _, value) in &fields {
                 if self.n_presence > 0 {
-                    self.look(value::hash_presence(&self.hasher, name), &fields, out);
+                    self.match_bucket(value::hash_presence(&self.hasher, name), &fields, out);
                 }
-                self.look(value::hash(&self.hasher, name, value), &fields, out);
+                self.match_bucket(value::hash(&self.hasher, name, value), &fields, out);
             }
         }
         out.len() - before > 1
     }
 
     #[inline]
-    fn look(&self, hash: u64, fields: &Fields<'_>, out: &mut Vec<Target>) {
+    fn match_bucket(&self, hash: u64, fields: &Fields<'_>, out: &mut Vec<Target>) {
         let Some(bucket) = self.buckets.get(&hash) else { return };
         for entry in bucket {
             if let Some(binding) = self.bindings.get(entry.binding)
@@ -174,12 +174,12 @@ impl HeadersBinding {
     fn matches(&self, criterion: u32, fields: &Fields<'_>) -> bool {
         match self.mode {
             Mode::All => {
-                self.criteria.iter().all(|registered| registered.criterion.holds_in(fields))
+                self.criteria.iter().all(|registered| registered.criterion.is_met_by(fields))
             }
             Mode::Any => self
                 .criteria
                 .get(criterion as usize)
-                .is_some_and(|registered| registered.criterion.holds_in(fields)),
+                .is_some_and(|registered| registered.criterion.is_met_by(fields)),
         }
     }
 }
@@ -193,7 +193,7 @@ impl Criterion {
     }
 
     #[inline]
-    fn holds_in(&self, fields: &Fields<'_>) -> bool {
+    fn is_met_by(&self, fields: &Fields<'_>) -> bool {
         let found = if fields.len() <= 8 {
             fields.iter().find(|(name, ..)| *name == &*self.name)
         } else {

@@ -5,7 +5,7 @@
 //! only when the broker restarts. RabbitMQ has kept the history across restarts since 4.3.
 // rabbitmq: x-recent-history
 
-use super::retained::{RetainedMessage, published};
+use super::retained::{RetainedMessage, republish_block};
 use crate::block::Block;
 use crate::limits::HISTORY_BYTES_MAX;
 use crate::time::Timestamp;
@@ -59,15 +59,15 @@ impl History {
     }
 
     /// Returns whether a message with these headers should be retained.
-    pub(super) fn wants(headers: Option<TableView<'_>>) -> bool {
+    pub(super) fn should_retain(headers: Option<TableView<'_>>) -> bool {
         headers.and_then(|table| table.get(NO_STORE)) != Some(ValueView::Bool(true))
     }
 
     /// Retains a message, and evicts the oldest ones that exceed the length or memory limit.
     pub(super) fn keep(&mut self, block: Block, now: Timestamp) {
-        let Some(kept) = RetainedMessage::new(block, now) else { return };
-        self.bytes += kept.memory();
-        self.messages.push_back(kept);
+        let Some(retained) = RetainedMessage::new(block, now) else { return };
+        self.bytes += retained.memory();
+        self.messages.push_back(retained);
         while (self.messages.len() > self.length || self.bytes > HISTORY_BYTES_MAX)
             && let Some(oldest) = self.messages.pop_front()
         {
@@ -78,7 +78,7 @@ impl History {
     /// Restores the messages of a stored block, as if they were published now.
     pub fn restore(&mut self, stored: &Block, now: Timestamp) {
         for message in (0..stored.len()).map(|at| stored.record(at)) {
-            self.keep(published(&message, message.properties(), now), now);
+            self.keep(republish_block(&message, message.properties(), now), now);
         }
     }
 
@@ -114,11 +114,11 @@ mod tests {
     }
 
     fn bodies(history: &History) -> Vec<Vec<u8>> {
-        history.messages().map(|kept| kept.record().body().bytes().to_vec()).collect()
+        history.messages().map(|retained| retained.record().body().bytes().to_vec()).collect()
     }
 
     #[test]
-    fn the_last_messages_are_kept_in_their_order() {
+    fn last_messages_are_retained_in_order() {
         let mut history = History::new(&Table(vec![(LENGTH.into(), Value::Int(3))]));
         for n in 0..10 {
             history.keep(block(&[n]), Timestamp(1000));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_bounded() {
+    fn history_memory_is_bounded() {
         let mut history = History::new(&Table(vec![(LENGTH.into(), Value::Int(i32::MAX))]));
         let quarter = vec![0; HISTORY_BYTES_MAX / 4];
         for _ in 0..9 {
@@ -145,21 +145,25 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_live_begins_with_the_replay() {
+    fn ttl_restarts_on_replay() {
         let mut history = History::new(&Table::new());
         history.keep(block(b"a"), Timestamp(1000));
-        let kept = history.messages().next().unwrap();
-        assert_eq!(kept.to_replay_block(Timestamp(9000)).expires_at(0), Some(Timestamp(9500)));
-        assert_eq!(kept.routing_keys().as_slice(), [b"k"]);
+        let retained = history.messages().next().unwrap();
+        assert_eq!(retained.to_replay_block(Timestamp(9000)).expires_at(0), Some(Timestamp(9500)));
+        assert_eq!(retained.routing_keys().as_slice(), [b"k"]);
     }
 
     #[test]
-    fn a_message_can_ask_not_to_be_kept() {
-        let wants = |value| {
+    fn no_store_header_skips_the_history() {
+        let should_retain = |value| {
             let table = Table(vec![(NO_STORE.into(), value)]).to_bytes();
-            History::wants(Some(TableView::new(&table)))
+            History::should_retain(Some(TableView::new(&table)))
         };
-        assert!(!wants(Value::Bool(true)));
-        assert!(wants(Value::Bool(false)) && wants(Value::Int(1)) && History::wants(None));
+        assert!(!should_retain(Value::Bool(true)));
+        assert!(
+            should_retain(Value::Bool(false))
+                && should_retain(Value::Int(1))
+                && History::should_retain(None)
+        );
     }
 }

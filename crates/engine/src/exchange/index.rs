@@ -79,7 +79,7 @@ impl Index {
     }
 
     /// Returns whether the destinations depend only on the routing keys.
-    pub(crate) fn by_key_alone(&self) -> bool {
+    pub(crate) fn depends_only_on_keys(&self) -> bool {
         match self {
             Self::ByName
             | Self::Direct(_)
@@ -87,7 +87,7 @@ impl Index {
             | Self::Topic(_)
             | Self::ModulusHash(_) => true,
             Self::Headers(_) | Self::Random(_) => false,
-            Self::ConsistentHash(index) => index.by_key_alone(),
+            Self::ConsistentHash(index) => index.depends_only_on_keys(),
         }
     }
 

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn every_binding_is_as_likely() {
+    fn bindings_are_equally_likely() {
         let mut index = RandomIndex::default();
         assert!(counts(&index, 10).is_empty());
         let numbers: Vec<_> = (0..10).map(|n| index.add(Target::queue(n))).collect();
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_the_range_are_the_ends_of_the_list() {
+    fn extreme_random_values_select_first_and_last_binding() {
         let mut index = RandomIndex::default();
         for n in 0..3 {
             index.add(Target::queue(n));

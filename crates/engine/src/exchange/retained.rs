@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// Builds the block that republishes a message from a backing queue. The backing queue keeps every
 /// message, so persistence and TTL are taken from `properties` again.
-pub(super) fn published(message: &Record<'_>, properties: &[u8], now: Timestamp) -> Block {
+pub(super) fn republish_block(message: &Record<'_>, properties: &[u8], now: Timestamp) -> Block {
     let given = Properties::new(properties);
     let ttl = given.expiration().and_then(|text| str::from_utf8(text).ok()?.parse().ok());
     let mut block = Block::with_capacity(message.body_len() + properties.len() + 128, 1);

@@ -39,15 +39,15 @@ impl ExchangeState {
     #[must_use]
     pub fn new(exchange: &Exchange) -> Option<Self> {
         let stored = exchange.kind == ExchangeKind::RecentHistory && exchange.durable;
-        let state = || Self { stored, ..Self::of(exchange.kind, &exchange.arguments) };
+        let state = || Self { stored, ..Self::for_kind(exchange.kind, &exchange.arguments) };
         exchange.kind.keeps_state().then(state)
     }
 
-    fn of(kind: ExchangeKind, arguments: &Table) -> Self {
+    fn for_kind(kind: ExchangeKind, arguments: &Table) -> Self {
         match kind {
             ExchangeKind::DelayedMessage => Self {
                 delays: true,
-                ..Self::of(
+                ..Self::for_kind(
                     check::delayed_kind(arguments).unwrap_or(ExchangeKind::Direct),
                     arguments,
                 )
@@ -90,7 +90,7 @@ impl ExchangeState {
             return RouteDecision::Duplicate;
         }
         if let Some(history) = &mut self.history
-            && History::wants(headers)
+            && History::should_retain(headers)
         {
             history.keep(keep(), now);
             if self.stored {

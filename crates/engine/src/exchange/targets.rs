@@ -34,11 +34,11 @@ const LINEAR_MAX: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TargetSet {
     list: SmallVec<[Target; 4]>,
-    side: Option<Box<Side>>,
+    side: Option<Box<SideTables>>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Side {
+struct SideTables {
     /// The position of each destination, once the list is longer than `LINEAR_MAX`.
     positions: HashMap<Target, u32>,
     /// The number of additional bindings to each destination.
@@ -112,7 +112,7 @@ impl TargetSet {
         true
     }
 
-    fn side(&mut self) -> &mut Side {
+    fn side(&mut self) -> &mut SideTables {
         self.side.get_or_insert_default()
     }
 
@@ -136,7 +136,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_counts_like_a_list(steps in prop::collection::vec((any::<bool>(), 0u32..40), 0..400)) {
+        fn target_set_matches_list_model(steps in prop::collection::vec((any::<bool>(), 0u32..40), 0..400)) {
             let mut set = TargetSet::default();
             let mut model = Vec::new();
             for (add, slot) in steps {

@@ -67,11 +67,11 @@ enum Step {
 #[derive(Debug, Default)]
 pub(crate) struct TopicScratch {
     /// The nodes that match exactly the words read so far.
-    here: Vec<u32>,
+    active: Vec<u32>,
     next: Vec<u32>,
     /// The `#` nodes that stay active.
-    staying: Vec<u32>,
-    /// A bit set of the nodes in `staying`.
+    active_hashes: Vec<u32>,
+    /// A bit set of the nodes in `active_hashes`.
     bits: Vec<u64>,
 }
 
@@ -101,7 +101,7 @@ impl TopicIndex {
         for word in split(pattern) {
             at = match self.child(at, word) {
                 Some(child) => child,
-                None => self.grow(at, word),
+                None => self.add_child(at, word),
             };
         }
         if let Some(node) = self.nodes.get_mut(at) {
@@ -133,7 +133,7 @@ impl TopicIndex {
         }
     }
 
-    fn grow(&mut self, at: u32, word: &[u8]) -> u32 {
+    fn add_child(&mut self, at: u32, word: &[u8]) -> u32 {
         let (step, bit) = match word {
             STAR => (Step::Star, NONE),
             HASH => (Step::Hash, self.hashes.insert(())),
@@ -193,12 +193,12 @@ impl TopicIndex {
             return false;
         }
         scratch.start(self.hashes.slots());
-        self.reach(ROOT, scratch);
-        std::mem::swap(&mut scratch.here, &mut scratch.next);
+        self.activate(ROOT, scratch);
+        std::mem::swap(&mut scratch.active, &mut scratch.next);
         for word in split(key) {
             self.step(word, scratch);
         }
-        for &at in scratch.here.iter().chain(&scratch.staying) {
+        for &at in scratch.active.iter().chain(&scratch.active_hashes) {
             if let Some(node) = self.nodes.get(at)
                 && !node.targets.is_empty()
             {
@@ -219,35 +219,35 @@ impl TopicIndex {
     fn step(&self, word: &[u8], scratch: &mut TopicScratch) {
         let number = self.words.number(word);
         scratch.next.clear();
-        let before = scratch.staying.len();
-        for i in 0..scratch.here.len() {
-            self.leave(scratch.here.get(i).copied(), number, scratch);
+        let before = scratch.active_hashes.len();
+        for i in 0..scratch.active.len() {
+            self.follow_edges(scratch.active.get(i).copied(), number, scratch);
         }
         for i in 0..before {
-            self.leave(scratch.staying.get(i).copied(), number, scratch);
+            self.follow_edges(scratch.active_hashes.get(i).copied(), number, scratch);
         }
-        std::mem::swap(&mut scratch.here, &mut scratch.next);
+        std::mem::swap(&mut scratch.active, &mut scratch.next);
     }
 
     #[inline]
-    fn leave(&self, at: Option<u32>, word: Option<u32>, scratch: &mut TopicScratch) {
+    fn follow_edges(&self, at: Option<u32>, word: Option<u32>, scratch: &mut TopicScratch) {
         let Some(at) = at else { return };
         let Some(node) = self.nodes.get(at) else { return };
         if node.children == 0 {
             return;
         }
         if node.star != NONE {
-            self.reach(node.star, scratch);
+            self.activate(node.star, scratch);
         }
         if let Some(word) = word
             && let Some(&child) = self.edges.get(&edge(at, word))
         {
-            self.reach(child, scratch);
+            self.activate(child, scratch);
         }
     }
 
     /// Activates a node, and the chain of `#` nodes below it, which can match zero words.
-    fn reach(&self, at: u32, scratch: &mut TopicScratch) {
+    fn activate(&self, at: u32, scratch: &mut TopicScratch) {
         scratch.next.push(at);
         let mut at = at;
         while let Some(node) = self.nodes.get(at)
@@ -255,7 +255,7 @@ impl TopicIndex {
             && scratch.set(behind.bit)
         {
             at = node.hash;
-            scratch.staying.push(at);
+            scratch.active_hashes.push(at);
         }
     }
 }
@@ -275,9 +275,9 @@ fn some(slot: u32) -> Option<u32> {
 
 impl TopicScratch {
     fn start(&mut self, bits: usize) {
-        self.here.clear();
+        self.active.clear();
         self.next.clear();
-        self.staying.clear();
+        self.active_hashes.clear();
         if self.bits.len() * 64 < bits {
             self.bits.resize(bits.div_ceil(64), 0);
         }
@@ -294,7 +294,7 @@ impl TopicScratch {
 
     /// Clears the bits that were set.
     fn end(&mut self, bit_of: impl Fn(u32) -> u32) {
-        for &at in &self.staying {
+        for &at in &self.active_hashes {
             if let Some(word) = self.bits.get_mut(bit_of(at) as usize / 64) {
                 *word = 0;
             }

@@ -20,7 +20,7 @@ pub(crate) const UPSTREAM_SET: &str = "federation-upstream-set";
 struct Key {
     name: &'static str,
     allowed: Allowed,
-    needed: bool,
+    required: bool,
 }
 
 /// The values that a key accepts.
@@ -38,11 +38,11 @@ enum Allowed {
 }
 
 const fn key(name: &'static str, allowed: Allowed) -> Key {
-    Key { name, allowed, needed: false }
+    Key { name, allowed, required: false }
 }
 
-const fn needed(name: &'static str, allowed: Allowed) -> Key {
-    Key { name, allowed, needed: true }
+const fn required(name: &'static str, allowed: Allowed) -> Key {
+    Key { name, allowed, required: true }
 }
 
 const ACK_MODES: &[&str] = &["no-ack", "on-publish", "on-confirm"];
@@ -59,7 +59,7 @@ static SHOVELS: &[Key] = &[
 ];
 
 static SOURCES: &[Key] = &[
-    needed("src-uri", Allowed::Uris),
+    required("src-uri", Allowed::Uris),
     key("src-exchange", Allowed::Text),
     key("src-exchange-key", Allowed::Text),
     key("src-queue", Allowed::Text),
@@ -75,8 +75,8 @@ static SOURCES: &[Key] = &[
 ];
 
 static SOURCES_OF_AMQP_1: &[Key] = &[
-    needed("src-uri", Allowed::Uris),
-    needed("src-address", Allowed::Text),
+    required("src-uri", Allowed::Uris),
+    required("src-address", Allowed::Text),
     key("src-consumer-args", Allowed::Object),
     key("src-consumer-name", Allowed::Text),
     key("src-prefetch-count", Allowed::Number),
@@ -86,7 +86,7 @@ static SOURCES_OF_AMQP_1: &[Key] = &[
 ];
 
 static DESTINATIONS: &[Key] = &[
-    needed("dest-uri", Allowed::Uris),
+    required("dest-uri", Allowed::Uris),
     key("dest-exchange", Allowed::Text),
     key("dest-exchange-key", Allowed::Text),
     key("dest-queue", Allowed::Text),
@@ -101,8 +101,8 @@ static DESTINATIONS: &[Key] = &[
 ];
 
 static DESTINATIONS_OF_AMQP_1: &[Key] = &[
-    needed("dest-uri", Allowed::Uris),
-    needed("dest-address", Allowed::Text),
+    required("dest-uri", Allowed::Uris),
+    required("dest-address", Allowed::Text),
     key("dest-add-forward-headers", Allowed::Flag),
     key("dest-add-timestamp-header", Allowed::Flag),
     key("dest-application-properties", Allowed::Object),
@@ -111,12 +111,12 @@ static DESTINATIONS_OF_AMQP_1: &[Key] = &[
     key("dest-predeclared", Allowed::Flag),
 ];
 
-static UPSTREAMS: &[Key] = &[needed("uri", Allowed::Uris)];
+static UPSTREAMS: &[Key] = &[required("uri", Allowed::Uris)];
 
-static MEMBERS_OF_SETS: &[Key] = &[needed("upstream", Allowed::Text)];
+static MEMBERS_OF_SETS: &[Key] = &[required("upstream", Allowed::Text)];
 
 /// The optional keys of an upstream, which a member of an upstream set may also have.
-static FOLLOWING: &[Key] = &[
+static UPSTREAM_OPTIONS: &[Key] = &[
     key("exchange", Allowed::Text),
     key("queue", Allowed::Text),
     key("consumer-tag", Allowed::Text),
@@ -145,15 +145,15 @@ pub(crate) fn check(
     name: &str,
     value: &ParameterValue,
 ) -> Result<(), BrokerError> {
-    let complaints = match component {
+    let errors = match component {
         SHOVEL => shovel(name, value),
-        UPSTREAM => object(value).map(|value| fields(name, value, &[UPSTREAMS, FOLLOWING])),
+        UPSTREAM => object(value).map(|value| fields(name, value, &[UPSTREAMS, UPSTREAM_OPTIONS])),
         UPSTREAM_SET => upstream_set(name, value),
         _ => return Ok(()),
     };
-    match complaints.unwrap_or_else(|complaint| vec![complaint]) {
-        complaints if complaints.is_empty() => Ok(()),
-        complaints => Err(BrokerError::Validation(complaints.join("\n").into())),
+    match errors.unwrap_or_else(|error| vec![error]) {
+        errors if errors.is_empty() => Ok(()),
+        errors => Err(BrokerError::Validation(errors.join("\n").into())),
     }
 }
 
@@ -164,13 +164,13 @@ fn shovel(name: &str, value: &ParameterValue) -> Result<Vec<String>, String> {
         let protocol = value.iter().find(|(name, _)| &**name == key);
         protocol.is_some_and(|(_, protocol)| protocol.as_str() == Some(AMQP_1))
     };
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     let source = if is_amqp_1("src-protocol") {
         SOURCES_OF_AMQP_1
     } else {
         match (has("src-exchange"), has("src-queue")) {
-            (false, false) => complaints.push("Must specify 'src-exchange' or 'src-queue'".into()),
-            (true, true) => complaints.push("Cannot specify 'src-exchange' and 'src-queue'".into()),
+            (false, false) => errors.push("Must specify 'src-exchange' or 'src-queue'".into()),
+            (true, true) => errors.push("Cannot specify 'src-exchange' and 'src-queue'".into()),
             _ => {}
         }
         SOURCES
@@ -179,21 +179,21 @@ fn shovel(name: &str, value: &ParameterValue) -> Result<Vec<String>, String> {
         DESTINATIONS_OF_AMQP_1
     } else {
         if has("dest-exchange") && has("dest-queue") {
-            complaints.push("Cannot specify 'dest-exchange' and 'dest-queue'".into());
+            errors.push("Cannot specify 'dest-exchange' and 'dest-queue'".into());
         }
         DESTINATIONS
     };
-    complaints.extend(fields(name, value, &[SHOVELS, source, destination]));
-    Ok(complaints)
+    errors.extend(fields(name, value, &[SHOVELS, source, destination]));
+    Ok(errors)
 }
 
 fn upstream_set(name: &str, value: &ParameterValue) -> Result<Vec<String>, String> {
-    let members = value.as_list().ok_or_else(|| wrong("value", "list", value))?;
-    let mut complaints = Vec::new();
+    let members = value.as_list().ok_or_else(|| type_error("value", "list", value))?;
+    let mut errors = Vec::new();
     for member in members {
-        complaints.extend(fields(name, object(member)?, &[MEMBERS_OF_SETS, FOLLOWING]));
+        errors.extend(fields(name, object(member)?, &[MEMBERS_OF_SETS, UPSTREAM_OPTIONS]));
     }
-    Ok(complaints)
+    Ok(errors)
 }
 
 pub(crate) fn object(value: &ParameterValue) -> Result<&Object, String> {
@@ -201,7 +201,7 @@ pub(crate) fn object(value: &ParameterValue) -> Result<&Object, String> {
         ParameterValue::Object(fields) => Ok(fields),
         // Erlang cannot distinguish an empty object from an empty list.
         ParameterValue::List(values) if values.is_empty() => Ok(&[]),
-        other => Err(wrong("value", "a map", other)),
+        other => Err(type_error("value", "a map", other)),
     }
 }
 
@@ -211,44 +211,44 @@ fn fields(name: &str, value: &Object, keys: &[&[Key]]) -> Vec<String> {
     let keys = || keys.iter().copied().flatten();
     let is_known = |name: &str| keys().any(|key| key.name == name);
     let unknown: Vec<_> = value.iter().filter(|(name, _)| !is_known(name)).collect();
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     if !unknown.is_empty() {
-        complaints.push(format!("Unrecognised terms {} in {name}", term_pairs(&unknown)));
+        errors.push(format!("Unrecognised terms {} in {name}", term_pairs(&unknown)));
     }
-    complaints.extend(keys().filter_map(|key| {
-        match value.iter().find(|(name, _)| &**name == key.name) {
-            Some((_, value)) => key.complaint(value),
-            None => key.needed.then(|| format!("Key \"{}\" not found in {name}", key.name)),
-        }
-    }));
-    complaints
+    errors.extend(keys().filter_map(
+        |key| match value.iter().find(|(name, _)| &**name == key.name) {
+            Some((_, value)) => key.check(value),
+            None => key.required.then(|| format!("Key \"{}\" not found in {name}", key.name)),
+        },
+    ));
+    errors
 }
 
 impl Key {
-    fn complaint(&self, value: &ParameterValue) -> Option<String> {
-        let (fine, wanted) = match self.allowed {
+    fn check(&self, value: &ParameterValue) -> Option<String> {
+        let (is_valid, expected) = match self.allowed {
             Allowed::DeleteAfter(words) => {
-                let fine = number(value).is_some_and(|n| n >= 0.0) || is_one_of(value, words);
-                (fine, format!("a number greater than or equal to 0 or one of {}", list(words)))
+                let is_valid = number(value).is_some_and(|n| n >= 0.0) || is_one_of(value, words);
+                (is_valid, format!("a number greater than or equal to 0 or one of {}", list(words)))
             }
             Allowed::Flag => (value.as_bool().is_some(), "boolean".to_owned()),
             Allowed::Number => (number(value).is_some(), "a number".to_owned()),
             Allowed::Object => (object(value).is_ok(), "a map".to_owned()),
             Allowed::OneOf(words) => (is_one_of(value, words), format!("one of {}", list(words))),
             Allowed::Seconds => {
-                let fine = value.as_i64().is_some_and(|seconds| seconds > 0);
-                (fine, "a positive integer (seconds)".to_owned())
+                let is_valid = value.as_i64().is_some_and(|seconds| seconds > 0);
+                (is_valid, "a positive integer (seconds)".to_owned())
             }
             Allowed::Text => (value.as_str().is_some(), "binary".to_owned()),
             Allowed::Uris => return uris(self.name, value),
         };
-        (!fine).then(|| wrong(self.name, &wanted, value))
+        (!is_valid).then(|| type_error(self.name, &expected, value))
     }
 }
 
 /// Formats the error for a value of the wrong type.
-pub(crate) fn wrong(name: &str, wanted: &str, value: &ParameterValue) -> String {
-    format!("{name} should be {wanted}, actually was {}", term(value))
+pub(crate) fn type_error(name: &str, expected: &str, value: &ParameterValue) -> String {
+    format!("{name} should be {expected}, actually was {}", term(value))
 }
 
 fn number(value: &ParameterValue) -> Option<f64> {
@@ -273,7 +273,7 @@ fn uris(name: &str, value: &ParameterValue) -> Option<String> {
     let uris = match value {
         ParameterValue::List(uris) => uris,
         ParameterValue::String(_) => std::slice::from_ref(value),
-        other => return Some(wrong(name, "list", other)),
+        other => return Some(type_error(name, "list", other)),
     };
     uris.iter().find_map(|uri| {
         let Some(uri) = uri.as_str() else {
@@ -301,19 +301,24 @@ mod tests {
 
     /// Validates `base` plus the fields in `more`, and asserts the error text, which is empty for a
     /// valid value.
-    fn expect(component: &str, base: &ParameterValue, more: &[(&str, ParameterValue)], said: &str) {
+    fn expect(
+        component: &str,
+        base: &ParameterValue,
+        more: &[(&str, ParameterValue)],
+        expected_error: &str,
+    ) {
         let mut fields = base.as_object().unwrap().to_vec();
         fields.extend(object_of(more).as_object().unwrap().iter().cloned());
-        let told = match check(component, "n", &ParameterValue::Object(fields)) {
+        let actual = match check(component, "n", &ParameterValue::Object(fields)) {
             Ok(()) => String::new(),
             Err(BrokerError::Validation(text)) => text.to_string(),
             Err(other) => panic!("{other:?}"),
         };
-        assert_eq!(told, said, "{more:?}");
+        assert_eq!(actual, expected_error, "{more:?}");
     }
 
     #[test]
-    fn a_shovel_says_from_where_and_to_where() {
+    fn shovel_requires_source_and_destination() {
         let nothing = object_of(&[]);
         expect(
             SHOVEL,
@@ -328,7 +333,7 @@ mod tests {
             ("dest-uri", ParameterValue::List(vec!["amqps://b".into(), "amqp://c".into()])),
             ("dest-queue", "b".into()),
         ]);
-        for (key, value, said) in [
+        for (key, value, expected_error) in [
             ("src-delete-after", "queue-length".into(), ""),
             ("src-delete-after", 7.into(), ""),
             ("ack-mode", "on-confirm".into(), ""),
@@ -348,12 +353,12 @@ mod tests {
                  actually was <<\"maybe\">>",
             ),
         ] {
-            expect(SHOVEL, &good, &[(key, value)], said);
+            expect(SHOVEL, &good, &[(key, value)], expected_error);
         }
     }
 
     #[test]
-    fn a_shovel_of_amqp_1_has_addresses() {
+    fn amqp_1_shovel_requires_addresses() {
         let shovel = object_of(&[
             ("src-protocol", AMQP_1.into()),
             ("src-uri", "amqp://a".into()),
@@ -364,9 +369,9 @@ mod tests {
     }
 
     #[test]
-    fn an_upstream_needs_a_uri_of_amqp() {
+    fn upstream_requires_an_amqp_uri() {
         let nothing = object_of(&[]);
-        for (uri, said) in [
+        for (uri, expected_error) in [
             ("amqp://guest:secret@there".into(), ""),
             (5.into(), "uri should be list, actually was 5"),
             ("there".into(), "uri is not a valid URI: {unable_to_parse_uri,no_scheme}"),
@@ -375,7 +380,7 @@ mod tests {
                 "uri is not a valid URI: {unexpected_uri_scheme,\"http\"}",
             ),
         ] {
-            expect(UPSTREAM, &nothing, &[("uri", uri)], said);
+            expect(UPSTREAM, &nothing, &[("uri", uri)], expected_error);
         }
         let upstreams = |members| check(UPSTREAM_SET, "n", &ParameterValue::List(members));
         assert!(upstreams(vec![object_of(&[("upstream", "a".into())])]).is_ok());

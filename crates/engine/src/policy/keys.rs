@@ -37,7 +37,7 @@ pub(super) fn supporting_kinds(definition: &Definition) -> u8 {
 // rabbitmq: seen with 3.10 and 4.3
 pub(super) fn validate(definition: &Definition, owner: PolicyOwner) -> Result<(), BrokerError> {
     if definition.is_empty() {
-        return Err(refused("no policy provided".into()));
+        return Err(invalid("no policy provided".into()));
     }
     let known =
         |name: &str| find(name).is_some_and(|key| key.operator || owner == PolicyOwner::User);
@@ -51,7 +51,7 @@ pub(super) fn validate(definition: &Definition, owner: PolicyOwner) -> Result<()
     }
     if !unknown.is_empty() {
         let text = format!("{} are not recognised policy settings", term_pairs(&unknown));
-        return Err(refused(text));
+        return Err(invalid(text));
     }
     validate_ha(definition, owner)
 }
@@ -62,8 +62,8 @@ fn find(name: &str) -> Option<&'static PolicyKey> {
 
 impl PolicyKey {
     fn check(&self, value: &ParameterValue) -> Result<(), BrokerError> {
-        let fine = match self.allowed {
-            Allowed::AtLeast(least) => value.as_i64().is_some_and(|value| value >= least),
+        let is_valid = match self.allowed {
+            Allowed::AtLeast(min) => value.as_i64().is_some_and(|value| value >= min),
             Allowed::Between(low, high) => value
                 .as_i64()
                 .and_then(|value| u64::try_from(value).ok())
@@ -76,7 +76,7 @@ impl PolicyKey {
             Allowed::Text => value.as_str().is_some(),
             Allowed::Promote => {
                 if !is_promote(value) {
-                    return Err(refused(format!(
+                    return Err(invalid(format!(
                         "{} must be \"always\" or \"when-synced\", got {}",
                         self.name,
                         term(value)
@@ -86,10 +86,10 @@ impl PolicyKey {
             }
             Allowed::Any => true,
         };
-        if fine {
+        if is_valid {
             Ok(())
         } else {
-            Err(refused(format!("{} is not {}", term(value), self.expected)))
+            Err(invalid(format!("{} is not {}", term(value), self.expected)))
         }
     }
 }
@@ -111,7 +111,7 @@ fn validate_ha(definition: &Definition, owner: PolicyOwner) -> Result<(), Broker
         let is_default = |name: &str| owner == PolicyOwner::Operator && is_promote_key(name);
         let needs_mode = |name: &str| name.starts_with("ha-") && !is_default(name);
         if definition.iter().any(|(name, _)| needs_mode(name)) {
-            return Err(refused(
+            return Err(invalid(
                 "ha-mode must be specified to specify ha-params, ha-sync-mode or \
                  ha-promote-on-shutdown"
                     .into(),
@@ -124,14 +124,14 @@ fn validate_ha(definition: &Definition, owner: PolicyOwner) -> Result<(), Broker
         && !matches!(value.as_str(), Some("automatic" | "manual"))
     {
         let text = format!("ha-sync-mode must be \"manual\" or \"automatic\", got {}", term(value));
-        return Err(refused(text));
+        return Err(invalid(text));
     }
     if let Some(value) = get("ha-sync-batch-size")
         && value.as_i64().is_none_or(|size| size < 1)
     {
         let text =
             format!("ha-sync-batch-size takes an integer greater than 0, {} given", term(value));
-        return Err(refused(text));
+        return Err(invalid(text));
     }
     Ok(())
 }
@@ -159,10 +159,10 @@ fn validate_ha_params(
         }
         _ => format!("{} is not a valid ha-mode value", term(mode)),
     };
-    Err(refused(text))
+    Err(invalid(text))
 }
 
-fn refused(text: String) -> BrokerError {
+fn invalid(text: String) -> BrokerError {
     BrokerError::Validation(text.into())
 }
 

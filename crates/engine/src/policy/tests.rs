@@ -70,7 +70,7 @@ fn keys_and_values_are_checked() {
 }
 
 #[test]
-fn mirroring_keys_need_one_another() {
+fn ha_keys_are_validated_together() {
     let mode = |mode: &str| ("ha-mode", mode.into());
     for definition in [
         vec![mode("all")],
@@ -104,7 +104,7 @@ fn mirroring_keys_need_one_another() {
 }
 
 #[test]
-fn an_operator_says_which_mirrors_lead_where_a_policy_does_not() {
+fn operator_policy_supplies_default_promotion_keys() {
     let promote = |value: &'static str| ("ha-promote-on-failure", value.into());
     let all = || ("ha-mode", "all".into());
     let merged = |user: &[_], operator: &[_]| {
@@ -122,7 +122,7 @@ fn an_operator_says_which_mirrors_lead_where_a_policy_does_not() {
 }
 
 #[test]
-fn a_policy_applies_to_a_queue_type_as_a_whole() {
+fn policy_applies_only_if_the_queue_type_supports_every_key() {
     let applies = |policy: &Policy| {
         [QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream]
             .map(|kind| policy.applies_to_queue("q", kind))
@@ -141,7 +141,7 @@ fn a_policy_applies_to_a_queue_type_as_a_whole() {
 }
 
 #[test]
-fn apply_to_narrows() {
+fn apply_to_restricts_matching_resources() {
     let with = |apply_to| {
         let spec = PolicySpec { apply_to, ..spec(&[("max-length-bytes", n(1))]) };
         let policy = Policy::new(&spec, PolicyOwner::User).unwrap();
@@ -157,7 +157,7 @@ fn apply_to_narrows() {
 }
 
 #[test]
-fn the_highest_priority_that_applies_counts() {
+fn highest_priority_matching_policy_wins() {
     let mut set = PolicySet::default();
     let mut put = |name: &str, priority, definition: &[(&str, ParameterValue)]| {
         let spec = PolicySpec { name: name.into(), priority, ..spec(definition) };
@@ -176,7 +176,7 @@ fn the_highest_priority_that_applies_counts() {
 }
 
 #[test]
-fn of_limits_the_smallest_counts() {
+fn smallest_limit_wins() {
     let user = policy(&[("max-length", n(10)), ("message-ttl", n(50))]);
     let spec = spec(&[("max-length", n(20)), ("message-ttl", n(40)), ("expires", n(7))]);
     let operator = Policy::new(&spec, PolicyOwner::Operator).unwrap();
@@ -193,7 +193,7 @@ fn of_limits_the_smallest_counts() {
 }
 
 #[test]
-fn dead_letter_arguments_count_before_policies() {
+fn dead_letter_arguments_override_policies() {
     let user =
         policy(&[("dead-letter-exchange", "px".into()), ("dead-letter-routing-key", "pk".into())]);
     let argument = [("x-dead-letter-exchange", Value::from("ax"))];
@@ -247,7 +247,7 @@ fn quorum_queues_may_dead_letter_at_least_once() {
 
 // rabbitmq: merge strategy of mirrored queues
 #[test]
-fn of_two_ways_to_mirror_the_one_with_more_copies_counts() {
+fn ha_mode_with_more_replicas_wins() {
     let all = || vec![("ha-mode", "all".into())];
     let exactly = |copies| vec![("ha-mode", "exactly".into()), ("ha-params", n(copies))];
     let nodes = |names: &[&str]| {

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_scratch_forgets_the_last_message() {
+fn scratch_space_is_reset_between_messages() {
     let ids: Vec<_> = (0..200).map(QueueId).collect();
     let mut routed = Routed::new(0);
     for round in 0..3 {
@@ -23,6 +23,6 @@ fn a_scratch_forgets_the_last_message() {
         assert!(routed.depends_only_on_keys());
         routed.depends_on_more_than_keys();
     }
-    routed.nothing();
+    routed.set_empty();
     assert!(routed.is_empty());
 }

@@ -257,7 +257,7 @@ impl Topology {
     pub fn examine_bind(&self, spec: &BindingSpec) -> Result<bool, BrokerError> {
         let exists = self.check_bind(spec)?;
         if let Destination::Queue(name) = &spec.destination
-            && self.known_vhost(&spec.vhost)?.queue_deletion(name).is_some()
+            && self.require_vhost(&spec.vhost)?.queue_deletion(name).is_some()
         {
             return Err(BrokerError::NotFound(ResourceName::queue(&spec.vhost, name.clone())));
         }
@@ -268,7 +268,7 @@ impl Topology {
     /// node.
     fn check_bind(&self, spec: &BindingSpec) -> Result<bool, BrokerError> {
         check_default(spec)?;
-        let vhost = self.known_vhost(&spec.vhost)?;
+        let vhost = self.require_vhost(&spec.vhost)?;
         let missing = |resource| Err(BrokerError::NotFound(resource));
         let Some(source) = vhost.exchange(&spec.source) else {
             return missing(ResourceName::exchange(&spec.vhost, spec.source.clone()));

@@ -11,12 +11,12 @@ impl Topology {
         let mut commands = self.snapshot_commands();
         commands.extend(self.transient_commands(|_| true));
         move || {
-            let mut copy = Self::new(config);
+            let mut clone = Self::new(config);
             for command in &commands {
                 // The commands are in dependency order, so they succeed.
-                let _made = copy.carry_out(command, Timestamp(0));
+                let _result = clone.execute(command, Timestamp(0));
             }
-            copy
+            clone
         }
     }
 }
@@ -29,7 +29,7 @@ mod tests {
     use leveret_codec::Table;
 
     #[test]
-    fn a_copy_has_everything_and_leaves_the_original_alone() {
+    fn clone_is_complete_and_independent() {
         let mut topology = Topology::new(TopologyConfig::default());
         let password = crate::auth::PasswordHash::new(Default::default(), b"pw", [1; 4]);
         let mut commands = default_commands(&"/".into(), &"guest".into(), password, Vec::new());
@@ -56,10 +56,10 @@ mod tests {
         for command in &commands {
             topology.apply(command, Timestamp(0)).unwrap();
         }
-        let mut copy = topology.deferred_clone()();
-        assert_eq!(copy.snapshot_commands(), topology.snapshot_commands());
-        assert_eq!(copy.transient_commands(|_| true), topology.transient_commands(|_| true));
-        copy.apply(&Command::DeleteVhost { name: "/".into() }, Timestamp(0)).unwrap();
+        let mut clone = topology.deferred_clone()();
+        assert_eq!(clone.snapshot_commands(), topology.snapshot_commands());
+        assert_eq!(clone.transient_commands(|_| true), topology.transient_commands(|_| true));
+        clone.apply(&Command::DeleteVhost { name: "/".into() }, Timestamp(0)).unwrap();
         assert_eq!(topology.n_queues(), 2);
     }
 }

@@ -24,18 +24,18 @@ use std::sync::Arc;
 /// The names reserved by proposed but uncommitted commands, each with a count. They are local to
 /// this node and not part of snapshots.
 #[derive(Debug, Default)]
-pub(super) struct Sought(BTreeMap<Claim, u32>);
+pub(super) struct Reservations(BTreeMap<Reservation, u32>);
 
 /// A name that an uncommitted command will create or delete.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Claim {
-    what: Claimed,
+struct Reservation {
+    kind: ReservationKind,
     vhost: Arc<str>,
     name: Arc<str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Claimed {
+enum ReservationKind {
     /// A durable queue with this name is being declared.
     Queue,
     /// A durable exchange with this name is being declared.
@@ -44,10 +44,10 @@ enum Claimed {
     UnusedExchange,
 }
 
-impl Sought {
+impl Reservations {
     fn begin(&mut self, command: &Command) {
-        if let Some(claim) = Claim::of(command) {
-            *self.0.entry(claim).or_insert(0) += 1;
+        if let Some(reservation) = Reservation::of(command) {
+            *self.0.entry(reservation).or_insert(0) += 1;
         }
     }
 
@@ -56,18 +56,18 @@ impl Sought {
         if self.0.is_empty() {
             return;
         }
-        let Some(claim) = Claim::of(command) else { return };
-        if let Some(n) = self.0.get_mut(&claim) {
+        let Some(reservation) = Reservation::of(command) else { return };
+        if let Some(n) = self.0.get_mut(&reservation) {
             *n -= 1;
             if *n == 0 {
-                self.0.remove(&claim);
+                self.0.remove(&reservation);
             }
         }
     }
 
-    fn has(&self, what: Claimed, vhost: &Arc<str>, name: &Arc<str>) -> bool {
+    fn has(&self, kind: ReservationKind, vhost: &Arc<str>, name: &Arc<str>) -> bool {
         !self.0.is_empty()
-            && self.0.contains_key(&Claim { what, vhost: vhost.clone(), name: name.clone() })
+            && self.0.contains_key(&Reservation { kind, vhost: vhost.clone(), name: name.clone() })
     }
 
     #[cfg(test)]
@@ -77,28 +77,36 @@ impl Sought {
 
     /// Counts the durable queues being declared, in one vhost or in all.
     pub(super) fn queues(&self, vhost: Option<&Vhost>) -> u64 {
-        let is_in = |claim: &&Claim| {
-            claim.what == Claimed::Queue && vhost.is_none_or(|vhost| *vhost.name() == claim.vhost)
+        let is_in = |reservation: &&Reservation| {
+            reservation.kind == ReservationKind::Queue
+                && vhost.is_none_or(|vhost| *vhost.name() == reservation.vhost)
         };
         self.0.keys().filter(is_in).count() as u64
     }
 
     /// Counts the durable exchanges being declared.
     fn exchanges(&self) -> u64 {
-        self.0.keys().filter(|claim| claim.what == Claimed::Exchange).count() as u64
+        self.0.keys().filter(|reservation| reservation.kind == ReservationKind::Exchange).count()
+            as u64
     }
 }
 
-impl Claim {
+impl Reservation {
     fn of(command: &Command) -> Option<Self> {
-        let (what, vhost, name) = match command {
-            Command::DeclareQueue(declare) => (Claimed::Queue, &declare.vhost, &declare.name),
-            Command::DeclareExchange(declare) => (Claimed::Exchange, &declare.vhost, &declare.name),
+        let (kind, vhost, name) = match command {
+            Command::DeclareQueue(declare) => {
+                (ReservationKind::Queue, &declare.vhost, &declare.name)
+            }
+            Command::DeclareExchange(declare) => {
+                (ReservationKind::Exchange, &declare.vhost, &declare.name)
+            }
             Command::DeleteExchange { vhost, name, if_unused: true }
-            | Command::CollectExchange { vhost, name } => (Claimed::UnusedExchange, vhost, name),
+            | Command::CollectExchange { vhost, name } => {
+                (ReservationKind::UnusedExchange, vhost, name)
+            }
             _ => return None,
         };
-        Some(Self { what, vhost: vhost.clone(), name: name.clone() })
+        Some(Self { kind, vhost: vhost.clone(), name: name.clone() })
     }
 }
 
@@ -118,16 +126,16 @@ impl Topology {
         now: Timestamp,
     ) -> Result<Option<Applied>, BrokerError> {
         let command = command.inner();
-        let answered = if self.is_kept(command) {
+        let no_op_outcome = if self.changes_durable_topology(command) {
             self.admit(command)?
         } else {
-            self.admit_here(command)?;
-            return self.carry_out(command, now).map(Some);
+            self.admit_transient(command)?;
+            return self.execute(command, now).map(Some);
         };
-        match answered {
+        match no_op_outcome {
             Some(outcome) => Ok(Some(Applied { outcome, changes: Vec::new() })),
             None => {
-                self.sought.begin(command);
+                self.reservations.begin(command);
                 Ok(None)
             }
         }
@@ -144,12 +152,12 @@ impl Topology {
         now: Timestamp,
     ) -> Result<Applied, BrokerError> {
         let command = command.inner();
-        self.sought.end(command);
-        self.carry_out(command, now)
+        self.reservations.end(command);
+        self.execute(command, now)
     }
 
     /// Executes a command without admission checks. No command depends on the time.
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         &mut self,
         command: &Command,
         _now: Timestamp,
@@ -182,7 +190,7 @@ impl Topology {
     /// Returns whether a command would change the durable topology, and so needs consensus.
     #[must_use]
     pub fn is_durable_change(&self, command: &Command) -> bool {
-        self.is_kept(command.inner())
+        self.changes_durable_topology(command.inner())
     }
 
     /// Returns whether both ends of a binding exist and are durable.
@@ -192,7 +200,7 @@ impl Topology {
     }
 
     /// Returns whether a command changes the durable topology in its current state.
-    fn is_kept(&self, command: &Command) -> bool {
+    fn changes_durable_topology(&self, command: &Command) -> bool {
         match command {
             Command::DeclareQueue(declare) => declare.effective_durable(),
             Command::DeclareExchange(declare) => declare.durable,
@@ -209,18 +217,18 @@ impl Topology {
     }
 
     /// Runs the admission checks of a transient command.
-    fn admit_here(&self, command: &Command) -> Result<(), BrokerError> {
+    fn admit_transient(&self, command: &Command) -> Result<(), BrokerError> {
         match command {
             Command::DeclareQueue(declare) => {
-                if self.sought.has(Claimed::Queue, &declare.vhost, &declare.name) {
-                    return durable_is_coming(&declare.resource());
+                if self.reservations.has(ReservationKind::Queue, &declare.vhost, &declare.name) {
+                    return reserved_by_durable_declare(&declare.resource());
                 }
                 self.admit_queue(declare).map(|_| ())
             }
             Command::DeclareExchange(declare) => {
                 let resource = ResourceName::exchange(&declare.vhost, declare.name.clone());
-                if self.sought.has(Claimed::Exchange, &declare.vhost, &declare.name) {
-                    return durable_is_coming(&resource);
+                if self.reservations.has(ReservationKind::Exchange, &declare.vhost, &declare.name) {
+                    return reserved_by_durable_declare(&resource);
                 }
                 self.admit_exchange(declare).map(|_| ())
             }
@@ -241,8 +249,8 @@ impl Topology {
             Command::Bind(spec) => self.admit_bind(spec),
             Command::Unbind(spec) => {
                 super::bindings::check_default(spec)?;
-                let known = self.vhost(&spec.vhost).is_some_and(|vhost| vhost.has_binding(spec));
-                Ok((!known).then_some(Outcome::Unbound { existed: false }))
+                let existing = self.vhost(&spec.vhost).is_some_and(|vhost| vhost.has_binding(spec));
+                Ok((!existing).then_some(Outcome::Unbound { existed: false }))
             }
             Command::DeleteExchange { vhost, name, if_unused } => {
                 self.admit_delete_exchange(vhost, name, *if_unused).map(|()| None)
@@ -270,7 +278,7 @@ impl Topology {
             return Ok(Some(Outcome::ExchangeDeclared { created: false }));
         }
         match self.config.limits.exchanges {
-            Some(limit) if self.n_exchanges + self.sought.exchanges() >= limit => {
+            Some(limit) if self.n_exchanges + self.reservations.exchanges() >= limit => {
                 Err(BrokerError::ExchangeLimit { name: declare.name.clone(), limit })
             }
             _ => Ok(None),
@@ -281,12 +289,12 @@ impl Topology {
         if self.examine_bind(spec)? {
             return Ok(Some(Outcome::Bound { created: false }));
         }
-        if self.sought.has(Claimed::UnusedExchange, &spec.vhost, &spec.source) {
+        if self.reservations.has(ReservationKind::UnusedExchange, &spec.vhost, &spec.source) {
             let source = ResourceName::exchange(&spec.vhost, spec.source.clone());
             return Err(BrokerError::NotFound(source));
         }
         let limit = self.config.limits.bindings_per_vhost;
-        if self.known_vhost(&spec.vhost)?.n_bindings() as u64 >= limit {
+        if self.require_vhost(&spec.vhost)?.n_bindings() as u64 >= limit {
             return Err(BrokerError::BindingLimit { vhost: spec.vhost.clone(), limit });
         }
         Ok(None)
@@ -300,7 +308,7 @@ impl Topology {
     ) -> Result<(), BrokerError> {
         super::exchanges::check_deletable(vhost, name)?;
         let in_use = |vhost: &Vhost| vhost.bindings_from(name).next().is_some();
-        if if_unused && in_use(self.known_vhost(vhost)?) {
+        if if_unused && in_use(self.require_vhost(vhost)?) {
             return Err(BrokerError::InUse(ResourceName::exchange(vhost, name.clone())));
         }
         Ok(())
@@ -311,32 +319,32 @@ impl Topology {
         match command {
             Command::PutUser(spec) => self.check_records(RecordKind::User, &self.users, &spec.name),
             Command::SetPermission(spec) => {
-                let known = &self.known_vhost(&spec.vhost)?.permissions;
-                self.check_records(RecordKind::Permission, known, &spec.user)
+                let existing = &self.require_vhost(&spec.vhost)?.permissions;
+                self.check_records(RecordKind::Permission, existing, &spec.user)
             }
             Command::SetTopicPermission(spec) => {
-                let known = self.known_vhost(&spec.vhost)?.topic_permissions.get(&spec.user);
-                known.map_or(Ok(()), |known| {
-                    self.check_records(RecordKind::TopicPermission, known, &spec.exchange)
+                let existing = self.require_vhost(&spec.vhost)?.topic_permissions.get(&spec.user);
+                existing.map_or(Ok(()), |existing| {
+                    self.check_records(RecordKind::TopicPermission, existing, &spec.exchange)
                 })
             }
             Command::PutPolicy(spec) => {
-                let known = self.known_vhost(&spec.vhost)?.policies.by_name();
-                self.check_records(RecordKind::Policy, known, &spec.name)
+                let existing = self.require_vhost(&spec.vhost)?.policies.by_name();
+                self.check_records(RecordKind::Policy, existing, &spec.name)
             }
             Command::PutOperatorPolicy(spec) => {
-                let known = self.known_vhost(&spec.vhost)?.operator_policies.by_name();
-                self.check_records(RecordKind::OperatorPolicy, known, &spec.name)
+                let existing = self.require_vhost(&spec.vhost)?.operator_policies.by_name();
+                self.check_records(RecordKind::OperatorPolicy, existing, &spec.name)
             }
             Command::PutParameter { vhost, component, name, value } => {
                 links::check(component, name, value)?;
-                let known = &self.known_vhost(vhost)?.parameters;
+                let existing = &self.require_vhost(vhost)?.parameters;
                 let key = (component.clone(), name.clone());
-                self.check_records(RecordKind::Parameter, known, &key)
+                self.check_records(RecordKind::Parameter, existing, &key)
             }
             Command::PutGlobalParameter { name, .. } => {
-                let known = &self.global_parameters;
-                self.check_records(RecordKind::GlobalParameter, known, name)
+                let existing = &self.global_parameters;
+                self.check_records(RecordKind::GlobalParameter, existing, name)
             }
             _ => Ok(()),
         }
@@ -390,6 +398,6 @@ impl Change {
 
 /// Returns the error for a transient declare whose name an uncommitted durable declare has
 /// reserved.
-fn durable_is_coming(resource: &ResourceName) -> Result<(), BrokerError> {
+fn reserved_by_durable_declare(resource: &ResourceName) -> Result<(), BrokerError> {
     compare_flag("durable", resource, true, false)
 }

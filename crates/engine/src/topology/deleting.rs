@@ -12,7 +12,8 @@ use super::vhost::Vhost;
 use crate::command::{Command, Destination};
 use crate::ids::QueueId;
 
-/// Longest chain of auto-delete exchanges that is followed. An exchange further upstream counts as in use.
+/// The longest chain of auto-delete exchanges that is followed. An exchange further upstream counts
+/// as in use.
 const CHAIN_MAX: usize = 8;
 
 impl Topology {
@@ -22,7 +23,7 @@ impl Topology {
         let Some(meta) = self.queues.get(&queue) else { return false };
         let Some(vhost) = self.vhosts.get_mut(&meta.vhost) else { return false };
         let Some(slot) = vhost.queues.slot(&*meta.name) else { return false };
-        if vhost.doomed.insert(slot, deletion).is_none() {
+        if vhost.deleting.insert(slot, deletion).is_none() {
             self.routing_version.fetch_add(1, Ordering::Release);
         }
         true
@@ -33,16 +34,16 @@ impl Topology {
         &mut self,
         is_void: impl Fn(QueueId, &Command) -> bool,
     ) -> Vec<QueueId> {
-        let mut spared = Vec::new();
-        for Vhost { doomed, queue_ids, .. } in self.vhosts.values_mut() {
+        let mut unmarked = Vec::new();
+        for Vhost { deleting, queue_ids, .. } in self.vhosts.values_mut() {
             let id = |slot: u32| queue_ids.get(slot as usize).copied().unwrap_or_default();
-            let void = doomed.extract_if(.., |slot, deletion| is_void(id(*slot), deletion));
-            spared.extend(void.map(|(slot, _)| id(slot)));
+            let void = deleting.extract_if(.., |slot, deletion| is_void(id(*slot), deletion));
+            unmarked.extend(void.map(|(slot, _)| id(slot)));
         }
-        if !spared.is_empty() {
+        if !unmarked.is_empty() {
             self.routing_version.fetch_add(1, Ordering::Release);
         }
-        spared
+        unmarked
     }
 
     /// Returns the deletion that must complete before `command`, if that declares a queue or
@@ -60,7 +61,7 @@ impl Topology {
 impl Vhost {
     /// Returns the pending deletion of a queue.
     pub(super) fn queue_deletion(&self, name: &str) -> Option<&Command> {
-        self.doomed.get(&self.queues.slot(name)?)
+        self.deleting.get(&self.queues.slot(name)?)
     }
 
     /// Returns the next pending deletion that leads to the removal of an auto-delete exchange: its

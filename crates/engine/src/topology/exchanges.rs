@@ -3,7 +3,7 @@
 use super::access::Examined;
 use super::vhost::{ExchangeEntry, Vhost};
 use super::{Changes, Topology};
-use crate::arguments::{compare_flag, compare_table_value, compare_word};
+use crate::arguments::{compare_flag, compare_name, compare_table_value};
 use crate::command::{Change, ExchangeDeclare, Outcome, QueueDeclare};
 use crate::error::{ArgumentError, BrokerError, ResourceKind, ResourceName, term};
 use crate::exchange::{Exchange, ExchangeKind, Index, check, history};
@@ -77,12 +77,12 @@ impl Vhost {
 
     /// Removes an exchange, its backing queue and the auto-delete exchanges that become unused.
     /// Returns the number of removed exchanges.
-    fn remove_exchange_of(&mut self, name: &str, changes: &mut Changes) -> u64 {
+    fn remove_exchange_cascading(&mut self, name: &str, changes: &mut Changes) -> u64 {
         let Some(slot) = self.exchanges.slot(name) else { return 0 };
-        let own = self.exchange(name).and_then(|exchange| exchange.backing_queue());
-        let own = own.and_then(|name| self.queue(&name)).cloned();
+        let backing = self.exchange(name).and_then(|exchange| exchange.backing_queue());
+        let backing = backing.and_then(|name| self.queue(&name)).cloned();
         let mut n = 1;
-        if let Some(queue) = own {
+        if let Some(queue) = backing {
             n += self.remove_queue(&queue, changes);
         }
         for upstream in self.remove_exchange(slot, changes) {
@@ -124,11 +124,11 @@ pub(super) fn alternate(arguments: &Table, policy: Option<&Policy>) -> Option<Ar
     name.filter(|name| !name.is_empty()).map(Into::into)
 }
 
-fn equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
+fn check_equivalent(exchange: &Exchange, declare: &ExchangeDeclare) -> Result<(), BrokerError> {
     let resource = exchange.resource();
     // rabbitmq: a type is an atom, so it gets its own quotes if it contains a dash
     let (current, received) = (term::atom(exchange.kind.name()), term::atom(&declare.kind));
-    compare_word("type", &resource, &current, &received)?;
+    compare_name("type", &resource, &current, &received)?;
     compare_flag("durable", &resource, exchange.durable, declare.durable)?;
     compare_flag("auto_delete", &resource, exchange.auto_delete, declare.auto_delete)?;
     compare_flag("internal", &resource, exchange.internal, declare.internal)?;
@@ -163,11 +163,11 @@ impl Topology {
             return Err(BrokerError::DefaultExchange);
         }
         let kind = exchange_kind(&declare.kind)?;
-        let vhost = self.known_vhost(&declare.vhost)?;
+        let vhost = self.require_vhost(&declare.vhost)?;
         if let Some(exchange) = vhost.exchange(&declare.name)
             && vhost.exchange_deletion(&declare.name).is_none()
         {
-            equivalent(exchange, declare)?;
+            check_equivalent(exchange, declare)?;
             return Ok(Examined::Existing(exchange.clone()));
         }
         names::check(ResourceKind::Exchange, &declare.vhost, &declare.name)?;
@@ -189,9 +189,9 @@ impl Topology {
         declare: &ExchangeDeclare,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
-        self.make_way_for_exchange(declare, changes)?;
-        if let Some(exchange) = self.known_vhost(&declare.vhost)?.exchange(&declare.name) {
-            equivalent(exchange, declare)?;
+        self.remove_shadowed_exchange(declare, changes)?;
+        if let Some(exchange) = self.require_vhost(&declare.vhost)?.exchange(&declare.name) {
+            check_equivalent(exchange, declare)?;
             return Ok(Outcome::ExchangeDeclared { created: false });
         }
         let kind = exchange_kind(&declare.kind)?;
@@ -211,14 +211,14 @@ impl Topology {
         });
         self.n_exchanges += 1;
         if let Some(name) = meta.backing_queue() {
-            self.add_own_queue(name, declare, changes)?;
+            self.add_backing_queue(name, declare, changes)?;
         }
         changes.push(Change::ExchangeAdded(meta));
         Ok(Outcome::ExchangeDeclared { created: true })
     }
 
     /// Creates an exchange's backing queue, unless a snapshot has already restored it.
-    fn add_own_queue(
+    fn add_backing_queue(
         &mut self,
         name: String,
         declare: &ExchangeDeclare,
@@ -249,7 +249,7 @@ impl Topology {
 
     /// Removes a transient exchange that has the name of a new durable one. Committed state takes
     /// precedence.
-    fn make_way_for_exchange(
+    fn remove_shadowed_exchange(
         &mut self,
         declare: &ExchangeDeclare,
         changes: &mut Changes,
@@ -257,7 +257,7 @@ impl Topology {
         let vhost = self.vhost_mut(&declare.vhost)?;
         let transient = vhost.exchange(&declare.name).is_some_and(|exchange| !exchange.durable);
         if declare.durable && transient {
-            let n = vhost.remove_exchange_of(&declare.name, changes);
+            let n = vhost.remove_exchange_cascading(&declare.name, changes);
             self.n_exchanges -= n;
         }
         Ok(())
@@ -277,7 +277,7 @@ impl Topology {
             let exchange = ResourceName::exchange(&vhost.info.name, name.clone());
             return Err(BrokerError::InUse(exchange));
         }
-        let n = vhost.remove_exchange_of(name, changes);
+        let n = vhost.remove_exchange_cascading(name, changes);
         self.n_exchanges -= n;
         Ok(Outcome::Deleted { existed: n > 0 })
     }
@@ -293,7 +293,7 @@ impl Topology {
         if !vhost.exchange(name).is_some_and(collectable) || vhost.is_used(name) {
             return Ok(Outcome::Deleted { existed: false });
         }
-        let n = vhost.remove_exchange_of(name, changes);
+        let n = vhost.remove_exchange_cascading(name, changes);
         self.n_exchanges -= n;
         Ok(Outcome::Deleted { existed: n > 0 })
     }

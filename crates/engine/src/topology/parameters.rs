@@ -128,24 +128,24 @@ fn unknown_component(component: &str) -> BrokerError {
 // rabbitmq: seen with 3.10 and 4.3
 fn check_limits(value: &ParameterValue) -> Result<(), BrokerError> {
     const LIMITS: [&str; 2] = ["max-queues", "max-connections"];
-    let refused = |text: String| Err(BrokerError::Validation(text.into()));
+    let invalid = |text: String| Err(BrokerError::Validation(text.into()));
     let Ok(limits) = links::object(value) else {
-        return refused(format!("limits not a list {}", term(value)));
+        return invalid(format!("limits not a list {}", term(value)));
     };
     let mut unknown: Vec<_> =
         limits.iter().filter(|(name, _)| !LIMITS.contains(&&**name)).collect();
     unknown.sort_by(|(a, _), (b, _)| a.cmp(b));
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     if !unknown.is_empty() {
-        wrong.push(format!("Unrecognised terms {} in limits", term_pairs(&unknown)));
+        errors.push(format!("Unrecognised terms {} in limits", term_pairs(&unknown)));
     }
     for name in LIMITS {
         let given = limits.iter().find(|(key, _)| &**key == name).map(|(_, n)| n);
         if let Some(n) = given.filter(|n| n.as_i64().is_none()) {
-            wrong.push(links::wrong(name, "a number", n));
+            errors.push(links::type_error(name, "a number", n));
         }
     }
-    if wrong.is_empty() { Ok(()) } else { refused(wrong.join("\n")) }
+    if errors.is_empty() { Ok(()) } else { invalid(errors.join("\n")) }
 }
 
 /// Parses a policy from the value of a parameter.

@@ -68,7 +68,7 @@ impl Vhost {
             (Err(_), Some(other)) => term::plain(other).into(),
             (Err(error), None) => return Err(error),
         };
-        equivalent(queue, declare, &kind)?;
+        check_equivalent(queue, declare, &kind)?;
         Ok(Some(queue))
     }
 
@@ -81,10 +81,10 @@ impl Vhost {
             return QueueMeta { settings: Arc::new(settings), ..queue.clone() };
         }
         // Policies do not apply to backing queues.
-        let of_client = !history::is_queue(&queue.name);
-        let policy = self.policies.for_queue(&queue.name, queue.kind).filter(|_| of_client);
+        let is_client_queue = !history::is_queue(&queue.name);
+        let policy = self.policies.for_queue(&queue.name, queue.kind).filter(|_| is_client_queue);
         let operator = self.operator_policies.for_queue(&queue.name, queue.kind);
-        let operator = operator.filter(|_| of_client);
+        let operator = operator.filter(|_| is_client_queue);
         let policies =
             merge::Policies { policy: policy.map(|p| &**p), operator: operator.map(|p| &**p) };
         let flags = merge::Flags { durable: queue.durable, auto_delete: queue.auto_delete };
@@ -122,13 +122,17 @@ impl Vhost {
             }
         }
         self.queues.remove(&meta.name);
-        self.doomed.remove(&slot);
+        self.deleting.remove(&slot);
         n
     }
 }
 
 /// Checks that a redeclare is equivalent. `kind` is the requested type, which may be invalid.
-fn equivalent(queue: &QueueMeta, declare: &QueueDeclare, kind: &str) -> Result<(), BrokerError> {
+fn check_equivalent(
+    queue: &QueueMeta,
+    declare: &QueueDeclare,
+    kind: &str,
+) -> Result<(), BrokerError> {
     if queue.exclusive_owner != declare.exclusive_owner {
         return Err(BrokerError::ResourceLocked(queue.resource()));
     }
@@ -147,7 +151,7 @@ fn check_properties(declare: &QueueDeclare, kind: QueueKind) -> Result<(), Broke
     if declare.server_named {
         return Err(BrokerError::ServerNamed(kind));
     }
-    let wrong = if declare.auto_delete {
+    let unsupported = if declare.auto_delete {
         Some("auto-delete")
     } else if declare.exclusive_owner.is_some() {
         Some("exclusive-owner")
@@ -156,7 +160,7 @@ fn check_properties(declare: &QueueDeclare, kind: QueueKind) -> Result<(), Broke
     } else {
         None
     };
-    match wrong {
+    match unsupported {
         None => Ok(()),
         Some(property) => {
             let queue = declare.resource();
@@ -166,13 +170,13 @@ fn check_properties(declare: &QueueDeclare, kind: QueueKind) -> Result<(), Broke
 }
 
 /// Returns whether `n` queues in these vhosts reach the limit. Backing queues do not count.
-fn is_reached<'a>(limit: u64, n: u64, vhosts: impl Iterator<Item = &'a Vhost>) -> bool {
-    let own = |vhost: &Vhost| {
+fn is_limit_reached<'a>(limit: u64, n: u64, vhosts: impl Iterator<Item = &'a Vhost>) -> bool {
+    let backing_queues = |vhost: &Vhost| {
         vhost.exchanges().filter_map(|exchange| vhost.queue(&exchange.backing_queue()?)).count()
             as u64
     };
     // Backing queues are counted only when they can change the result.
-    n >= limit && n - vhosts.map(own).sum::<u64>() >= limit
+    n >= limit && n - vhosts.map(backing_queues).sum::<u64>() >= limit
 }
 
 impl Topology {
@@ -188,7 +192,7 @@ impl Topology {
         declare: &QueueDeclare,
     ) -> Result<Examined<Arc<QueueMeta>>, BrokerError> {
         declare.check_name()?;
-        let vhost = self.known_vhost(&declare.vhost)?;
+        let vhost = self.require_vhost(&declare.vhost)?;
         if vhost.queue_deletion(&declare.name).is_none()
             && let Some(queue) = vhost.declared(declare)?
         {
@@ -210,8 +214,8 @@ impl Topology {
         declare: &QueueDeclare,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
-        self.make_way_for_queue(declare, changes)?;
-        let vhost = self.known_vhost(&declare.vhost)?;
+        self.remove_shadowed_queue(declare, changes)?;
+        let vhost = self.require_vhost(&declare.vhost)?;
         if let Some(queue) = vhost.declared(declare)?.cloned() {
             return Ok(Outcome::QueueDeclared { created: false, queue });
         }
@@ -223,7 +227,7 @@ impl Topology {
 
     /// Removes a transient queue that has the name of a new durable one. Committed state takes
     /// precedence.
-    fn make_way_for_queue(
+    fn remove_shadowed_queue(
         &mut self,
         declare: &QueueDeclare,
         changes: &mut Changes,
@@ -238,7 +242,7 @@ impl Topology {
 
     /// Validates the arguments and flags of a new queue.
     pub(super) fn check_new_queue(&self, declare: &QueueDeclare) -> Result<(), BrokerError> {
-        let kind = self.known_vhost(&declare.vhost)?.queue_kind(declare)?;
+        let kind = self.require_vhost(&declare.vhost)?.queue_kind(declare)?;
         arguments::validate(&declare.arguments, kind, &declare.resource())?;
         check_properties(declare, kind)?;
         if kind == QueueKind::Stream {
@@ -249,14 +253,14 @@ impl Topology {
 
     /// Checks that the queue limits allow one more queue, counting uncommitted declares.
     pub(super) fn check_queue_limits(&self, declare: &QueueDeclare) -> Result<(), BrokerError> {
-        let vhost = self.known_vhost(&declare.vhost)?;
-        let here = vhost.queues.len() as u64 + self.sought.queues(Some(vhost));
-        let all = self.n_queues() + self.sought.queues(None);
+        let vhost = self.require_vhost(&declare.vhost)?;
+        let here = vhost.queues.len() as u64 + self.reservations.queues(Some(vhost));
+        let all = self.n_queues() + self.reservations.queues(None);
         match (vhost.limits.queues, self.config.limits.queues) {
-            (Some(limit), _) if is_reached(limit, here, std::iter::once(vhost)) => {
+            (Some(limit), _) if is_limit_reached(limit, here, std::iter::once(vhost)) => {
                 Err(BrokerError::VhostQueueLimit { queue: declare.resource(), limit })
             }
-            (_, Some(limit)) if is_reached(limit, all, self.vhosts()) => {
+            (_, Some(limit)) if is_limit_reached(limit, all, self.vhosts()) => {
                 Err(BrokerError::QueueLimit { name: declare.name.clone(), limit })
             }
             _ => Ok(()),

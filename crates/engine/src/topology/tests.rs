@@ -87,12 +87,12 @@ fn to_exchange(source: &str, exchange: &str, key: &str) -> BindingSpec {
 
 impl Topology {
     #[track_caller]
-    fn does(&mut self, command: Command) -> Applied {
+    fn apply_ok(&mut self, command: Command) -> Applied {
         self.apply(&command, NOW).unwrap_or_else(|error| panic!("{command:?}: {error}"))
     }
 
     #[track_caller]
-    fn refuses(&mut self, command: Command) -> String {
+    fn apply_err(&mut self, command: Command) -> String {
         let before = self.routing_version.load(Ordering::Relaxed);
         let error = self.apply(&command, NOW).unwrap_err();
         assert_eq!(self.routing_version.load(Ordering::Relaxed), before);
@@ -101,7 +101,7 @@ impl Topology {
 
     #[track_caller]
     fn declare(&mut self, declare: QueueDeclare) -> Arc<QueueMeta> {
-        match self.does(Command::DeclareQueue(declare)).outcome {
+        match self.apply_ok(Command::DeclareQueue(declare)).outcome {
             Outcome::QueueDeclared { queue, .. } => queue,
             other => panic!("{other:?}"),
         }
@@ -117,14 +117,14 @@ impl Topology {
     #[track_caller]
     fn exchanges(&mut self, declares: &[(&str, &str)]) {
         for (name, kind) in declares {
-            self.does(Command::DeclareExchange(exchange(name, kind)));
+            self.apply_ok(Command::DeclareExchange(exchange(name, kind)));
         }
     }
 
     #[track_caller]
     fn bind_all(&mut self, specs: &[BindingSpec]) {
         for spec in specs {
-            self.does(Command::Bind(spec.clone()));
+            self.apply_ok(Command::Bind(spec.clone()));
         }
     }
 
@@ -150,7 +150,7 @@ impl Topology {
 }
 
 /// Summarises the changes as strings, for comparison.
-fn told(applied: &Applied) -> Vec<String> {
+fn change_summary(applied: &Applied) -> Vec<String> {
     applied
         .changes
         .iter()

@@ -23,7 +23,7 @@ impl Topology {
         command: &Command,
         now: Timestamp,
     ) -> Result<Applied, BrokerError> {
-        self.carry_out(command, now)
+        self.execute(command, now)
     }
 
     /// Returns the command to send to peers before a binding: the declare of its transient
@@ -44,14 +44,15 @@ impl Topology {
             out.extend(exchanges.map(|exchange| declare_exchange(exchange)));
             let queues = vhost.queues().filter(|queue| !queue.durable && own(queue));
             out.extend(queues.map(|queue| declare(queue)));
-            let is_told = |to: &Destination| match to {
+            let is_announced = |to: &Destination| match to {
                 Destination::Exchange(_) => true,
                 Destination::Queue(name) => {
                     vhost.queue(name).is_some_and(|queue| queue.durable || own(queue))
                 }
             };
             let bindings = vhost.bindings();
-            let bindings = bindings.filter(|known| !known.durable && is_told(&known.destination));
+            let bindings =
+                bindings.filter(|known| !known.durable && is_announced(&known.destination));
             out.extend(bindings.map(|binding| {
                 Command::Bind(BindingSpec {
                     vhost: vhost.name().clone(),

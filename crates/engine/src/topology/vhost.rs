@@ -29,7 +29,7 @@ pub struct Vhost {
     /// The queue ids by slot, stored contiguously for fast routing to many queues.
     pub(super) queue_ids: Vec<QueueId>,
     /// The queues whose deletion is decided, by slot, with the command that deletes each.
-    pub(super) doomed: BTreeMap<u32, Command>,
+    pub(super) deleting: BTreeMap<u32, Command>,
     /// The most recently computed queue settings. Most queues have equal settings and share this
     /// allocation.
     pub(super) last_settings: Arc<QueueSettings>,
@@ -98,7 +98,7 @@ impl Vhost {
             exchanges: Names::default(),
             queues: Names::default(),
             queue_ids: Vec::new(),
-            doomed: BTreeMap::new(),
+            deleting: BTreeMap::new(),
             last_settings: Arc::default(),
             bindings: Bindings::default(),
             policies: PolicySet::default(),
@@ -227,22 +227,22 @@ impl Vhost {
     }
 
     /// Routes a message and stores the result in `out`. Returns false if the exchange does not
-    /// exist. `pass` is called for the decision of each stateful exchange.
+    /// exist. `decide` is called for the decision of each stateful exchange.
     pub fn route(
         &self,
         exchange: &str,
         message: &Routable<'_>,
-        mut pass: impl FnMut(&Exchange) -> RouteDecision,
+        mut decide: impl FnMut(&Exchange) -> RouteDecision,
         out: &mut Routed,
     ) -> bool {
         let Some(first) = self.exchanges.slot(exchange) else {
-            out.nothing();
+            out.set_empty();
             return false;
         };
         out.start(first);
         let mut position = 0;
         while let Some(exchange) = out.visited(position) {
-            self.route_through(exchange, message, &mut pass, out);
+            self.route_through(exchange, message, &mut decide, out);
             position += 1;
         }
         out.finish(&self.queue_ids);
@@ -253,29 +253,29 @@ impl Vhost {
         &self,
         exchange: u32,
         message: &Routable<'_>,
-        pass: &mut impl FnMut(&Exchange) -> RouteDecision,
+        decide: &mut impl FnMut(&Exchange) -> RouteDecision,
         out: &mut Routed,
     ) {
         let Some(entry) = self.exchanges.at(exchange) else { return };
-        if !entry.index.by_key_alone() {
+        if !entry.index.depends_only_on_keys() {
             out.depends_on_more_than_keys();
         }
         out.targets.clear();
         let repeated = if entry.keeps_state {
             out.depends_on_more_than_keys();
-            let own = || self.queues.slot(&*entry.meta.backing_queue()?);
-            match pass(&entry.meta) {
+            let backing_queue = || self.queues.slot(&*entry.meta.backing_queue()?);
+            match decide(&entry.meta) {
                 RouteDecision::Route => entry.index.route(message, out),
                 RouteDecision::Kept => {
-                    if let Some(slot) = own() {
-                        out.hold(slot);
+                    if let Some(slot) = backing_queue() {
+                        out.add_backing_queue(slot);
                     }
                     entry.index.route(message, out)
                 }
                 RouteDecision::Duplicate => false,
                 RouteDecision::Held => {
-                    return match own() {
-                        Some(slot) => out.hold(slot),
+                    return match backing_queue() {
+                        Some(slot) => out.add_backing_queue(slot),
                         None => out.refuse(),
                     };
                 }
@@ -287,8 +287,8 @@ impl Vhost {
         } else {
             entry.index.route(message, out)
         };
-        if !self.doomed.is_empty() {
-            out.targets.retain(|to| to.is_exchange() || !self.doomed.contains_key(&to.slot()));
+        if !self.deleting.is_empty() {
+            out.targets.retain(|to| to.is_exchange() || !self.deleting.contains_key(&to.slot()));
         }
         if !out.targets.is_empty() {
             out.accept(repeated);

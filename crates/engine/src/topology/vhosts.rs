@@ -86,7 +86,7 @@ impl Topology {
         name: &Arc<str>,
         changes: &mut Changes,
     ) -> Result<Outcome, BrokerError> {
-        if self.known_vhost(name)?.info.protected {
+        if self.require_vhost(name)?.info.protected {
             return Err(BrokerError::VhostProtected(name.clone()));
         }
         let Some(vhost) = self.vhosts.remove(name) else {

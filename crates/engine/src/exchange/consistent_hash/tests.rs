@@ -49,7 +49,7 @@ fn equal_weights_share_evenly() {
 }
 
 #[test]
-fn shares_are_as_the_weights() {
+fn shares_are_proportional_to_weights() {
     let choices = choices(&index(&["1", "2", "5"]));
     for (n, share) in [(0, 1.0 / 8.0), (1, 2.0 / 8.0), (2, 5.0 / 8.0)] {
         let found = share_of(&choices, n);
@@ -82,7 +82,7 @@ fn the_order_of_binding_does_not_matter() {
 }
 
 #[test]
-fn one_binding_of_a_destination_counts() {
+fn only_one_weight_per_destination_applies() {
     let mut index = index(&["1", "1"]);
     let before = choices(&index);
     add(&mut index, 1, "5");
@@ -110,7 +110,7 @@ fn with_argument(name: &str, value: &str) -> ConsistentHashIndex {
     let arguments = Table(vec![(name.into(), Value::LongString(value.into()))]);
     let mut index = ConsistentHashIndex::new(&arguments);
     (0..10).for_each(|n| add(&mut index, n, "1"));
-    assert!(!index.by_key_alone());
+    assert!(!index.depends_only_on_keys());
     index
 }
 

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_turns_negative_and_the_others_stay() {
+    fn delay_header_is_negated_and_other_headers_are_unchanged() {
         let negate = |value| {
             let headers = Table(vec![
                 ("a".into(), Value::Int(1)),

@@ -54,7 +54,7 @@ fn messages() -> Vec<Table> {
 }
 
 #[test]
-fn all_as_rabbitmq_answers() {
+fn match_all_equals_rabbitmq() {
     let one = || ("a", Value::Int(1));
     let all = || ("x-match", text("all"));
     let index = index(&[
@@ -91,7 +91,7 @@ fn all_as_rabbitmq_answers() {
 }
 
 #[test]
-fn any_as_rabbitmq_answers() {
+fn match_any_equals_rabbitmq() {
     let one = || ("a", Value::Int(1));
     let any = || ("x-match", text("any"));
     let index = index(&[
@@ -123,7 +123,7 @@ fn any_as_rabbitmq_answers() {
 }
 
 #[test]
-fn with_x_counts_names_with_x() {
+fn with_x_modes_match_x_headers() {
     let index = index(&[
         table(&[("x-match", text("all-with-x")), ("x-h", Value::Int(1))]),
         table(&[("x-match", text("any-with-x")), ("x-h", Value::Int(1)), ("a", text("b"))]),
@@ -134,14 +134,14 @@ fn with_x_counts_names_with_x() {
 }
 
 #[test]
-fn of_repeated_names_the_first_counts() {
+fn first_duplicate_header_wins() {
     let index = index(&[table(&[("a", Value::Int(1))]), table(&[("a", Value::Int(2))])]);
     let twice = table(&[("a", Value::Int(1)), ("b", Value::Int(0)), ("a", Value::Int(2))]);
     assert_eq!(routed(&index, &twice), [0]);
 }
 
 #[test]
-fn nested_values_and_odd_numbers_are_equal_to_themselves() {
+fn nested_values_and_special_floats_match_themselves() {
     let list = || Value::Array(vec![Value::Int(1), Value::Void, text("x")]);
     let values = [
         list(),
@@ -162,7 +162,7 @@ fn nested_values_and_odd_numbers_are_equal_to_themselves() {
 }
 
 #[test]
-fn a_match_that_is_none_is_named() {
+fn invalid_x_match_is_rejected() {
     let refused =
         |value: Value| check_arguments(&table(&[("x-match", value)])).unwrap_err().explain();
     let value = |value| {
@@ -182,7 +182,7 @@ fn a_match_that_is_none_is_named() {
 }
 
 #[test]
-fn damage_ends_the_headers() {
+fn headers_after_a_malformed_field_are_ignored() {
     let index = index(&[table(&[("a", Value::Int(1))]), table(&[])]);
     let mut bytes = table(&[("a", Value::Int(1))]).to_bytes();
     bytes.extend([1, b'b', b'?']);
@@ -226,7 +226,7 @@ fn arguments() -> impl Strategy<Value = Table> {
 }
 
 #[test]
-fn names_that_are_no_text_are_compared_octet_by_octet() {
+fn non_utf8_names_are_compared_bytewise() {
     let index = index(&[Table::try_from(TableView::new(b"\x01\xE9V")).unwrap()]);
     let routed = |headers: &[u8]| {
         let mut out = Vec::new();
@@ -262,7 +262,7 @@ fn naive(arguments: &Table, message: &Table) -> bool {
 
 proptest! {
     #[test]
-    fn the_index_agrees_with_the_rule(
+    fn index_matches_reference_implementation(
         bindings in prop::collection::vec((arguments(), any::<bool>()), 1..24),
         messages in prop::collection::vec(fields(), 1..8),
     ) {

@@ -33,7 +33,7 @@ fn naive(pattern: &str, key: &str) -> bool {
 
 /// Results recorded from RabbitMQ 4.3: each key with the patterns that it matched.
 #[test]
-fn the_matrix_of_rabbitmq() {
+fn topic_matching_equals_rabbitmq() {
     let patterns = [
         "#", "*", "", "a", "a.*", "a.#", "#.a", "*.a", "a.*.b", "a.#.b", "*.*", "*.#", "#.*",
         "#.a.#", "a.b", "a..b", ".", "a*", "#b", "*.#.*", "A",
@@ -75,7 +75,7 @@ fn the_matrix_of_rabbitmq() {
 }
 
 #[test]
-fn removal_prunes() {
+fn removing_bindings_prunes_the_trie() {
     let mut index = TopicIndex::default();
     let patterns = ["a.b.c", "a.b", "a.*.#", "#", "#.#", "", "x.#.y.*"];
     for (slot, pattern) in patterns.iter().enumerate() {
@@ -90,7 +90,7 @@ fn removal_prunes() {
 }
 
 #[test]
-fn a_binding_that_is_there_twice_leaves_with_the_second() {
+fn duplicate_binding_needs_two_removals() {
     let mut index = TopicIndex::default();
     index.add(&b"a.*"[..].into(), Target::queue(1));
     index.add(&b"a.*"[..].into(), Target::queue(1));
@@ -101,7 +101,7 @@ fn a_binding_that_is_there_twice_leaves_with_the_second() {
 }
 
 #[test]
-fn many_hashes_cost_no_more_than_the_trie() {
+fn many_hash_wildcards_do_not_backtrack() {
     let mut index = TopicIndex::default();
     let pattern = ["#.a"; 30].join(".");
     index.add(&pattern.as_bytes().into(), Target::queue(0));
@@ -121,7 +121,7 @@ fn key() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn the_trie_agrees_with_the_rule(
+    fn trie_matches_reference_implementation(
         steps in prop::collection::vec((key(), 0u32..4, any::<bool>()), 1..40),
         keys in prop::collection::vec(key(), 1..12),
     ) {

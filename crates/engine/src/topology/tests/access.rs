@@ -13,8 +13,8 @@ fn with_user(configure: &str, write: &str, read: &str) -> Topology {
     let mut topology = topology();
     let password = PasswordHash::new(HashAlgorithm::Sha512, b"secret", [0; 4]);
     let spec = UserSpec { name: "u".into(), password: Some(password), tags: Vec::new() };
-    topology.does(Command::PutUser(spec));
-    topology.does(Command::SetPermission(PermissionSpec {
+    topology.apply_ok(Command::PutUser(spec));
+    topology.apply_ok(Command::SetPermission(PermissionSpec {
         user: "u".into(),
         vhost: "/".into(),
         configure: configure.into(),
@@ -25,7 +25,7 @@ fn with_user(configure: &str, write: &str, read: &str) -> Topology {
 }
 
 #[test]
-fn logging_in() {
+fn login_checks_password_and_loopback() {
     let mut topology = with_user("", "", "");
     let login = |topology: &Topology, user: &str, password: &[u8], peer| {
         topology.authenticate(user, password, peer).map(|user| user.name.to_string())
@@ -38,12 +38,12 @@ fn logging_in() {
     assert_eq!(login(&topology, "guest", b"guest", REMOTE), Err(AuthError::LoopbackOnly));
     assert!(topology.authenticate_external("u", REMOTE).is_ok());
     assert_eq!(topology.authenticate_external("guest", REMOTE), Err(AuthError::LoopbackOnly));
-    topology.does(Command::SetUserPassword { name: "u".into(), password: None });
+    topology.apply_ok(Command::SetUserPassword { name: "u".into(), password: None });
     assert_eq!(login(&topology, "u", b"secret", LOCAL), Err(AuthError::InvalidCredentials));
 }
 
 #[test]
-fn patterns_decide() {
+fn permission_patterns_control_access() {
     let topology = with_user("^a", "", "b$");
     let user = topology.user("u").unwrap();
     let allowed = |permission, resource| topology.check(user, "/", permission, resource).is_ok();
@@ -61,9 +61,9 @@ fn patterns_decide() {
 }
 
 #[test]
-fn a_vhost_opens_to_who_has_a_record() {
+fn vhost_access_requires_a_permission_record() {
     let mut topology = with_user("", "", "");
-    topology.does(Command::PutVhost(VhostSpec { name: "v".into(), ..VhostSpec::default() }));
+    topology.apply_ok(Command::PutVhost(VhostSpec { name: "v".into(), ..VhostSpec::default() }));
     let user = topology.user("u").unwrap().clone();
     assert_eq!(topology.check_vhost(&user, "/"), Ok(()));
     let refused = |vhost| topology.check_vhost(&user, vhost).unwrap_err().explain();
@@ -76,7 +76,7 @@ fn topics() {
     let mut topology = with_user(".*", ".*", ".*");
     topology.exchanges(&[("t", "topic"), ("d", "direct")]);
     for exchange in ["t", "d"] {
-        topology.does(Command::SetTopicPermission(TopicPermissionSpec {
+        topology.apply_ok(Command::SetTopicPermission(TopicPermissionSpec {
             user: "u".into(),
             vhost: "/".into(),
             exchange: exchange.into(),
@@ -99,7 +99,7 @@ fn topics() {
     let bind = to_queue("t", "q", "#");
     assert!(topology.authorise_bind(&user, &bind).is_err());
     assert_eq!(topology.authorise_bind(&user, &to_queue("t", "q", "b.#")), Ok(()));
-    topology.does(Command::ClearTopicPermission {
+    topology.apply_ok(Command::ClearTopicPermission {
         user: "u".into(),
         vhost: "/".into(),
         exchange: Some("t".into()),
@@ -137,11 +137,14 @@ fn a_declare_is_checked_in_rabbitmqs_order() {
 }
 
 #[test]
-fn deleting_a_user_takes_its_permissions() {
+fn deleting_a_user_deletes_its_permissions() {
     let mut topology = with_user(".*", ".*", ".*");
-    let applied = topology.does(Command::DeleteUser { name: "u".into() });
+    let applied = topology.apply_ok(Command::DeleteUser { name: "u".into() });
     assert!(matches!(applied.changes[..], [Change::UserRemoved(_)]));
     assert!(topology.vhost("/").unwrap().permissions_of("u").is_none());
     assert_eq!(topology.permissions().count(), 1);
-    assert_eq!(topology.refuses(Command::DeleteUser { name: "u".into() }), "404 no such user: 'u'");
+    assert_eq!(
+        topology.apply_err(Command::DeleteUser { name: "u".into() }),
+        "404 no such user: 'u'"
+    );
 }

@@ -9,47 +9,47 @@ use std::collections::VecDeque;
 /// A node whose proposals commit later, with its log of committed commands.
 struct Node {
     topology: Topology,
-    under_way: VecDeque<Command>,
+    uncommitted: VecDeque<Command>,
     log: Vec<Command>,
 }
 
 impl Node {
     fn new(topology: Topology) -> Self {
-        Self { topology, under_way: VecDeque::new(), log: Vec::new() }
+        Self { topology, uncommitted: VecDeque::new(), log: Vec::new() }
     }
 
     fn propose(&mut self, command: Command) -> Result<Option<Applied>, BrokerError> {
         let applied = self.topology.submit(&command, NOW)?;
         match &applied {
-            None => self.under_way.push_back(command),
-            Some(applied) => self.follow(applied),
+            None => self.uncommitted.push_back(command),
+            Some(applied) => self.propose_follow_ups(applied),
         }
         Ok(applied)
     }
 
-    fn agree(&mut self) -> Option<Result<Applied, BrokerError>> {
-        let command = self.under_way.pop_front()?;
+    fn commit_next(&mut self) -> Option<Result<Applied, BrokerError>> {
+        let command = self.uncommitted.pop_front()?;
         self.log.push(command.clone());
         let result = self.topology.apply_committed(&command, NOW);
         if let Ok(applied) = &result {
-            self.follow(applied);
+            self.propose_follow_ups(applied);
         }
         Some(result)
     }
 
-    fn follow(&mut self, applied: &Applied) {
+    fn propose_follow_ups(&mut self, applied: &Applied) {
         for command in applied.changes.iter().filter_map(Change::follow_up_command) {
             let _ = self.propose(command);
         }
     }
 
-    fn agree_on_all(&mut self) {
-        while self.agree().is_some() {}
+    fn commit_all(&mut self) {
+        while self.commit_next().is_some() {}
     }
 }
 
 /// Replays a log on a node without transient state and with other limits.
-fn read_again(log: &[Command]) -> Topology {
+fn replay(log: &[Command]) -> Topology {
     let mut topology = Topology::new(TopologyConfig::default());
     for command in log {
         // A command that failed the first time fails again.
@@ -67,13 +67,13 @@ fn node() -> Node {
     let password = PasswordHash::new(HashAlgorithm::Sha256, b"guest", [1, 2, 3, 4]);
     for command in default_commands(&"/".into(), &"guest".into(), password, Vec::new()) {
         node.propose(command).unwrap();
-        node.agree_on_all();
+        node.commit_all();
     }
     node
 }
 
 #[test]
-fn what_is_transient_is_applied_at_once_and_agreed_on_by_nobody() {
+fn transient_commands_bypass_raft() {
     let mut node = node();
     let before = node.log.len();
     let fanout = ExchangeDeclare { durable: false, ..exchange("x", "fanout") };
@@ -93,29 +93,29 @@ fn what_is_transient_is_applied_at_once_and_agreed_on_by_nobody() {
     ] {
         assert!(node.propose(command.clone()).unwrap().is_some(), "{command:?}");
     }
-    assert_eq!((node.under_way.len(), node.log.len()), (0, before));
+    assert_eq!((node.uncommitted.len(), node.log.len()), (0, before));
 }
 
 #[test]
-fn durable_and_transient_queues_have_ids_of_their_own() {
+fn durable_and_transient_queue_ids_are_separate() {
     let mut node = node();
     node.propose(Command::DeclareQueue(transient_queue("t"))).unwrap();
     node.propose(Command::DeclareQueue(queue("d"))).unwrap();
-    node.agree_on_all();
+    node.commit_all();
     let id = |topology: &Topology, name| topology.queue("/", name).unwrap().id;
     assert!(id(&node.topology, "t").is_transient());
     assert_eq!(id(&node.topology, "d"), QueueId(1));
-    assert_eq!(id(&read_again(&node.log), "d"), QueueId(1));
+    assert_eq!(id(&replay(&node.log), "d"), QueueId(1));
 }
 
 #[test]
-fn nothing_is_agreed_on_where_nothing_would_change() {
+fn no_op_commands_are_not_proposed() {
     let mut node = node();
     node.propose(Command::DeclareQueue(queue("d"))).unwrap();
     node.propose(Command::Bind(to_queue("amq.direct", "d", "k"))).unwrap_err();
-    node.agree_on_all();
+    node.commit_all();
     node.propose(Command::Bind(to_queue("amq.direct", "d", "k"))).unwrap();
-    node.agree_on_all();
+    node.commit_all();
     let before = node.log.len();
     let again = node.propose(Command::DeclareQueue(queue("d"))).unwrap().unwrap();
     assert!(matches!(again.outcome, Outcome::QueueDeclared { created: false, .. }));
@@ -124,11 +124,11 @@ fn nothing_is_agreed_on_where_nothing_would_change() {
     let none =
         node.propose(Command::Unbind(to_queue("amq.direct", "d", "other"))).unwrap().unwrap();
     assert_eq!(none.outcome, Outcome::Unbound { existed: false });
-    assert_eq!((node.under_way.len(), node.log.len()), (0, before));
+    assert_eq!((node.uncommitted.len(), node.log.len()), (0, before));
 }
 
 #[test]
-fn a_durable_queue_under_way_keeps_a_transient_one_of_its_name_out() {
+fn uncommitted_durable_declare_reserves_the_name() {
     let mut node = node();
     assert!(node.propose(Command::DeclareQueue(queue("q"))).unwrap().is_none());
     let error = node.propose(Command::DeclareQueue(transient_queue("q"))).unwrap_err();
@@ -136,69 +136,69 @@ fn a_durable_queue_under_way_keeps_a_transient_one_of_its_name_out() {
         error.explain(),
         "inequivalent arg 'durable' for queue 'q' in vhost '/': received 'false' but current is 'true'"
     );
-    node.agree_on_all();
+    node.commit_all();
     assert!(node.topology.queue("/", "q").unwrap().durable);
     node.propose(Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None }).unwrap();
-    node.agree_on_all();
+    node.commit_all();
     node.propose(Command::DeclareQueue(transient_queue("q"))).unwrap().unwrap();
 }
 
 #[test]
-fn what_others_agreed_on_takes_the_place_of_what_is_here_alone() {
+fn committed_declare_replaces_a_transient_resource() {
     let mut topology = topology();
     topology.declare(transient_queue("q"));
     let fanout = ExchangeDeclare { durable: false, ..exchange("x", "fanout") };
-    topology.does(Command::DeclareExchange(fanout));
+    topology.apply_ok(Command::DeclareExchange(fanout));
     let applied = topology.apply_committed(&Command::DeclareQueue(queue("q")), NOW).unwrap();
-    assert_eq!(told(&applied), ["-queue q", "+queue q"]);
+    assert_eq!(change_summary(&applied), ["-queue q", "+queue q"]);
     let declare = Command::DeclareExchange(exchange("x", "topic"));
     let applied = topology.apply_committed(&declare, NOW).unwrap();
-    assert_eq!(told(&applied), ["-exchange x", "+exchange x"]);
+    assert_eq!(change_summary(&applied), ["-exchange x", "+exchange x"]);
 }
 
 #[test]
-fn queues_under_way_count_against_the_limits() {
+fn uncommitted_queues_count_against_limits() {
     let limits = TopologyLimits { queues: Some(2), ..TopologyLimits::default() };
     let mut node = Node::new(with_config(TopologyConfig { limits, ..TopologyConfig::default() }));
     node.propose(Command::DeclareQueue(queue("a"))).unwrap();
     node.propose(Command::DeclareQueue(transient_queue("b"))).unwrap();
     let error = node.propose(Command::DeclareQueue(queue("c"))).unwrap_err();
     assert_eq!(error, BrokerError::QueueLimit { name: "c".into(), limit: 2 });
-    node.agree_on_all();
+    node.commit_all();
     assert_eq!(node.topology.n_queues(), 2);
 }
 
 #[test]
-fn a_durable_auto_delete_exchange_goes_by_agreement_whatever_its_last_binding_was() {
+fn durable_auto_delete_exchange_is_always_deleted_through_raft() {
     let mut node = node();
     let x = ExchangeDeclare { auto_delete: true, ..exchange("x", "fanout") };
     for command in [Command::DeclareExchange(x), Command::DeclareQueue(queue("d"))] {
         node.propose(command).unwrap();
-        node.agree_on_all();
+        node.commit_all();
     }
     node.propose(Command::DeclareQueue(transient_queue("t"))).unwrap();
     node.propose(Command::Bind(to_queue("x", "t", ""))).unwrap();
     node.propose(Command::Bind(to_queue("x", "d", ""))).unwrap();
-    node.agree_on_all();
+    node.commit_all();
     // The transient binding keeps the exchange alive, although it is not in the log.
     node.propose(Command::Unbind(to_queue("x", "d", ""))).unwrap();
-    node.agree_on_all();
+    node.commit_all();
     assert!(node.topology.exchange("/", "x").is_some());
-    assert!(read_again(&node.log).exchange("/", "x").is_some());
+    assert!(replay(&node.log).exchange("/", "x").is_some());
     node.propose(Command::Unbind(to_queue("x", "t", ""))).unwrap();
     // The deletion is proposed, so new bindings are rejected.
     let error = node.propose(Command::Bind(to_queue("x", "t", ""))).unwrap_err();
     assert!(matches!(error, BrokerError::NotFound(_)));
-    node.agree_on_all();
+    node.commit_all();
     assert!(node.topology.exchange("/", "x").is_none());
-    assert!(read_again(&node.log).exchange("/", "x").is_none());
+    assert!(replay(&node.log).exchange("/", "x").is_none());
 }
 
 #[test]
-fn if_unused_looks_at_transient_bindings_before_it_is_agreed_on() {
+fn if_unused_checks_transient_bindings_before_proposing() {
     let mut node = node();
     node.propose(Command::DeclareExchange(exchange("x", "fanout"))).unwrap();
-    node.agree_on_all();
+    node.commit_all();
     node.propose(Command::DeclareQueue(transient_queue("t"))).unwrap();
     node.propose(Command::Bind(to_queue("x", "t", ""))).unwrap();
     let delete = Command::DeleteExchange { vhost: "/".into(), name: "x".into(), if_unused: true };
@@ -209,7 +209,7 @@ fn if_unused_looks_at_transient_bindings_before_it_is_agreed_on() {
 #[derive(Clone, Debug)]
 enum Step {
     Do(Command),
-    Agree,
+    Commit,
 }
 
 fn name(prefix: &'static str) -> impl Strategy<Value = Arc<str>> {
@@ -278,11 +278,11 @@ fn step() -> impl Strategy<Value = Step> {
         3 => binding().prop_map(Command::Unbind),
         3 => other_command(),
     ];
-    prop_oneof![3 => command.prop_map(Step::Do), 2 => Just(Step::Agree)]
+    prop_oneof![3 => command.prop_map(Step::Do), 2 => Just(Step::Commit)]
 }
 
 /// Returns the auto-delete exchanges that have no bindings but still exist.
-fn forgotten(topology: &Topology) -> Vec<Arc<str>> {
+fn unused_exchanges(topology: &Topology) -> Vec<Arc<str>> {
     let vhost = topology.vhost("/").unwrap();
     let was_bound = |name: &str| name.starts_with('x');
     vhost
@@ -295,26 +295,26 @@ fn forgotten(topology: &Topology) -> Vec<Arc<str>> {
 
 proptest! {
     #[test]
-    fn the_log_alone_makes_the_durable_part_again(steps in prop::collection::vec(step(), 1..120)) {
+    fn log_replay_rebuilds_the_durable_topology(steps in prop::collection::vec(step(), 1..120)) {
         let mut node = node();
         let limits = TopologyLimits { queues: Some(5), exchanges: Some(10), ..TopologyLimits::default() };
         node.topology.config.limits = limits;
         for step in steps {
             match step {
                 Step::Do(command) => drop(node.propose(command)),
-                Step::Agree => drop(node.agree()),
+                Step::Commit => drop(node.commit_next()),
             }
         }
-        node.agree_on_all();
-        let again = read_again(&node.log);
+        node.commit_all();
+        let again = replay(&node.log);
         prop_assert_eq!(node.topology.snapshot_commands(), again.snapshot_commands());
-        prop_assert!(node.topology.sought.is_empty());
-        let restored = read_again(&node.topology.snapshot_commands());
+        prop_assert!(node.topology.reservations.is_empty());
+        let restored = replay(&node.topology.snapshot_commands());
         prop_assert_eq!(restored.snapshot_commands(), again.snapshot_commands());
     }
 
     #[test]
-    fn every_auto_delete_exchange_goes_with_its_last_binding(
+    fn auto_delete_exchange_never_outlives_its_last_binding(
         steps in prop::collection::vec(step(), 1..120),
     ) {
         let mut node = node();
@@ -323,21 +323,21 @@ proptest! {
             let Step::Do(command) = step else { continue };
             let source = if let Command::Bind(spec) = &command { Some(spec.source.clone()) } else { None };
             let done = node.propose(command).is_ok();
-            node.agree_on_all();
+            node.commit_all();
             if let (true, Some(source)) = (done, source) {
                 bound.insert(source);
             }
             let gone = |name: &Arc<str>| node.topology.exchange("/", name).is_none();
             bound.retain(|name| !gone(name));
             let left: Vec<_> =
-                forgotten(&node.topology).into_iter().filter(|name| bound.contains(name)).collect();
+                unused_exchanges(&node.topology).into_iter().filter(|name| bound.contains(name)).collect();
             prop_assert!(left.is_empty(), "{left:?} have lost their bindings");
         }
     }
 }
 
 #[test]
-fn what_is_not_durable_is_told_to_another_node_and_made_there() {
+fn transient_topology_is_replicated_to_a_peer() {
     let (mut one, mut other) = (node(), node());
     one.topology.init_transient_ids(3);
     other.topology.init_transient_ids(4);
@@ -352,22 +352,22 @@ fn what_is_not_durable_is_told_to_another_node_and_made_there() {
             arguments: Table::default(),
         }),
     ];
-    let mut told = Vec::new();
+    let mut announced = Vec::new();
     for command in &commands {
         let applied = one.propose(command.clone()).unwrap().unwrap();
-        told.extend(applied.peer_commands(command, |queue| queue.id.boot() == 3));
+        announced.extend(applied.peer_commands(command, |queue| queue.id.boot() == 3));
     }
-    assert_eq!(told.len(), 3);
+    assert_eq!(announced.len(), 3);
     let all =
         |topology: &Topology, boot| topology.transient_commands(|queue| queue.id.boot() == boot);
-    assert_eq!(all(&one.topology, 3), told);
-    for command in &told {
+    assert_eq!(all(&one.topology, 3), announced);
+    for command in &announced {
         other.topology.apply_from_peer(command, NOW).unwrap();
     }
     let theirs = other.topology.queue("/", "t").unwrap();
     assert_eq!(theirs.id, one.topology.queue("/", "t").unwrap().id);
     // Only the first node announces its queue and the bindings to it.
-    assert_eq!(all(&other.topology, 4), told[..1]);
+    assert_eq!(all(&other.topology, 4), announced[..1]);
     let own = other.propose(Command::DeclareQueue(transient_queue("u"))).unwrap().unwrap();
-    assert_eq!(own.peer_commands(&told[1], |queue| queue.id.boot() == 4).len(), 1);
+    assert_eq!(own.peer_commands(&announced[1], |queue| queue.id.boot() == 4).len(), 1);
 }

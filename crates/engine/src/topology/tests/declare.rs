@@ -4,11 +4,11 @@ use super::*;
 use crate::topology::Examined;
 
 #[test]
-fn a_declare_creates_once() {
+fn declare_is_idempotent() {
     let mut topology = topology();
-    let applied = topology.does(Command::DeclareQueue(queue("q")));
-    assert_eq!(told(&applied), ["+queue q"]);
-    let again = topology.does(Command::DeclareQueue(queue("q")));
+    let applied = topology.apply_ok(Command::DeclareQueue(queue("q")));
+    assert_eq!(change_summary(&applied), ["+queue q"]);
+    let again = topology.apply_ok(Command::DeclareQueue(queue("q")));
     assert!(matches!(again.outcome, Outcome::QueueDeclared { created: false, .. }));
     assert!(again.changes.is_empty());
     assert_eq!(topology.n_queues(), 1);
@@ -20,7 +20,7 @@ fn a_redeclare_must_be_equivalent() {
     let mut topology = topology();
     let arguments = table(&[("x-max-length", Value::Int(3))]);
     topology.declare(QueueDeclare { arguments, ..queue("q") });
-    let mut refused = |declare| topology.refuses(Command::DeclareQueue(declare));
+    let mut refused = |declare| topology.apply_err(Command::DeclareQueue(declare));
     assert_eq!(
         refused(queue("q")),
         "406 inequivalent arg 'x-max-length' for queue 'q' in vhost '/': received none but \
@@ -67,60 +67,63 @@ fn exclusive_queues_belong_to_their_connection() {
     let locked = "405 cannot obtain exclusive access to locked queue 'e' in vhost '/'. It could be \
                   originally declared on another connection or the exclusive property value does \
                   not match that of the original declaration.";
-    assert_eq!(topology.refuses(Command::DeclareQueue(own(2))), locked);
-    assert_eq!(topology.refuses(Command::DeclareQueue(queue("e"))), locked);
+    assert_eq!(topology.apply_err(Command::DeclareQueue(own(2))), locked);
+    assert_eq!(topology.apply_err(Command::DeclareQueue(queue("e"))), locked);
     assert!(
         made.check_owner(ConnectionId(1)).is_ok() && made.check_owner(ConnectionId(2)).is_err()
     );
 }
 
 #[test]
-fn what_a_connection_owned_goes_with_it() {
+fn exclusive_queues_are_deleted_with_their_connection() {
     let mut topology = topology();
     let own = |name, n| QueueDeclare { exclusive_owner: Some(ConnectionId(n)), ..queue(name) };
     for (name, owner) in [("c", 1), ("a", 1), ("b", 2), ("d", 1)] {
         topology.declare(own(name, owner));
     }
-    topology.does(Command::DeleteQueue { vhost: "/".into(), name: "d".into(), id: None });
+    topology.apply_ok(Command::DeleteQueue { vhost: "/".into(), name: "d".into(), id: None });
     assert!(topology.owns_queues(ConnectionId(1)));
-    let applied = topology.does(Command::DeleteOwned { connection: ConnectionId(1) });
-    assert_eq!(told(&applied), ["-queue c", "-queue a"]);
+    let applied = topology.apply_ok(Command::DeleteOwned { connection: ConnectionId(1) });
+    assert_eq!(change_summary(&applied), ["-queue c", "-queue a"]);
     assert!(!topology.owns_queues(ConnectionId(1)));
     assert_eq!(topology.n_queues(), 1);
-    let again = topology.does(Command::DeleteOwned { connection: ConnectionId(1) });
+    let again = topology.apply_ok(Command::DeleteOwned { connection: ConnectionId(1) });
     assert_eq!(again.outcome, Outcome::Deleted { existed: false });
 }
 
 #[test]
-fn a_delete_by_id_spares_a_later_queue() {
+fn delete_by_id_ignores_a_recreated_queue() {
     let mut topology = topology();
     let first = topology.declare(queue("q"));
     let delete = |id| Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id };
-    assert_eq!(topology.does(delete(None)).outcome, Outcome::Deleted { existed: true });
+    assert_eq!(topology.apply_ok(delete(None)).outcome, Outcome::Deleted { existed: true });
     let second = topology.declare(queue("q"));
     assert!(second.id > first.id);
-    assert_eq!(topology.does(delete(Some(first.id))).outcome, Outcome::Deleted { existed: false });
+    assert_eq!(
+        topology.apply_ok(delete(Some(first.id))).outcome,
+        Outcome::Deleted { existed: false }
+    );
     assert_eq!(topology.queue("/", "q").unwrap().id, second.id);
     assert!(topology.queue_by_id(first.id).is_none());
 }
 
 #[test]
-fn a_queue_of_the_same_name_has_no_bindings() {
+fn recreated_queue_has_no_bindings() {
     let mut topology = topology();
     topology.queues(&["q"]);
     topology.bind_all(&[to_queue("amq.fanout", "q", "")]);
-    topology.does(Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
+    topology.apply_ok(Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
     topology.queues(&["q"]);
     assert!(topology.reached("amq.fanout", &[""]).is_empty());
     assert_eq!(topology.reached("", &["q"]), ["q"]);
 }
 
 #[test]
-fn names_of_the_broker_are_reserved() {
+fn amq_prefix_is_reserved() {
     let mut topology = topology();
     let name = crate::names::server_named([7; 16]);
     assert_eq!(
-        topology.refuses(Command::DeclareQueue(queue(&name))),
+        topology.apply_err(Command::DeclareQueue(queue(&name))),
         format!("403 queue name '{name}' contains reserved prefix 'amq.*'")
     );
     let made = topology.declare(QueueDeclare { server_named: true, ..queue(&name) });
@@ -130,21 +133,21 @@ fn names_of_the_broker_are_reserved() {
 }
 
 #[test]
-fn limits_of_queues() {
+fn queue_limits_are_enforced() {
     let mut topology = topology();
     let limit =
         |value| Command::SetVhostLimit { vhost: "/".into(), limit: VhostLimit::Queues, value };
-    topology.does(limit(Some(2)));
+    topology.apply_ok(limit(Some(2)));
     // The exchange's backing queue does not count.
     topology.exchanges(&[("recent", "x-recent-history")]);
     topology.queues(&["q1"]);
     topology.declare(QueueDeclare { exclusive_owner: Some(ConnectionId(1)), ..queue("e") });
     topology.queues(&["q1"]);
     assert_eq!(
-        topology.refuses(Command::DeclareQueue(queue("q2"))),
+        topology.apply_err(Command::DeclareQueue(queue("q2"))),
         "406 cannot declare queue 'q2': queue limit in vhost '/' (2) is reached"
     );
-    topology.does(limit(None));
+    topology.apply_ok(limit(None));
     topology.queues(&["q2"]);
 
     let limits = TopologyLimits { queues: Some(1), ..TopologyLimits::default() };
@@ -152,7 +155,7 @@ fn limits_of_queues() {
     topology.exchanges(&[("recent", "x-recent-history")]);
     topology.queues(&["q1"]);
     assert_eq!(
-        topology.refuses(Command::DeclareQueue(queue("q2"))),
+        topology.apply_err(Command::DeclareQueue(queue("q2"))),
         "406 cannot declare queue 'q2': queue limit in cluster (1) is reached"
     );
 }
@@ -162,7 +165,7 @@ fn quorum_queues_are_durable_shared_and_named() {
     let mut topology = topology();
     let quorum =
         || QueueDeclare { arguments: table(&[("x-queue-type", "quorum".into())]), ..queue("k") };
-    let mut refused = |declare| topology.refuses(Command::DeclareQueue(declare));
+    let mut refused = |declare| topology.apply_err(Command::DeclareQueue(declare));
     assert_eq!(
         refused(QueueDeclare { durable: false, ..quorum() }),
         "406 invalid property 'non-durable' for queue 'k' in vhost '/'"
@@ -185,7 +188,7 @@ fn quorum_queues_are_durable_shared_and_named() {
 }
 
 #[test]
-fn streams_are_made_and_keep_as_long_as_they_say() {
+fn stream_arguments_set_retention() {
     let stream = |fields: &[(&str, Value)]| {
         let mut arguments = table(fields);
         arguments.insert("x-queue-type", "stream");
@@ -194,11 +197,11 @@ fn streams_are_made_and_keep_as_long_as_they_say() {
     let mut topology = topology();
     for age in ["x", "0D"] {
         assert_eq!(
-            topology.refuses(stream(&[("x-max-age", age.into())])),
+            topology.apply_err(stream(&[("x-max-age", age.into())])),
             "406 invalid arg 'x-max-age' for queue 's' in vhost '/': invalid_max_age"
         );
     }
-    topology.does(stream(&[
+    topology.apply_ok(stream(&[
         ("x-max-length-bytes", Value::Long(1_000_000)),
         ("x-max-age", "2h".into()),
         ("x-stream-max-segment-size-bytes", Value::Int(1000)),
@@ -213,11 +216,11 @@ fn streams_are_made_and_keep_as_long_as_they_say() {
 }
 
 #[test]
-fn the_vhosts_default_type_is_for_plain_queues() {
+fn default_queue_type_applies_only_to_plain_durable_queues() {
     let mut topology = topology();
     let default_queue_type = Some(QueueKind::Quorum);
     let spec = VhostSpec { name: "/".into(), default_queue_type, ..VhostSpec::default() };
-    topology.does(Command::PutVhost(spec));
+    topology.apply_ok(Command::PutVhost(spec));
     let plain = topology.declare(queue("plain"));
     assert_eq!(plain.kind, QueueKind::Quorum);
     assert_eq!(plain.arguments, table(&[("x-queue-type", "quorum".into())]));
@@ -232,16 +235,16 @@ fn the_vhosts_default_type_is_for_plain_queues() {
 }
 
 #[test]
-fn a_dead_letter_exchange_is_text() {
+fn dead_letter_exchange_must_be_a_string() {
     let mut topology = topology();
     let arguments = table(&[("x-dead-letter-exchange", Value::Int(5))]);
     assert_eq!(
-        topology.refuses(Command::DeclareQueue(QueueDeclare { arguments, ..queue("q") })),
+        topology.apply_err(Command::DeclareQueue(QueueDeclare { arguments, ..queue("q") })),
         "406 invalid type 'signedint' for arg 'x-dead-letter-exchange' in queue 'q' in vhost '/'"
     );
 }
 
 #[test]
-fn a_queue_costs_little() {
+fn queue_metadata_stays_small() {
     assert!(size_of::<QueueMeta>() <= 360, "{}", size_of::<QueueMeta>());
 }

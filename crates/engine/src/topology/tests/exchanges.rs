@@ -35,9 +35,11 @@ fn a_vhost_starts_with_rabbitmqs_exchanges() {
 fn a_redeclare_must_be_equivalent() {
     let mut topology = topology();
     let arguments = table(&[("foo", Value::Int(1))]);
-    topology
-        .does(Command::DeclareExchange(ExchangeDeclare { arguments, ..exchange("x", "direct") }));
-    let mut refused = |declare| topology.refuses(Command::DeclareExchange(declare));
+    topology.apply_ok(Command::DeclareExchange(ExchangeDeclare {
+        arguments,
+        ..exchange("x", "direct")
+    }));
+    let mut refused = |declare| topology.apply_err(Command::DeclareExchange(declare));
     let start = "406 inequivalent arg";
     assert_eq!(
         refused(exchange("x", "fanout")),
@@ -64,45 +66,48 @@ fn a_redeclare_must_be_equivalent() {
         )
     );
     let arguments = table(&[("foo", Value::Int(2)), ("bar", "x".into())]);
-    topology
-        .does(Command::DeclareExchange(ExchangeDeclare { arguments, ..exchange("x", "direct") }));
+    topology.apply_ok(Command::DeclareExchange(ExchangeDeclare {
+        arguments,
+        ..exchange("x", "direct")
+    }));
 }
 
 #[test]
-fn the_alternate_exchange_is_the_argument_that_counts() {
+fn redeclare_compares_the_alternate_exchange() {
     let mut topology = topology();
     let with = |name: &str, value: Value| {
         let arguments = table(&[("alternate-exchange", value)]);
         Command::DeclareExchange(ExchangeDeclare { arguments, ..exchange(name, "direct") })
     };
-    topology.does(with("x", "ae".into()));
-    topology.does(with("x", Value::ByteArray(b"ae".to_vec())));
+    topology.apply_ok(with("x", "ae".into()));
+    topology.apply_ok(with("x", Value::ByteArray(b"ae".to_vec())));
     let start = "406 inequivalent arg 'alternate-exchange' for exchange";
     assert_eq!(
-        topology.refuses(with("x", "other".into())),
+        topology.apply_err(with("x", "other".into())),
         format!("{start} 'x' in vhost '/': received 'other' but current is 'ae'")
     );
     assert_eq!(
-        topology.refuses(with("x", Value::Int(5))),
+        topology.apply_err(with("x", Value::Int(5))),
         format!("{start} 'x' in vhost '/': received '5' but current is 'ae'")
     );
     assert_eq!(
-        topology.refuses(Command::DeclareExchange(exchange("x", "direct"))),
+        topology.apply_err(Command::DeclareExchange(exchange("x", "direct"))),
         format!(
             "{start} 'x' in vhost '/': received none but current is the value 'ae' of type 'longstr'"
         )
     );
     assert_eq!(
-        topology.refuses(with("n", Value::Void)),
+        topology.apply_err(with("n", Value::Void)),
         "406 invalid type 'void' for arg 'alternate-exchange' in exchange 'n' in vhost '/'"
     );
-    topology.does(with("n", "".into()));
+    topology.apply_ok(with("n", "".into()));
 }
 
 #[test]
 fn names_and_types_are_checked() {
     let mut topology = topology();
-    let mut refused = |name, kind| topology.refuses(Command::DeclareExchange(exchange(name, kind)));
+    let mut refused =
+        |name, kind| topology.apply_err(Command::DeclareExchange(exchange(name, kind)));
     assert_eq!(refused("", "direct"), "403 operation not permitted on the default exchange");
     assert_eq!(refused("x", "nope"), "406 unknown exchange type 'nope'");
     assert_eq!(refused("x", "Direct"), "406 unknown exchange type 'Direct'");
@@ -112,11 +117,11 @@ fn names_and_types_are_checked() {
         "403 exchange name 'amq.x' contains reserved prefix 'amq.*'"
     );
     assert_eq!(
-        topology.refuses(delete("", false)),
+        topology.apply_err(delete("", false)),
         "403 operation not permitted on the default exchange"
     );
     assert_eq!(
-        topology.refuses(delete("amq.direct", false)),
+        topology.apply_err(delete("amq.direct", false)),
         "403 deletion of system exchange 'amq.direct' in vhost '/' not allowed"
     );
 }
@@ -124,13 +129,16 @@ fn names_and_types_are_checked() {
 #[test]
 fn deleting() {
     let mut topology = topology();
-    assert_eq!(topology.does(delete("none", true)).outcome, Outcome::Deleted { existed: false });
+    assert_eq!(
+        topology.apply_ok(delete("none", true)).outcome,
+        Outcome::Deleted { existed: false }
+    );
     topology.queues(&["q"]);
     topology.exchanges(&[("s", "fanout"), ("d", "fanout")]);
     topology.bind_all(&[to_exchange("s", "d", ""), to_queue("s", "q", "")]);
-    topology.does(delete("d", true));
-    assert_eq!(topology.refuses(delete("s", true)), "406 exchange 's' in vhost '/' in use");
-    assert_eq!(told(&topology.does(delete("s", false))), ["-exchange s"]);
+    topology.apply_ok(delete("d", true));
+    assert_eq!(topology.apply_err(delete("s", true)), "406 exchange 's' in vhost '/' in use");
+    assert_eq!(change_summary(&topology.apply_ok(delete("s", false))), ["-exchange s"]);
     assert_eq!(topology.vhost("/").unwrap().n_bindings(), 0);
     assert_eq!(topology.n_exchanges(), 8);
 }
@@ -142,8 +150,8 @@ fn the_default_exchange_is_not_bound() {
     topology.exchanges(&[("x", "fanout")]);
     let refused = "403 operation not permitted on the default exchange";
     for spec in [to_queue("", "q", "q"), to_exchange("", "x", "k"), to_exchange("x", "", "k")] {
-        assert_eq!(topology.refuses(Command::Bind(spec.clone())), refused);
-        assert_eq!(topology.refuses(Command::Unbind(spec)), refused);
+        assert_eq!(topology.apply_err(Command::Bind(spec.clone())), refused);
+        assert_eq!(topology.apply_err(Command::Unbind(spec)), refused);
     }
 }
 
@@ -152,13 +160,13 @@ fn the_ends_of_a_binding_must_exist() {
     let mut topology = topology();
     topology.queues(&["q"]);
     topology.exchanges(&[("x", "fanout")]);
-    let mut refused = |spec| topology.refuses(Command::Bind(spec));
+    let mut refused = |spec| topology.apply_err(Command::Bind(spec));
     assert_eq!(refused(to_queue("x", "none", "")), "404 no queue 'none' in vhost '/'");
     assert_eq!(refused(to_queue("none", "q", "")), "404 no exchange 'none' in vhost '/'");
     assert_eq!(refused(to_queue("none", "none", "")), "404 no exchange 'none' in vhost '/'");
     assert_eq!(refused(to_exchange("x", "none", "")), "404 no exchange 'none' in vhost '/'");
     for spec in [to_queue("x", "none", ""), to_queue("none", "q", ""), to_queue("x", "q", "no")] {
-        let outcome = topology.does(Command::Unbind(spec)).outcome;
+        let outcome = topology.apply_ok(Command::Unbind(spec)).outcome;
         assert_eq!(outcome, Outcome::Unbound { existed: false });
     }
 }
@@ -176,12 +184,12 @@ fn bindings_differ_by_arguments() {
     topology.bind_all(&[with(&[]), with(&[]), with(&[a.clone(), b.clone()]), with(&[b, a])]);
     assert_eq!(topology.vhost("/").unwrap().bindings_from("x").count(), 2);
     assert_eq!(topology.reached("x", &["k"]), ["q"]);
-    topology.does(Command::Unbind(with(&[])));
+    topology.apply_ok(Command::Unbind(with(&[])));
     assert_eq!(topology.reached("x", &["k"]), ["q"]);
     let wider = with(&[("a", Value::Long(1)), ("b", Value::Int(2))]);
-    let outcome = topology.does(Command::Unbind(wider)).outcome;
+    let outcome = topology.apply_ok(Command::Unbind(wider)).outcome;
     assert_eq!(outcome, Outcome::Unbound { existed: false });
-    topology.does(Command::Unbind(with(&[("a", Value::Int(1)), ("b", Value::Int(2))])));
+    topology.apply_ok(Command::Unbind(with(&[("a", Value::Int(1)), ("b", Value::Int(2))])));
     assert!(topology.reached("x", &["k"]).is_empty());
 }
 
@@ -208,12 +216,12 @@ fn bindings_are_listed() {
 }
 
 #[test]
-fn auto_delete_exchanges_go_with_their_last_binding() {
+fn auto_delete_cascades_upstream() {
     let mut topology = topology();
     topology.queues(&["q"]);
     let auto = |name| ExchangeDeclare { auto_delete: true, ..exchange(name, "fanout") };
     for name in ["a", "b", "c"] {
-        topology.does(Command::DeclareExchange(auto(name)));
+        topology.apply_ok(Command::DeclareExchange(auto(name)));
     }
     topology.bind_all(&[
         to_exchange("a", "b", ""),
@@ -221,33 +229,36 @@ fn auto_delete_exchanges_go_with_their_last_binding() {
         to_queue("c", "q", ""),
     ]);
     let delete = Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None };
-    let applied = topology.does(delete);
-    assert_eq!(told(&applied), ["-queue q", "-exchange c", "-exchange b", "-exchange a"]);
+    let applied = topology.apply_ok(delete);
+    assert_eq!(change_summary(&applied), ["-queue q", "-exchange c", "-exchange b", "-exchange a"]);
     assert_eq!((topology.n_exchanges(), topology.vhost("/").unwrap().n_bindings()), (8, 0));
     // An exchange that was never a source stays; being a destination does not count.
-    topology.does(Command::DeclareExchange(auto("d")));
+    topology.apply_ok(Command::DeclareExchange(auto("d")));
     topology.exchanges(&[("s", "fanout")]);
     topology.bind_all(&[to_exchange("s", "d", "")]);
-    topology.does(Command::Unbind(to_exchange("s", "d", "")));
+    topology.apply_ok(Command::Unbind(to_exchange("s", "d", "")));
     assert!(topology.exchange("/", "d").is_some());
 }
 
 #[test]
-fn auto_delete_exchanges_in_a_circle() {
+fn auto_delete_handles_binding_cycles() {
     let mut topology = topology();
     topology.queues(&["q"]);
     for name in ["a", "b"] {
         let declare = ExchangeDeclare { auto_delete: true, ..exchange(name, "fanout") };
-        topology.does(Command::DeclareExchange(declare));
+        topology.apply_ok(Command::DeclareExchange(declare));
     }
     topology.bind_all(&[
         to_exchange("a", "b", ""),
         to_exchange("b", "a", ""),
         to_queue("b", "q", ""),
     ]);
-    topology.does(Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
+    topology.apply_ok(Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
     assert!(topology.exchange("/", "a").is_some() && topology.exchange("/", "b").is_some());
-    assert_eq!(told(&topology.does(delete("a", false))), ["-exchange a", "-exchange b"]);
+    assert_eq!(
+        change_summary(&topology.apply_ok(delete("a", false))),
+        ["-exchange a", "-exchange b"]
+    );
 }
 
 #[test]
@@ -257,7 +268,7 @@ fn an_exchange_bound_to_itself() {
     topology.exchanges(&[("x", "fanout")]);
     topology.bind_all(&[to_exchange("x", "x", ""), to_queue("x", "q", "")]);
     assert_eq!(topology.reached("x", &[""]), ["q"]);
-    topology.does(delete("x", false));
+    topology.apply_ok(delete("x", false));
     assert_eq!(topology.vhost("/").unwrap().n_bindings(), 0);
 }
 
@@ -283,15 +294,15 @@ fn each_queue_gets_one_copy() {
 }
 
 #[test]
-fn the_alternate_exchange_takes_what_finds_nothing() {
+fn alternate_exchange_receives_unroutable_messages() {
     let mut topology = topology();
     topology.queues(&["q", "lost"]);
     let alternate = |name: &str, kind, to: &str| {
         let arguments = table(&[("alternate-exchange", to.into())]);
         Command::DeclareExchange(ExchangeDeclare { arguments, ..exchange(name, kind) })
     };
-    topology.does(alternate("x", "direct", "y"));
-    topology.does(alternate("y", "headers", "ae"));
+    topology.apply_ok(alternate("x", "direct", "y"));
+    topology.apply_ok(alternate("y", "headers", "ae"));
     topology.exchanges(&[("ae", "fanout"), ("hole", "fanout")]);
     topology.bind_all(&[
         to_queue("x", "q", "k"),
@@ -302,35 +313,38 @@ fn the_alternate_exchange_takes_what_finds_nothing() {
     assert_eq!(topology.reached("x", &["other"]), ["lost"]);
     // A bound exchange counts as a destination even if it routes nowhere.
     assert_eq!(topology.reached("x", &["h"]), [""; 0]);
-    topology.does(delete("ae", false));
+    topology.apply_ok(delete("ae", false));
     assert_eq!(topology.reached("x", &["other"]), [""; 0]);
-    topology.does(alternate("loop", "direct", "loop"));
+    topology.apply_ok(alternate("loop", "direct", "loop"));
     assert_eq!(topology.reached("loop", &["k"]), [""; 0]);
-    topology.does(alternate("empty", "fanout", ""));
+    topology.apply_ok(alternate("empty", "fanout", ""));
     assert_eq!(topology.reached("empty", &["q"]), [""; 0]);
 }
 
 #[test]
-fn routes_by_headers_are_not_to_be_cached() {
+fn header_routes_are_not_cacheable() {
     let mut topology = topology();
     topology.queues(&["q"]);
     topology.exchanges(&[("x", "direct")]);
     topology.bind_all(&[to_exchange("x", "amq.headers", "h"), to_queue("x", "q", "k")]);
     let (vhost, mut out) = (topology.vhost("/").unwrap(), Routed::new(0));
-    let mut by_key_alone = |key: &[u8]| {
+    let mut depends_only_on_keys = |key: &[u8]| {
         vhost.route("x", &Routable::from_keys(&[key]), |_| RouteDecision::Route, &mut out);
         out.depends_only_on_keys()
     };
-    assert_eq!([by_key_alone(b"k"), by_key_alone(b"h"), by_key_alone(b"n")], [true, false, true]);
+    assert_eq!(
+        [depends_only_on_keys(b"k"), depends_only_on_keys(b"h"), depends_only_on_keys(b"n")],
+        [true, false, true]
+    );
 }
 
 #[test]
-fn every_change_of_routes_shows_in_the_version() {
+fn routing_changes_increment_the_routing_version() {
     let mut topology = topology();
     let version = topology.routing_version();
     let mut last = version.load(Ordering::Relaxed);
     let mut moved = |topology: &mut Topology, command| {
-        topology.does(command);
+        topology.apply_ok(command);
         let now = version.load(Ordering::Relaxed);
         std::mem::replace(&mut last, now) != now
     };
@@ -408,11 +422,11 @@ fn types_refuse_arguments_and_bindings_that_they_cannot_use() {
     let mut topology = topology();
     let arguments = table(&[("hash-property", "app_id".into())]);
     let declare = ExchangeDeclare { arguments, ..exchange("x", "x-consistent-hash") };
-    let refused = topology.refuses(Command::DeclareExchange(declare));
+    let refused = topology.apply_err(Command::DeclareExchange(declare));
     assert_eq!(refused, "406 Unsupported property: app_id");
     topology.exchanges(&[("hash", "x-consistent-hash"), ("local", "x-local-random")]);
     topology.queues(&["q"]);
-    let mut bind = |spec| topology.refuses(Command::Bind(spec));
+    let mut bind = |spec| topology.apply_err(Command::Bind(spec));
     assert_eq!(
         bind(to_queue("hash", "q", "a")),
         "406 The binding key must be an integer: <<\"a\">>"

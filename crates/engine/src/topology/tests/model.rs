@@ -232,7 +232,7 @@ fn command(step: &Step) -> Command {
     }
 }
 
-fn agree(topology: &Topology, model: &Model) -> Result<(), TestCaseError> {
+fn assert_matches_model(topology: &Topology, model: &Model) -> Result<(), TestCaseError> {
     let vhost = topology.vhost("/").unwrap();
     prop_assert_eq!(vhost.n_bindings(), model.edges.len());
     prop_assert_eq!(vhost.n_queues(), model.queues.len());
@@ -252,7 +252,7 @@ fn agree(topology: &Topology, model: &Model) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn any_commands_leave_the_routes_of_the_model(
+    fn routing_matches_model_after_random_commands(
         steps in prop::collection::vec(step(), 1..80),
     ) {
         let (mut topology, mut model) = (topology(), Model::default());
@@ -261,11 +261,11 @@ proptest! {
             let _ = topology.apply(&command(step), NOW);
             model.apply(step);
         }
-        agree(&topology, &model)?;
+        assert_matches_model(&topology, &model)?;
         let mut restored = Topology::new(TopologyConfig::default());
         for command in topology.snapshot_commands() {
-            restored.does(command);
+            restored.apply_ok(command);
         }
-        agree(&restored, &model)?;
+        assert_matches_model(&restored, &model)?;
     }
 }

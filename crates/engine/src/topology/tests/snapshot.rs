@@ -3,19 +3,19 @@
 use super::*;
 use crate::command::{TopicPermissionSpec, UserLimit, VhostLimit};
 
-fn again(topology: &Topology) -> Topology {
+fn restore(topology: &Topology) -> Topology {
     let mut restored = Topology::new(TopologyConfig::default());
     for command in topology.snapshot_commands() {
-        restored.does(command);
+        restored.apply_ok(command);
     }
     restored
 }
 
-fn filled() -> Topology {
+fn populated() -> Topology {
     let mut topology = topology();
     topology.exchanges(&[("x", "headers"), ("y", "topic")]);
     topology.queues(&["b", "a", "gone"]);
-    topology.does(Command::DeleteQueue { vhost: "/".into(), name: "gone".into(), id: None });
+    topology.apply_ok(Command::DeleteQueue { vhost: "/".into(), name: "gone".into(), id: None });
     let arguments = table(&[("x-max-length", Value::Int(4)), ("foo", Value::Void)]);
     topology.declare(QueueDeclare { arguments, ..queue("c") });
     let name = crate::names::server_named([9; 16]);
@@ -27,7 +27,7 @@ fn filled() -> Topology {
         BindingSpec { arguments, ..to_queue("x", "b", "") },
     ]);
     let default_queue_type = Some(QueueKind::Quorum);
-    topology.does(Command::PutVhost(VhostSpec {
+    topology.apply_ok(Command::PutVhost(VhostSpec {
         name: "/".into(),
         default_queue_type,
         tags: vec!["t".into()],
@@ -38,11 +38,11 @@ fn filled() -> Topology {
 }
 
 fn add_records(topology: &mut Topology) {
-    topology.does(Command::SetTracing { vhost: "/".into(), on: true });
+    topology.apply_ok(Command::SetTracing { vhost: "/".into(), on: true });
     let (limit, value) = (VhostLimit::Queues, Some(1));
-    topology.does(Command::SetVhostLimit { vhost: "/".into(), limit, value });
+    topology.apply_ok(Command::SetVhostLimit { vhost: "/".into(), limit, value });
     let (limit, value) = (UserLimit::Channels, Some(1));
-    topology.does(Command::SetUserLimit { user: "guest".into(), limit, value });
+    topology.apply_ok(Command::SetUserLimit { user: "guest".into(), limit, value });
     let spec = PolicySpec {
         vhost: "/".into(),
         name: "p".into(),
@@ -51,10 +51,10 @@ fn add_records(topology: &mut Topology) {
         priority: 3,
         definition: vec![("max-length".into(), 9.into())],
     };
-    topology.does(Command::PutPolicy(spec.clone()));
-    topology.does(Command::PutOperatorPolicy(spec));
-    topology.does(Command::PutGlobalParameter { name: "g".into(), value: true.into() });
-    topology.does(Command::PutParameter {
+    topology.apply_ok(Command::PutPolicy(spec.clone()));
+    topology.apply_ok(Command::PutOperatorPolicy(spec));
+    topology.apply_ok(Command::PutGlobalParameter { name: "g".into(), value: true.into() });
+    topology.apply_ok(Command::PutParameter {
         vhost: "/".into(),
         component: "federation-upstream-set".into(),
         name: "s".into(),
@@ -63,7 +63,7 @@ fn add_records(topology: &mut Topology) {
             "a".into(),
         )])]),
     });
-    topology.does(Command::SetTopicPermission(TopicPermissionSpec {
+    topology.apply_ok(Command::SetTopicPermission(TopicPermissionSpec {
         user: "guest".into(),
         vhost: "/".into(),
         exchange: "y".into(),
@@ -73,10 +73,10 @@ fn add_records(topology: &mut Topology) {
 }
 
 #[test]
-fn the_durable_part_comes_back_the_same() {
-    let mut topology = filled();
+fn snapshot_restores_the_durable_topology() {
+    let mut topology = populated();
     add_records(&mut topology);
-    let restored = again(&topology);
+    let restored = restore(&topology);
     assert_eq!(restored.snapshot_commands(), topology.snapshot_commands());
     let (old, new) = (topology.vhost("/").unwrap(), restored.vhost("/").unwrap());
     for queue in old.queues() {
@@ -94,19 +94,19 @@ fn the_durable_part_comes_back_the_same() {
 }
 
 #[test]
-fn ids_are_never_given_twice() {
+fn queue_ids_are_not_reused_after_restore() {
     let mut topology = topology();
     topology.queues(&["q"]);
     let last = topology.declare(queue("last")).id;
-    topology.does(Command::DeleteQueue { vhost: "/".into(), name: "last".into(), id: None });
-    assert!(again(&topology).declare(queue("new")).id > last);
+    topology.apply_ok(Command::DeleteQueue { vhost: "/".into(), name: "last".into(), id: None });
+    assert!(restore(&topology).declare(queue("new")).id > last);
 }
 
 #[test]
-fn what_is_not_durable_stays_out() {
-    let mut topology = filled();
+fn snapshot_excludes_transient_topology() {
+    let mut topology = populated();
     let before = topology.snapshot_commands();
-    topology.does(Command::DeclareExchange(ExchangeDeclare {
+    topology.apply_ok(Command::DeclareExchange(ExchangeDeclare {
         durable: false,
         ..exchange("transient", "fanout")
     }));
@@ -122,8 +122,8 @@ fn what_is_not_durable_stays_out() {
 }
 
 #[test]
-fn commands_survive_being_written_down() {
-    let mut topology = filled();
+fn commands_round_trip_through_serde() {
+    let mut topology = populated();
     add_records(&mut topology);
     let mut commands = topology.snapshot_commands();
     commands.push(Command::Bind(BindingSpec { key: [0, 255].into(), ..to_queue("x", "b", "") }));
@@ -132,9 +132,9 @@ fn commands_survive_being_written_down() {
 }
 
 #[test]
-fn outcomes_and_errors_survive_being_written_down() {
-    let mut topology = filled();
-    let outcome = topology.does(Command::DeclareQueue(queue("new"))).outcome;
+fn outcomes_and_errors_round_trip_through_serde() {
+    let mut topology = populated();
+    let outcome = topology.apply_ok(Command::DeclareQueue(queue("new"))).outcome;
     add_records(&mut topology);
     let text = serde_json::to_string(&outcome).unwrap();
     assert_eq!(serde_json::from_str::<Outcome>(&text).unwrap(), outcome);
@@ -144,7 +144,7 @@ fn outcomes_and_errors_survive_being_written_down() {
 }
 
 #[test]
-fn values_of_parameters_are_plain_json_to_people() {
+fn parameter_values_serialize_as_plain_json() {
     let text = r#"{"a":[1,-2.5,null,true],"b":{"c":"d"}}"#;
     let value: ParameterValue = serde_json::from_str(text).unwrap();
     assert_eq!(value.get("b").and_then(|b| b.get("c")).and_then(|c| c.as_str()), Some("d"));

@@ -2,14 +2,14 @@
 //! compare.
 
 /// An error text, and the byte offset at which parsing stopped.
-type Complaint = (&'static str, usize);
+type SyntaxError = (&'static str, usize);
 
 /// Returns the first syntax error, or `None` if the pattern has none of the errors detected here.
-pub(super) fn complaint(source: &str) -> Option<Complaint> {
-    read(source.as_bytes()).err()
+pub(super) fn diagnose(source: &str) -> Option<SyntaxError> {
+    scan(source.as_bytes()).err()
 }
 
-fn read(bytes: &[u8]) -> Result<(), Complaint> {
+fn scan(bytes: &[u8]) -> Result<(), SyntaxError> {
     let (mut at, mut open) = (0, 0);
     // Whether a quantifier may follow.
     let mut repeatable = false;
@@ -51,7 +51,7 @@ fn read(bytes: &[u8]) -> Result<(), Complaint> {
 }
 
 /// Returns the offset after the character class whose content starts at `at`.
-fn class_end(bytes: &[u8], at: usize) -> Result<usize, Complaint> {
+fn class_end(bytes: &[u8], at: usize) -> Result<usize, SyntaxError> {
     let negated = usize::from(bytes.get(at) == Some(&b'^'));
     let first = at + negated;
     let mut end = first;
@@ -74,7 +74,7 @@ fn class_end(bytes: &[u8], at: usize) -> Result<usize, Complaint> {
 }
 
 /// Returns the offset of the content of the group whose opening parenthesis precedes `at`.
-fn group_start(bytes: &[u8], at: usize) -> Result<usize, Complaint> {
+fn group_start(bytes: &[u8], at: usize) -> Result<usize, SyntaxError> {
     let rest = bytes.get(at..).unwrap_or_default();
     let named = rest.starts_with(b"?<") && !matches!(rest.get(2), Some(b'=' | b'!'));
     if named && !rest.contains(&b'>') {
@@ -86,7 +86,7 @@ fn group_start(bytes: &[u8], at: usize) -> Result<usize, Complaint> {
 }
 
 /// Checks the `n,m}` after an opening brace.
-fn repetition(bytes: &[u8], at: usize) -> Result<(), Complaint> {
+fn repetition(bytes: &[u8], at: usize) -> Result<(), SyntaxError> {
     let rest = bytes.get(at..).unwrap_or_default();
     let Some(end) = rest.iter().position(|byte| *byte == b'}') else { return Ok(()) };
     let inside = rest.get(..end).and_then(|inside| str::from_utf8(inside).ok());
@@ -106,8 +106,8 @@ mod tests {
 
     // rabbitmq: seen on 4.3
     #[test]
-    fn complaints_are_those_of_pcre() {
-        for (source, at, words) in [
+    fn syntax_errors_match_pcre() {
+        for (source, at, text) in [
             ("[", 1, "missing terminating ] for character class"),
             ("(", 1, "missing closing parenthesis"),
             (")", 1, "unmatched closing parenthesis"),
@@ -117,10 +117,10 @@ mod tests {
             ("(?<n", 4, "syntax error in subpattern name (missing terminator?)"),
             ("\\", 1, "\\ at end of pattern"),
         ] {
-            assert_eq!(complaint(source), Some((words, at)), "{source}");
+            assert_eq!(diagnose(source), Some((text, at)), "{source}");
         }
         for source in ["^(?!amq\\.).*", "[]a]", "[a-z]+", "(a|b)*", "x{1,2}", "(?<name>a)", "\\("] {
-            assert_eq!(complaint(source), None, "{source}");
+            assert_eq!(diagnose(source), None, "{source}");
         }
     }
 }
