@@ -115,7 +115,7 @@ fn reference_page_is_up_to_date() {
     let page = with_table(&current, "arguments", header, argument_cells);
     let header = "Policy key | Queue types | Value | Operator policy | Winner";
     let page = with_table(&page, "policy keys", header, |row, description| {
-        row.argument.and(policy_cells(row, description))
+        policy_cells(row, description).filter(|_| row.argument.is_some())
     });
     let page =
         with_table(&page, "policy-only keys", &format!("{header} | Meaning"), |row, text| {

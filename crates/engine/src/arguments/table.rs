@@ -17,9 +17,10 @@
 //! Arguments are validated in row order. That order and the redeclare positions are RabbitMQ's, and
 //! decide which error is reported when several arguments are invalid or differ.
 //!
-//! Raft apply uses the table, so all nodes of a cluster must accept the same values. `QueueSettings`
-//! is serialized by position. Replica placement (`ha-*`, group sizes, locators) is not part of
-//! `QueueSettings`: the cluster crate reads those arguments and keys itself.
+//! Raft apply uses the table, so all nodes of a cluster must accept the same values.
+//! `QueueSettings` is serialized by position, so a new field changes its encoding. Replica
+//! placement (`ha-*`, group sizes, locators) is not part of `QueueSettings`: the cluster crate
+//! reads those arguments and keys itself.
 // rabbitmq: queue.declare arguments, policy validators
 
 use super::row::{Argument, Merge, PolicyKey, Row};
