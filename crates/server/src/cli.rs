@@ -1,4 +1,4 @@
-//! The command line: what there is to type, and what `--help` says.
+//! The command-line definition and its help texts.
 
 mod banner;
 mod config_commands;
@@ -18,37 +18,40 @@ use leveret_ctl::verbs::CtlArgs;
 use leveret_perf::PerfArgs;
 use std::path::PathBuf;
 
-/// A message broker for AMQP 0-9-1 that takes RabbitMQ's place.
+/// A RabbitMQ-compatible message broker for AMQP 0-9-1.
 #[derive(Debug, Parser)]
-#[command(name = "leveret", version, about, max_term_width = 100)]
+#[command(name = "leveret", version, max_term_width = 100)]
 #[command(arg_required_else_help = true, subcommand_required = true)]
-#[command(after_help = "Start a broker with `leveret serve`; any RabbitMQ client connects to it.")]
+#[command(
+    after_help = "Start a broker with `leveret serve`, then connect with any AMQP 0-9-1 client."
+)]
 pub(crate) struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// What the program can do.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a broker until it is told to stop.
+    /// Run the broker in the foreground.
     Serve(Serve),
-    /// Look at a configuration before a broker starts with it.
+    /// Validate or print the configuration without starting a broker.
     Config {
-        /// What to do with it.
+        /// The action to run.
         #[command(subcommand)]
         command: ConfigCommand,
     },
     Perf(PerfArgs),
-    /// Read everything in a data directory, verify every checksum and say what is in it.
+    /// Verify every checksum in a data directory and report its contents.
     ///
-    /// The broker that uses the directory must have been stopped. Nothing is changed.
+    /// The broker must be stopped. Nothing is modified.
     Check(DataArgs),
-    /// Make a damaged data directory usable again: keep what can be read, and say what is lost.
+    /// Salvage a corrupt data directory and report the data that is lost.
     ///
-    /// For a broker that refuses to start because its messages, or its vhosts, users and queues, are
-    /// damaged. The damaged files stay beside the repaired ones. Make a copy of the directory first.
+    /// Use this when the broker refuses to start because its message store or its metadata (vhosts,
+    /// users, queues) is corrupt. The corrupt files are kept beside the repaired ones. Copy the
+    /// directory first.
     Repair(DataArgs),
     Backup(BackupArgs),
     Restore(RestoreArgs),
@@ -58,14 +61,14 @@ pub(crate) enum Command {
     #[command(hide = true)]
     Plugins(PluginsArgs),
     Top(TopArgs),
-    /// Print what a shell needs to complete commands: `source <(leveret completion bash)`.
+    /// Print a shell completion script: `source <(leveret completion bash)`.
     Completion {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: Shell,
     },
 }
 
-/// The completion script of a shell.
+/// Returns the completion script for a shell.
 pub(crate) fn completion(shell: Shell) -> Vec<u8> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "leveret", &mut script);
@@ -76,54 +79,55 @@ pub(crate) fn completion(shell: Shell) -> Vec<u8> {
 #[derive(Clone, Debug, Default, Args)]
 #[command(after_help = SERVE_HELP)]
 pub(crate) struct Serve {
-    /// Configuration file: leveret's own (TOML), or a rabbitmq.conf if its name ends with .conf.
+    /// Configuration file: TOML, or RabbitMQ's format if the name ends in .conf.
     #[arg(long, value_name = "FILE", env = "LEVERET_CONFIG")]
     pub(crate) config: Option<PathBuf>,
-    /// Directory that holds everything the broker keeps [default: ./data].
+    /// Data directory [default: ./data].
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Where clients connect; can be given several times [default: *:5672].
+    /// AMQP listen address; repeatable [default: *:5672].
     #[arg(long, value_name = "ADDR")]
     pub(crate) amqp_listen: Vec<String>,
-    /// Where clients connect with TLS; needs certificates in the configuration [default: nowhere].
+    /// AMQP over TLS listen address; repeatable; requires tls.certfile and tls.keyfile [default:
+    /// none].
     #[arg(long, value_name = "ADDR")]
     pub(crate) amqp_tls_listen: Vec<String>,
-    /// Where the management API is served [default: *:15672].
+    /// Management API and web UI listen address; repeatable [default: *:15672].
     #[arg(long, value_name = "ADDR")]
     pub(crate) management_listen: Vec<String>,
-    /// Where /metrics is served for Prometheus [default: *:15692].
+    /// Prometheus metrics listen address; repeatable [default: *:15692].
     #[arg(long, value_name = "ADDR")]
     pub(crate) prometheus_listen: Vec<String>,
-    /// Where other nodes of a cluster connect; needs `cluster.secret` in the configuration [default: nowhere].
+    /// Listen address for other cluster nodes; requires cluster.secret [default: none].
     #[arg(long, value_name = "ADDR")]
     pub(crate) cluster_listen: Option<String>,
-    /// Name of this node [default: rabbit@HOSTNAME].
+    /// Node name [default: rabbit@HOSTNAME].
     #[arg(long, value_name = "NAME")]
     pub(crate) node_name: Option<String>,
-    /// error, warn, info, debug or trace [default: info].
+    /// Log level: error, warn, info, debug, trace, or a filter by module [default: info].
     #[arg(long, value_name = "LEVEL")]
     pub(crate) log_level: Option<String>,
 }
 
 const SERVE_HELP: &str = "\
-Addresses are HOST:PORT; [::]:5672 takes IPv6 and IPv4, 127.0.0.1:5672 this machine only.
+Addresses are HOST:PORT; [::]:5672 accepts IPv6 and IPv4, 127.0.0.1:5672 only local clients.
 
-Everything can also be set in the configuration file and in the environment, where a key is
-LEVERET_ and its path: amqp.heartbeat is LEVERET_AMQP_HEARTBEAT. Flags beat the environment, the
-environment beats the file. RabbitMQ's own rabbitmq.conf and variables (RABBITMQ_CONFIG_FILE,
-RABBITMQ_DEFAULT_USER, ...) are read as well, and leveret's beat them.
+`leveret config reference` lists all settings. Each can be set in the configuration file or as an
+environment variable: amqp.heartbeat is LEVERET_AMQP_HEARTBEAT. Flags override the environment,
+which overrides the file. rabbitmq.conf and RabbitMQ's variables (RABBITMQ_CONFIG_FILE,
+RABBITMQ_DEFAULT_USER, ...) are also read, below leveret's own file and variables respectively.
 
 Examples:
   leveret serve
   leveret serve --config /etc/rabbitmq/rabbitmq.conf
   leveret serve --data-dir /var/lib/leveret --amqp-listen '[::]:5672'
-  LEVERET_AUTH_LOOPBACK_USERS= leveret serve     let guest in from everywhere (not for production)";
+  LEVERET_AUTH_LOOPBACK_USERS= leveret serve     allow remote guest logins (not for production)";
 
 impl Serve {
-    /// The configuration that these flags, the environment and the file make together.
+    /// Loads the configuration from the file, the environment and these flags.
     ///
     /// # Errors
-    /// What a person must correct.
+    /// Returns the first invalid setting.
     pub(crate) fn load(
         &self,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -148,12 +152,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_line_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn shells_complete_the_verbs_of_ctl() {
+    fn completion_includes_ctl_verbs() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let script = String::from_utf8(completion(shell)).unwrap();
             assert!(script.contains("set_permissions"), "{shell}");
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_reach_the_configuration() {
+    fn flags_set_configuration_values() {
         let cli = Cli::try_parse_from([
             "leveret",
             "serve",

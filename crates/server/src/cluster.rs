@@ -1,9 +1,10 @@
-//! This broker as a node of a cluster: what it remembers of that, how it begins, and what `leveret cluster` can ask of it.
+//! Cluster integration: persisted membership, discovery at startup, graceful stop, and the routes
+//! behind `leveret cluster`.
 //!
-//! A broker becomes a node, or stops being one, by starting again within its process: what is to come is written into the
-//! data directory first ([`folder`]), so that a crash in between changes nothing.
+//! A broker joins or leaves a cluster by restarting. The intended change is first written to the
+//! data directory ([`membership`]), so a crash in between does not affect the outcome.
 
-mod folder;
+mod membership;
 mod mutual_tls;
 mod peering;
 pub(crate) mod routes;
@@ -11,7 +12,7 @@ pub(crate) mod start;
 mod stop;
 mod view;
 
-pub(crate) use folder::is_member;
-pub(crate) use peering::{Peering, lease};
-pub(crate) use stop::Stopping;
-pub(crate) use view::{Answers, View};
+pub(crate) use membership::is_member;
+pub(crate) use peering::{PeerHandler, watch_lease};
+pub(crate) use stop::GracefulStop;
+pub(crate) use view::{ClusterView, PeerHttpService};

@@ -1,7 +1,10 @@
-//! What a person can set, and nothing else: one TOML file, of which every key can also be given
-//! in the environment, and the common ones as flags; RabbitMQ's own file and variables are read as well. The doc comment of each field says what it
-//! does, its default, what it costs and when to change it. How the layers are put together is in
-//! [`load`].
+//! The configuration: one TOML file, with every key also available as an environment variable and
+//! the common ones as flags. RabbitMQ's file and variables are read too; [`load`] merges the
+//! layers.
+//!
+//! The reference page and the JSON Schema are generated from the fields' doc comments. They add
+//! each default from the `Default` implementation, so a comment states the meaning, the unit and
+//! the behaviour at the limit, and explains only defaults that are special.
 
 pub(crate) mod data_location;
 mod default_queue_type;
@@ -25,6 +28,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports a released name")]
+pub use crate::renamed::items::Notices;
 pub use default_queue_type::DefaultQueueType;
 pub use load::{ConfigError, Flags};
 pub use new_vhosts::{NewLimits, NewPolicy, NewUser, NewVhosts};
@@ -33,349 +39,371 @@ pub use password_hashing::PasswordHashing;
 pub use traces::Traces;
 pub use values::{ByteSize, MemoryWatermark, Secret};
 
-/// The whole configuration. In the environment a key is `LEVERET_` and its path in capitals with
-/// `_` between the parts: `amqp.listen` is `LEVERET_AMQP_LISTEN`, lists are separated by commas.
+/// The complete configuration. A key's environment variable is `LEVERET_` followed by its path in
+/// upper case with `_` as the separator: `amqp.listen` is `LEVERET_AMQP_LISTEN`. Lists are
+/// comma-separated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The directory that holds everything the broker keeps. Default `./data`. One process at a
-    /// time may use it. Put it on the disk whose speed should decide how fast persistent messages are.
+    /// Directory for all persistent state. Only one process can use it at a time. The speed of its
+    /// disk determines the throughput of persistent messages.
     pub data_dir: PathBuf,
-    /// The node's name, shown by the management API and in metrics. Default `rabbit@` and the
-    /// host name, as RabbitMQ. Set it where host names change, as in containers.
+    /// Node name shown in the management API and in metrics. Defaults to `rabbit@HOSTNAME`, as in
+    /// RabbitMQ. Set it if the host name can change, as in containers.
     pub node_name: String,
-    /// The name of the cluster, shown by the management API and in metrics. Default: the node's name. The
-    /// global parameter `cluster_name` beats it.
+    /// Cluster name shown in the management API and in metrics. Defaults to the node name. The
+    /// global parameter `cluster_name` overrides it.
     pub cluster_name: String,
-    /// Threads that run connections. Default 0: one for each core. Fewer leave cores to other
-    /// programs on the machine.
+    /// Number of threads that serve connections. 0 means one per core.
     pub worker_threads: usize,
-    /// What queues are that are declared without `x-queue-type`, in vhosts that are made from now on and name no default of
-    /// their own: `classic` (default), `quorum` or `stream`. Queues that are exclusive or delete themselves are classic always.
+    /// Type of queues declared without `x-queue-type`: `classic`, `quorum` or `stream`. Applies to
+    /// vhosts created from now on that set no default of their own. Exclusive and auto-delete
+    /// queues are always classic.
     pub default_queue_type: DefaultQueueType,
-    /// AMQP listeners and what connections may do.
+    /// AMQP listeners and per-connection limits. Reloaded values apply to new connections.
     pub amqp: Amqp,
-    /// Certificates of the TLS listeners.
+    /// Certificates for all TLS listeners. The files are read at startup and again on SIGHUP;
+    /// existing connections are not affected.
     pub tls: Tls,
-    /// The management HTTP API.
+    /// The management HTTP API and web UI.
     pub management: Management,
-    /// The Prometheus endpoint.
+    /// The Prometheus metrics endpoint.
     pub prometheus: Prometheus,
-    /// The log.
+    /// Logging. The log is written to standard error.
     pub log: Log,
-    /// Memory and disk alarms.
+    /// Memory and disk alarms. While an alarm is active, the broker stops reading from connections
+    /// that publish.
     pub resources: Resources,
-    /// Who may log in when the data directory is new.
+    /// Authentication. The `default_*` keys apply only when the data directory is new.
     pub auth: Auth,
-    /// Vhosts, users, queues and the like that are taken in at the start.
+    /// Definitions files (vhosts, users, queues and so on) to import at every start, as exported by
+    /// RabbitMQ 3.x, 4.x or leveret. Existing objects are kept. A new broker with definitions files
+    /// gets no default user or vhost.
     pub definitions: Definitions,
-    /// What vhosts begin with that are made from now on.
+    /// Limits, operator policies and users to apply to each newly created vhost.
     pub new_vhosts: NewVhosts,
-    /// Bounds on what clients may create.
+    /// Broker-wide limits on the number of objects. Creating an object beyond a limit fails.
     pub limits: Limits,
-    /// This broker as a node of a cluster.
+    /// Clustering. `leveret cluster init` creates a cluster and `leveret cluster join` joins one;
+    /// `cluster.seeds` does either automatically.
     pub cluster: Cluster,
-    /// Who is told when a node comes or goes and when queues change their leader or lose copies.
-    pub notices: Notices,
-    /// Distributed tracing.
+    /// Cluster events: a node going up or down, or a queue changing its leader or losing replicas.
+    /// Events are always logged and published to the exchange `amq.rabbitmq.event`.
+    pub notices: Events,
+    /// Distributed tracing with OpenTelemetry. A message's `traceparent` header always reaches its
+    /// consumers. With `traces.url` set, the broker adds a span for the publish (with the number of
+    /// queues) and for each delivery (with the queue).
     pub traces: Traces,
-    /// How nodes find each other, in the words of rabbitmq.conf (`peer_discovery_backend`,
-    /// `classic_config.nodes.1`, ...). Kept as it is and without effect: set `cluster.seeds`.
+    /// RabbitMQ's peer discovery keys (`peer_discovery_backend`, `classic_config.nodes.1`, ...).
+    /// Accepted but ignored; use `cluster.seeds`.
     pub cluster_formation: BTreeMap<String, String>,
 }
 
 impl Config {
-    /// The same for people to read: what is secret and there is `***`.
+    /// Returns a copy for display, with each non-empty secret replaced by `***`.
     #[must_use]
     pub fn without_secrets(&self) -> Self {
-        let mut shown = self.clone();
-        let own = [
-            &mut shown.auth.default_pass,
-            &mut shown.cluster.secret,
-            &mut shown.notices.webhook.secret,
-            &mut shown.traces.header,
+        let mut masked = self.clone();
+        let secrets = [
+            &mut masked.auth.default_pass,
+            &mut masked.cluster.secret,
+            &mut masked.notices.webhook.secret,
+            &mut masked.traces.header,
         ];
-        let of_users = shown.new_vhosts.users.values_mut().map(|user| &mut user.password);
-        for secret in own.into_iter().chain(of_users) {
+        let passwords = masked.new_vhosts.users.values_mut().map(|user| &mut user.password);
+        for secret in secrets.into_iter().chain(passwords) {
             if !secret.0.is_empty() {
                 *secret = Secret("***".to_owned());
             }
         }
-        shown
+        masked
     }
 }
 
-/// AMQP listeners and what connections may do.
+/// The `[amqp]` section: listeners and per-connection limits.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Amqp {
-    /// Where plain AMQP is accepted. Default `["*:5672"]`: every interface, over IPv4 and, where
-    /// the machine has it, IPv6. An empty list leaves only TLS.
+    /// Listen addresses for plain AMQP. `*` means all interfaces, over IPv4 and, if available,
+    /// IPv6. An empty list disables plain AMQP.
     #[serde(deserialize_with = "values::one_or_many")]
     pub listen: Vec<String>,
-    /// Where AMQP over TLS is accepted, by convention port 5671. Default none. Needs `tls.certfile`
-    /// and `tls.keyfile`. Costs a handshake of about a millisecond of CPU per connection.
+    /// Listen addresses for AMQP over TLS, conventionally port 5671. Requires `tls.certfile` and
+    /// `tls.keyfile`. Each handshake costs about 1 ms of CPU.
     #[serde(deserialize_with = "values::one_or_many")]
     pub tls_listen: Vec<String>,
-    /// Connections the kernel holds until they are accepted. Default 1024 (the kernel may cap it:
-    /// `net.core.somaxconn`). Raise it when thousands of clients reconnect at the same moment.
+    /// Listen backlog in connections; the kernel caps it at `net.core.somaxconn`. Raise it if
+    /// thousands of clients reconnect at once.
     pub backlog: u32,
-    /// Milliseconds a client has to get through the AMQP handshake. Default 10000. Costs nothing;
-    /// lower it on listeners that strangers can reach.
+    /// Time in milliseconds to complete the AMQP handshake, after which the connection is closed.
+    /// Lower it on untrusted networks.
     pub handshake_timeout: u64,
-    /// Seconds between heartbeats that are proposed to clients. Default 60, 0 for none. Lower
-    /// values find dead peers sooner and cost one small frame per interval and connection.
+    /// Heartbeat timeout in seconds proposed to clients; 0 proposes none. Lower values detect dead
+    /// peers sooner and cost one small frame per interval and connection.
     pub heartbeat: u16,
-    /// Bytes of the largest frame. Default 131072, at least 4096. Larger frames carry large bodies
-    /// in fewer pieces and cost that much buffer for each connection that sends them.
+    /// Maximum frame size in bytes, at least 4096. A client that negotiates or sends a larger frame
+    /// is disconnected. Larger frames split bodies less, but need a buffer of that size per sending
+    /// connection.
     pub frame_max: u32,
-    /// Channels of one connection. Default 2047. Each open channel costs about a kilobyte.
+    /// Maximum number of channels per connection, 1 to 65535. Opening one more closes the
+    /// connection with 530. An open channel uses about 1 kB.
     pub channel_max: u16,
-    /// Client connections of the node. Default 0: as many as there are file descriptors. A client
-    /// beyond it is told so with 530.
+    /// Maximum number of client connections on this node; further clients are refused with 530. 0
+    /// means limited only by file descriptors.
     pub connection_max: u64,
-    /// Bytes of the largest message body. Default 134217728, at most 536870912, in a cluster
-    /// 134217728. A body is held in memory until it is complete.
+    /// Maximum message body size in bytes: at most 536870912, or 134217728 in a cluster. A larger
+    /// publish closes the channel with 406. A body is buffered in memory until it is complete.
     pub max_message_size: ByteSize,
-    /// Consumers of one channel. Default 0: no bound. Set it where clients leak consumers.
+    /// Maximum number of consumers per channel; one more closes the connection with 530. 0 means
+    /// unlimited. Set it if clients leak consumers.
     pub consumer_max_per_channel: u32,
-    /// Prefetch of consumers whose channel did not set one. Default 0: no bound, as RabbitMQ.
+    /// Prefetch count for consumers whose channel has not set one. 0 means unlimited, as in
+    /// RabbitMQ.
     pub default_consumer_prefetch: u16,
-    /// Milliseconds a delivery of a quorum queue may stay unacknowledged before its channel is
-    /// closed. Default 1800000, 0 for ever. Raise it for work that takes longer.
+    /// Time in milliseconds that a delivery from a quorum queue may stay unacknowledged before its
+    /// channel is closed. 0 disables the timeout.
     pub consumer_timeout: u64,
-    /// The version of RabbitMQ that clients and the HTTP API are told. Default `3.13.7`, with which clients use
-    /// everything that there is. Set another where a tool refuses it.
+    /// RabbitMQ version reported to clients and by the HTTP API. With the default, clients enable
+    /// every feature that leveret has. Change it if a tool rejects that version.
     pub product_version: String,
-    /// How clients may log in: `PLAIN`, `AMQPLAIN`, `EXTERNAL`. Default: the first two, and `EXTERNAL` where
-    /// `tls.verify` is `verify_peer`. Leave out what is not used on listeners that strangers can reach.
+    /// SASL mechanisms to offer: `PLAIN`, `AMQPLAIN`, `EXTERNAL`. An empty list means the first
+    /// two, plus `EXTERNAL` if `tls.verify` is `verify_peer`. On untrusted networks, list only
+    /// those in use.
     #[serde(deserialize_with = "values::one_or_many")]
     pub auth_mechanisms: Vec<String>,
 }
 
-/// Certificates of the TLS listeners. They are read at the start and again on SIGHUP, for clients that come then.
+/// The `[tls]` section: certificates for all TLS listeners.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tls {
-    /// PEM file with the server's certificate and its chain. No default.
+    /// PEM file with the server certificate and its chain.
     pub certfile: Option<PathBuf>,
-    /// PEM file with the server's private key. No default.
+    /// PEM file with the server's private key.
     pub keyfile: Option<PathBuf>,
-    /// PEM file with the authorities that sign client certificates. Needed for `verify_peer`.
+    /// PEM file with the CA certificates that client certificates are verified against. Required
+    /// for `verify_peer`.
     pub cacertfile: Option<PathBuf>,
-    /// `verify_none` (default): clients need no certificate. `verify_peer`: a certificate that a
-    /// client sends must be signed by `cacertfile`; its subject is the user name of EXTERNAL.
+    /// `verify_none` ignores client certificates. `verify_peer` requires any client certificate to
+    /// be signed by a CA in `cacertfile`; its subject is the user name for SASL `EXTERNAL`.
     pub verify: Verify,
-    /// With `verify_peer`, refuse clients that send no certificate. Default false.
+    /// Whether to reject clients that send no certificate. Requires `verify_peer`.
     pub fail_if_no_peer_cert: bool,
-    /// Which part of a client certificate is the user name of EXTERNAL: `distinguished_name`
-    /// (default) or `common_name`.
+    /// Part of the client certificate that is the user name for SASL `EXTERNAL`:
+    /// `distinguished_name` or `common_name`.
     pub cert_login_from: CertLoginFrom,
 }
 
-/// Whether the certificates of clients are looked at.
+/// Whether client certificates are verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verify {
-    /// Clients need no certificate, and one that they send is ignored.
+    /// Client certificates are not requested.
     #[default]
     VerifyNone,
-    /// A certificate that a client sends must be signed by the configured authorities.
+    /// A client certificate, if sent, must be signed by a configured CA.
     VerifyPeer,
 }
 
-/// Which part of a client certificate names the user.
+/// The part of a client certificate that names the user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CertLoginFrom {
     /// The whole subject, such as `CN=client,O=Example`.
     #[default]
     DistinguishedName,
-    /// The common name alone.
+    /// Only the common name.
     CommonName,
 }
 
-/// The management HTTP API.
+/// The `[management]` section: the HTTP API and web UI.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Management {
-    /// Where the API is served. Default `["*:15672"]`; an empty list turns it off.
+    /// Listen addresses for HTTP. An empty list disables it.
     #[serde(deserialize_with = "values::one_or_many")]
     pub listen: Vec<String>,
-    /// Where the API is served over TLS, by convention port 15671. Default none.
+    /// Listen addresses for HTTPS, conventionally port 15671.
     #[serde(deserialize_with = "values::one_or_many")]
     pub tls_listen: Vec<String>,
-    /// Bytes of the largest request body. Default 20 MB, which loads definitions of some hundred
-    /// thousand queues. A body is held in memory.
+    /// Maximum request body size in bytes; a larger request gets status 400. The default fits
+    /// definitions with several hundred thousand queues. A body is buffered in memory.
     pub max_body_size: ByteSize,
-    /// A path before every path of the API, such as `/broker`. Default none. For proxies that serve several
-    /// programs under one name.
+    /// Prefix for all paths, such as `/broker`, for use behind a reverse proxy.
     pub path_prefix: String,
 }
 
-/// The Prometheus endpoint.
+/// The `[prometheus]` section: the metrics endpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Prometheus {
-    /// Where `/metrics` is served, without a password. Default `["*:15692"]`; an empty list
-    /// turns it off.
+    /// Listen addresses for metrics over HTTP, served without authentication. An empty list
+    /// disables it.
     #[serde(deserialize_with = "values::one_or_many")]
     pub listen: Vec<String>,
-    /// Where it is served over TLS, by convention port 15691. Default none.
+    /// Listen addresses for metrics over HTTPS, conventionally port 15691.
     #[serde(deserialize_with = "values::one_or_many")]
     pub tls_listen: Vec<String>,
-    /// The path. Default `/metrics`.
+    /// URL path of the metrics.
     pub path: String,
 }
 
-/// The log. It goes to standard error.
+/// The `[log]` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
-    /// `error`, `warn`, `info` (default), `debug`, `trace`, or a filter by module such as
-    /// `info,leveret_server=debug`. `debug` costs a line for every request and broken client.
+    /// `off`, `error`, `warn`, `info`, `debug`, `trace`, or a filter by module path such as
+    /// `info,leveret_server=debug`. `debug` logs a line for every HTTP request and failed client.
     pub level: String,
-    /// `plain` (default) for people, `json` for log collectors.
+    /// `plain` for text, or `json` for one JSON object per line.
     pub format: LogFormat,
 }
 
-/// How a log line looks.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// One readable line.
+    /// Human-readable text.
     #[default]
     Plain,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Memory and disk alarms. While one is on, clients that publish are not read.
+/// The `[resources]` section: memory and disk alarms.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Resources {
-    /// Memory beyond which publishers are held back: a share of the machine's or container's
-    /// memory (default 0.6) or an amount such as `"4GB"`. 0 holds them back always.
+    /// Memory use above which the memory alarm blocks publishers: a fraction of the machine's or
+    /// container's memory, or a size such as `"4GB"`. 0 always blocks publishers.
     pub vm_memory_high_watermark: MemoryWatermark,
-    /// The memory the share is taken of. Default 0: what the container or the machine has. Set it
-    /// where other programs need a part of it.
+    /// Total memory in bytes that the fraction refers to. 0 means the memory of the container or
+    /// machine. Set it if other programs need part of that.
     pub total_memory_available_override_value: ByteSize,
-    /// Free space on the disk of `data_dir` below which publishers are held back. Default `"50MB"`.
-    /// In production set it to about the machine's memory. Not counted are 64 MiB in the file `reserve`
-    /// of that directory, with which a broker starts on a full disk.
+    /// Free space in bytes on the disk of `data_dir` below which the disk alarm blocks publishers.
+    /// In production, set it to about the size of the machine's memory. The 64 MiB file `reserve`,
+    /// which lets the broker start on a full disk, does not count as free.
     pub disk_free_limit: ByteSize,
-    /// Memory for messages that wait in queues. Default `"128MiB"`. Beyond it the largest queues leave
-    /// what is far from their heads on disk and read it again when its turn comes. More saves reading
-    /// where backlogs are long; it must stay well below `vm_memory_high_watermark`.
+    /// Memory budget in bytes for queued messages. Above it, the largest queues page out messages
+    /// that are not near their head and read them back when needed. A larger budget saves reads
+    /// with long backlogs. Keep it well below `vm_memory_high_watermark`.
     pub message_memory: ByteSize,
-    /// Milliseconds between two looks at memory and disk, at most: a disk that is nearly full is
-    /// looked at more often. Default 1000. One look costs some microseconds.
+    /// Maximum interval in milliseconds between memory and disk checks, at least 1. A nearly full
+    /// disk is checked more often. A check takes microseconds.
     pub monitor_interval: u64,
 }
 
-/// Who may log in when the data directory is new, of which later changes have no effect, and how often logins may fail.
+/// The `[auth]` section: the default user, login limits and OAuth 2.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Auth {
-    /// The administrator that a new broker has. Default `guest`.
+    /// Name of the user created on a new broker.
     pub default_user: String,
-    /// Its password. Default `guest`. Change it before strangers can reach the broker.
+    /// Password of the default user. Change it before exposing the broker to a network.
     pub default_pass: Secret,
-    /// Its tags, which say what it may do in the management API. Default `["administrator"]`.
+    /// Tags of the default user, which determine its access to the management API.
     #[serde(deserialize_with = "values::one_or_many")]
     pub default_user_tags: Vec<String>,
-    /// What it may do in the default vhost. Default: everything.
+    /// Permissions of the default user in the default vhost, as regular expressions over queue and
+    /// exchange names.
     pub default_permissions: Permissions,
-    /// The vhost that a new broker has. Default `/`.
+    /// Name of the vhost created on a new broker.
     pub default_vhost: String,
-    /// Users who may log in from this machine only. Default `["guest"]`; an empty list lets
-    /// everybody in from everywhere.
+    /// Users that may log in only from this machine. An empty list allows all users to log in
+    /// remotely.
     #[serde(deserialize_with = "values::one_or_many")]
     pub loopback_users: Vec<String>,
-    /// Failed logins from one address within a minute, after which all logins from it are refused for the rest of
-    /// that minute; this machine is left out. Default 100, 0 for no bound. Lower it on listeners that strangers can reach.
+    /// Number of failed logins per address and minute after which all logins from that address are
+    /// refused for the rest of the minute. This machine is exempt. 0 means unlimited. Lower it on
+    /// untrusted networks.
     pub login_failures_max: u32,
-    /// How new passwords are hashed: `sha256` (default) and `sha512` are quick, and every RabbitMQ reads them;
-    /// `pbkdf2_sha256` makes the password behind a stolen hash hard to guess, costs some 150 ms of CPU when a user
-    /// logs in for the first time and for every wrong password, and is read only by a RabbitMQ that has
-    /// `rabbit_password_hashing_pbkdf2_sha256`. Hashes that are there already stay as they are.
+    /// Hash algorithm for new passwords; existing hashes are kept. `sha256` and `sha512` are fast,
+    /// and every RabbitMQ can import them. `pbkdf2_sha256` resists cracking of stolen hashes, costs
+    /// about 150 ms of CPU for a user's first login and for each wrong password, and can be
+    /// imported only by a RabbitMQ that has `rabbit_password_hashing_pbkdf2_sha256`.
     pub password_hashing: PasswordHashing,
-    /// Logins with bearer tokens.
+    /// OAuth 2. A client logs in with a signed JWT, as its AMQP password or as `Authorization:
+    /// Bearer` in the management API. After the scope prefix, the scopes `read:VHOST/NAME`,
+    /// `write:VHOST/NAME`, `configure:VHOST/NAME` and `tag:TAG` grant access; `*` is a wildcard.
+    /// Password logins keep working.
     pub oauth2: OAuth2,
 }
 
-/// Three regular expressions over the names of queues and exchanges.
+/// A user's permissions in a vhost: regular expressions over queue and exchange names.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Permissions {
-    /// What may be declared and deleted. Default `".*"`.
+    /// Names that the user may declare and delete.
     pub configure: String,
-    /// What may be published to and bound. Default `".*"`.
+    /// Names that the user may publish to and bind.
     pub write: String,
-    /// What may be consumed from. Default `".*"`.
+    /// Names that the user may consume from.
     pub read: String,
 }
 
-/// Vhosts, users, queues and the like that are taken in at every start, from files that RabbitMQ 3.x, 4.x or leveret
-/// exported. What is there already stays as it is. A new broker that has such files has no default user and vhost.
+/// The `[definitions]` section: definitions files to import at every start.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Definitions {
-    /// Files, and directories whose `*.json` are taken by name. Default none. A file that cannot be taken in stops
-    /// the start.
+    /// Files to import, or directories whose `*.json` files are imported in name order. Startup
+    /// fails if a file cannot be imported.
     #[serde(deserialize_with = "values::one_or_many")]
     pub load: Vec<String>,
-    /// Leave files alone that are as they were at the last start. Default false. Makes starts with many
-    /// thousand queues faster; what was deleted since is then not made again.
+    /// Whether to skip the import if the files are unchanged since the last start. This speeds up
+    /// starts with many thousands of queues, but objects deleted since then are not recreated.
     pub skip_if_unchanged: bool,
 }
 
-/// Bounds on what clients may create. 0 is no bound, the default, as RabbitMQ.
+/// The `[limits]` section: broker-wide limits on the number of objects.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Vhosts of the broker.
+    /// Maximum number of vhosts. 0 means unlimited.
     pub vhost_max: u64,
-    /// Queues of the broker. An idle queue costs about a kilobyte.
+    /// Maximum number of queues. 0 means unlimited. An idle queue uses about 1 kB.
     pub cluster_queue_limit: u64,
-    /// Exchanges of the broker.
+    /// Maximum number of exchanges. 0 means unlimited.
     pub cluster_exchange_limit: u64,
 }
 
-/// This broker as a node of a cluster. `leveret cluster init` founds one, `leveret cluster join` makes this node part of one.
+/// The `[cluster]` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Cluster {
-    /// Where other nodes connect, such as `0.0.0.0:25672`. Default nowhere: this broker is alone. Only nodes
-    /// need to reach it.
+    /// Listen address for other nodes, such as `0.0.0.0:25672`. Without it the broker is
+    /// standalone. Only other nodes need to reach it.
     pub listen: String,
-    /// Where other nodes find this one, as `HOST:PORT`. Default: `cluster.listen`, with the host name where that
-    /// takes all addresses. It is settled when the node joins.
+    /// `HOST:PORT` at which other nodes reach this one. Defaults to `cluster.listen`, with the host
+    /// name in place of a wildcard. It is fixed when the node joins.
     pub advertise: String,
-    /// What nodes prove to each other that they know, at least 8 characters, the same on all nodes. No default.
-    /// What they send each other is encrypted by `cluster.tls` only.
+    /// Shared secret with which nodes authenticate each other: at least 8 characters, identical on
+    /// all nodes. It does not encrypt traffic; see `cluster.tls`.
     pub secret: Secret,
-    /// File that has the secret, instead. Default none.
+    /// File that contains the secret. Overrides `cluster.secret`.
     pub secret_file: String,
-    /// Nodes that a new one asks to let it join when it starts, as `HOST:PORT`. Default none: it stays alone until it is
-    /// told. Give all nodes the same list: the first of them by name founds the cluster when none has one. A name that has
-    /// several addresses, as that of a headless service, stands for all of them.
+    /// `HOST:PORT` addresses that a new node contacts at startup to join their cluster. Use the
+    /// same list on all nodes: if no seed has a cluster, the one that sorts first creates it. A
+    /// name with several addresses, such as a Kubernetes headless service, stands for all of them.
+    /// Without seeds, a node stays standalone until `leveret cluster init` or `join`.
     #[serde(deserialize_with = "values::one_or_many")]
     pub seeds: Vec<String>,
-    /// Addresses that a seed's name must have before a cluster is founded, if it has several. Default 3: a node that sees
-    /// fewer waits for the others.
+    /// Number of addresses that a seed name with several addresses must resolve to before a cluster
+    /// is created. A node that sees fewer waits.
     pub seed_nodes: usize,
-    /// Milliseconds that a node may be silent before the cluster fences it: its queues fail over, and the clients of its
-    /// non-durable queues are disconnected. Default 4000, which is also the minimum; at most 3600000. Raise it to ride out
-    /// longer pauses, at the cost of slower failover. The Raft leader's value applies, so set it on all nodes.
+    /// Time in milliseconds that a node may be silent before the cluster fences it: its queues fail
+    /// over, and the clients of its non-durable queues are disconnected. From 4000 to 3600000.
+    /// Raise it to tolerate longer pauses at the cost of slower failover. The Raft leader's value
+    /// applies, so set it on all nodes.
     pub node_timeout: u64,
-    /// `data` (default), or `witness`: a node that votes and holds no messages, so that two data nodes
-    /// survive the loss of one.
+    /// `data`, or `witness` for a node that votes in Raft but stores no messages. With a witness,
+    /// two data nodes tolerate the loss of one.
     pub role: ClusterRole,
-    /// Highest feature level that this node lets the cluster rise to. Default 255: no limit. Set it to 0 on any one node
-    /// during an upgrade to keep a rollback to 0.1.0 possible. It never lowers the level.
+    /// Highest feature level that this node allows the cluster to reach; 255 means no limit. Set it
+    /// to 0 on any one node during an upgrade to keep a rollback to 0.1.0 possible. It never lowers
+    /// the level.
     pub feature_level_max: u8,
-    /// Encrypts what nodes send each other.
+    /// Mutual TLS between nodes. A node whose certificate is not signed by a listed CA is rejected.
+    /// Set all three files on all nodes, or on none.
     pub tls: ClusterTls,
 }
 
@@ -396,41 +424,39 @@ impl Default for Cluster {
     }
 }
 
-/// Encrypts what nodes send each other, with a certificate on both sides: a node whose certificate no authority has signed is
-/// refused. All three files are needed, on all nodes or on none.
+/// The `[cluster.tls]` section: mutual TLS between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterTls {
-    /// PEM file with this node's certificate, followed by the authorities in between. It has the host or address of
-    /// `cluster.advertise` among its names.
+    /// PEM file with this node's certificate, followed by any intermediate CAs. The certificate
+    /// must name the host or address in `cluster.advertise`.
     pub certfile: Option<PathBuf>,
-    /// PEM file with its private key.
+    /// PEM file with this node's private key.
     pub keyfile: Option<PathBuf>,
-    /// PEM file with the authorities that sign the certificates of nodes.
+    /// PEM file with the CA certificates that node certificates are verified against.
     pub cacertfile: Option<PathBuf>,
 }
 
-/// Who is told when a node comes or goes and when queues change their leader or lose copies. A line in the log and a message on
-/// the exchange `amq.rabbitmq.event` tell of it in any case.
+/// The `[events]` section: delivery of cluster events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Notices {
-    /// A web server that is told.
+pub struct Events {
+    /// A webhook that receives each event as a POST of a JSON object with `event`, `node`, `vhost`,
+    /// `queue`, `timestamp` (milliseconds since the Unix epoch) and `detail`. A failed request is
+    /// retried for about an hour.
     pub webhook: Webhook,
 }
 
-/// A web server that is told: each thing that happens is posted as a JSON object with `event`, `node`, `vhost`, `queue`,
-/// `timestamp` (milliseconds since 1970) and `detail`, again and again until it is taken.
+/// The `[events.webhook]` section.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Webhook {
-    /// Where it is posted, `http://HOST:PORT/PATH` or `https://...`. Default nowhere. Set it on all nodes: the one that
-    /// notices tells.
+    /// Webhook URL, `http://HOST:PORT/PATH` or `https://...`. Empty disables the webhook. Set it on
+    /// all nodes, because the node that detects an event posts it.
     pub url: String,
-    /// What is sent as `Authorization: Bearer SECRET`. Default nothing.
+    /// Token sent as `Authorization: Bearer SECRET`. Empty sends no such header.
     pub secret: Secret,
-    /// File with the authorities that an `https` server's certificate is checked with. Default
-    /// `/etc/ssl/certs/ca-certificates.crt`, which most systems have.
+    /// PEM file with the CA certificates that an `https` server is verified against.
     pub cacertfile: PathBuf,
 }
 
@@ -441,14 +467,14 @@ impl Default for Webhook {
     }
 }
 
-/// What a node of a cluster does.
+/// The role of a cluster node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ClusterRole {
-    /// It has queues, and votes.
+    /// Hosts queues and votes in Raft.
     #[default]
     Data,
-    /// It votes.
+    /// Only votes in Raft.
     Witness,
 }
 
@@ -471,7 +497,7 @@ impl Default for Config {
             new_vhosts: NewVhosts::default(),
             limits: Limits::default(),
             cluster: Cluster::default(),
-            notices: Notices::default(),
+            notices: Events::default(),
             traces: Traces::default(),
             cluster_formation: BTreeMap::new(),
         }
@@ -479,7 +505,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether any listener speaks TLS.
+    /// Returns whether any listener uses TLS.
     #[must_use]
     pub fn wants_tls(&self) -> bool {
         let listeners =

@@ -1,11 +1,18 @@
-//! The `leveret` program: sockets, threads, time and configuration for the parts that have none of
-//! these. No rule of the broker is here.
+//! The leveret daemon and command line. This crate supplies the sockets, threads, clock and
+//! configuration for the IO-free crates below it, and contains no broker rules.
 //!
-//! ```text
-//!  main ─▶ cli ─▶ config ─▶ server ─┬─▶ listener ─▶ connection_task   one task per client
-//!                                   ├─▶ http ─▶ management's routers
-//!                                   └─▶ timers: deadlines of queues, alarms
-//! ```
+//! | Module | Job |
+//! |---|---|
+//! | `cli` | parses the command line and dispatches to the daemon or a tool |
+//! | [`config`] | loads, validates and reloads the configuration |
+//! | [`startup`] | starts and shuts down a broker |
+//! | [`net`] | listeners, TLS, and one task per client connection |
+//! | [`storage`] | the data directory and the message store's threads |
+//! | `cluster` | cluster membership, discovery and graceful stop |
+//! | `admin` | the management API's backend and the control socket |
+//! | [`monitor`] | alarms, timers, logging, trace export and the event webhook |
+//! | `oauth2` | bearer token validation |
+//! | [`clock`] | the process clock |
 //!
 //! Start reading at [`startup::Server::start`].
 
@@ -25,4 +32,4 @@ pub mod storage;
 
 pub use cli::program::run;
 #[doc(hidden)]
-pub use renamed::*;
+pub use renamed::modules::*;

@@ -1,7 +1,7 @@
-//! The `leveret` binary; everything is in the library beside it, so that tests can run a broker
-//! inside their own process.
+//! The `leveret` binary. The code is in the library, so that tests can run a broker in their own
+//! process.
 
-/// Blocks of messages are made on one thread and freed on another, which this allocator is good at.
+/// Message blocks are allocated on one thread and freed on another, which jemalloc handles well.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,4 +1,5 @@
-//! Bearer tokens (OAuth 2): the keys that they are signed with, from a file and from a server, and what a token says.
+//! Validates OAuth 2 bearer tokens (JWT) against signing keys from a file or a JWKS server, and
+//! maps their claims to a user.
 // rabbitmq: rabbitmq_auth_backend_oauth2
 
 use crate::config::OAuth2;
@@ -16,144 +17,152 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
-/// How often keys are asked for.
-const REFRESH_EVERY: Duration = Duration::from_secs(300);
+/// How often the keys are fetched.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The least time between two requests, whatever keys tokens name.
+/// The minimum interval between fetches, even if tokens name unknown keys.
 const REFRESH_PAUSE: Duration = Duration::from_secs(10);
 
-/// How long one request may take.
-const REQUEST_MAX: Duration = Duration::from_secs(10);
+/// The timeout of one fetch.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where an issuer describes itself, behind its address.
-const DESCRIPTION: &str = "/.well-known/openid-configuration";
+/// The path of the OpenID Connect discovery document, relative to the issuer.
+const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
-/// Bytes of a set of keys, at most: some hundred keys.
+/// The size limit of a key set in bytes, enough for several hundred keys.
 const SET_BYTES_MAX: usize = 1024 * 1024;
 
-/// Why tokens cannot be read.
+/// An error in setting up the signing keys.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
-    /// The file cannot be read.
+    /// The JWKS file cannot be read.
     #[error("auth.oauth2.jwks_file: {path}: {source}", path = path.display())]
     Unreadable {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The system error.
         source: std::io::Error,
     },
-    /// There is no key in it.
+    /// The JWKS file has no usable key.
     #[error("auth.oauth2.jwks_file: {path}: {reason}", path = path.display())]
     NoKeys {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The reason.
         reason: String,
     },
-    /// The address of the server with the keys.
+    /// The URL of the key server is invalid.
     #[error("auth.oauth2.jwks_url: {0}")]
     Address(#[from] AddressError),
-    /// There are no keys at all.
+    /// No source of keys is configured.
     #[error(
         "auth.oauth2 needs keys: set auth.oauth2.jwks_file, auth.oauth2.jwks_url or auth.oauth2.issuer"
     )]
     Unset,
 }
 
-/// A key that tokens are signed with.
+/// A signing key.
 pub(crate) struct Key {
     id: Option<String>,
-    /// `RS256` and the like, if the set says it.
+    /// The algorithm, such as `RS256`, if the key set specifies one.
     algorithm: Option<String>,
     key: DecodingKey,
 }
 
-/// Who is asked for keys.
-enum Server {
-    /// It has them.
+/// A remote source of signing keys.
+enum KeySource {
+    /// A JWKS URL.
     Keys(Address),
-    /// It says who has them: an issuer's description of itself.
+    /// A discovery document, which names the JWKS URL.
     Issuer(Address),
 }
 
-/// All keys, and what tokens must say.
+/// The signing keys and the validation settings.
 pub(crate) struct Keys {
     config: OAuth2,
     prefix: String,
-    of_file: RwLock<Vec<Key>>,
-    of_server: RwLock<Vec<Key>>,
-    server: Option<Server>,
-    /// A token has named a key that is not known.
-    wanted: Notify,
+    file_keys: RwLock<Vec<Key>>,
+    server_keys: RwLock<Vec<Key>>,
+    source: Option<KeySource>,
+    /// Notified when a token names an unknown key, to trigger an early fetch.
+    unknown_key: Notify,
 }
 
 impl Keys {
-    /// Reads the file; `None` if no tokens are to be read.
-    pub(crate) fn of(config: &OAuth2) -> Result<Option<Self>, KeysError> {
+    /// Loads the JWKS file. Returns `None` if OAuth 2 is disabled.
+    pub(crate) fn new(config: &OAuth2) -> Result<Option<Self>, KeysError> {
         if config.resource_server_id.is_empty() {
             return Ok(None);
         }
-        let of_file = of_file(&config.jwks_file)?;
-        let server = Server::of(config, of_file.is_empty())?;
-        if of_file.is_empty() && server.is_none() {
+        let file_keys = read_key_file(&config.jwks_file)?;
+        let source = KeySource::new(config, file_keys.is_empty())?;
+        if file_keys.is_empty() && source.is_none() {
             return Err(KeysError::Unset);
         }
         let prefix = match &config.scope_prefix {
             prefix if prefix.is_empty() => format!("{}.", config.resource_server_id),
             prefix => prefix.clone(),
         };
-        let (of_file, of_server, wanted) = (RwLock::new(of_file), RwLock::default(), Notify::new());
-        Ok(Some(Self { config: config.clone(), prefix, of_file, of_server, server, wanted }))
+        let (file_keys, server_keys, unknown_key) =
+            (RwLock::new(file_keys), RwLock::default(), Notify::new());
+        Ok(Some(Self {
+            config: config.clone(),
+            prefix,
+            file_keys,
+            server_keys,
+            source,
+            unknown_key,
+        }))
     }
 
-    /// What is in the file now, which [`Self::trust`] puts in force.
+    /// Rereads the JWKS file. [`Self::trust`] applies the result.
     pub(crate) fn read_file(&self) -> Result<Vec<Key>, KeysError> {
-        of_file(&self.config.jwks_file)
+        read_key_file(&self.config.jwks_file)
     }
 
-    /// From now on these are the keys of the file: what another one has signed is refused.
-    pub(crate) fn trust(&self, of_file: Vec<Key>) {
-        *self.of_file.write().unwrap_or_else(PoisonError::into_inner) = of_file;
+    /// Replaces the keys from the file. Tokens signed with a removed key are rejected from now on.
+    pub(crate) fn trust(&self, file_keys: Vec<Key>) {
+        *self.file_keys.write().unwrap_or_else(PoisonError::into_inner) = file_keys;
     }
 
-    /// Asks the server for its keys, again and again. Ends at once if there is none.
+    /// Fetches the keys periodically. Returns immediately if no server is configured.
     pub(crate) async fn refresh(&self) {
-        let Some(server) = &self.server else { return };
+        let Some(source) = &self.source else { return };
         loop {
-            let asked = tokio::time::timeout(REQUEST_MAX, server.ask(&self.config)).await;
-            match asked.unwrap_or_else(|_| Err("it takes too long".to_owned())) {
+            let fetched = tokio::time::timeout(FETCH_TIMEOUT, source.fetch(&self.config)).await;
+            match fetched.unwrap_or_else(|_| Err("timed out".to_owned())) {
                 Ok(keys) => {
-                    info!(url = %server.address().uri, keys = keys.len(), "signing keys of tokens");
-                    *self.of_server.write().unwrap_or_else(PoisonError::into_inner) = keys;
+                    info!(url = %source.address().uri, keys = keys.len(), "fetched OAuth 2 signing keys");
+                    *self.server_keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
                 }
                 Err(reason) => warn!(
-                    url = %server.address().uri, %reason,
-                    "no signing keys of tokens (auth.oauth2.jwks_url); those that are known still count"
+                    url = %source.address().uri, %reason,
+                    "cannot fetch OAuth 2 signing keys (auth.oauth2.jwks_url); keeping the known keys"
                 ),
             }
             tokio::time::sleep(REFRESH_PAUSE).await;
-            let rest = REFRESH_EVERY.saturating_sub(REFRESH_PAUSE);
-            let _ = tokio::time::timeout(rest, self.wanted.notified()).await;
+            let rest = REFRESH_INTERVAL.saturating_sub(REFRESH_PAUSE);
+            let _ = tokio::time::timeout(rest, self.unknown_key.notified()).await;
         }
     }
 
-    /// What a token says, if its signature is that of one of the keys it may be signed with.
+    /// Verifies a token's signature against the matching keys and returns its claims.
     fn claims(&self, token: &str) -> Result<Value, TokenError> {
         let header = decode_header(token).map_err(|_| TokenError::Malformed)?;
         let algorithm = format!("{:?}", header.alg);
         let mut validation = Validation::new(header.alg);
-        // Times and audience are looked at here, by the broker's clock and settings.
+        // Times and audience are checked separately, with the broker's clock and settings.
         validation.required_spec_claims.clear();
         validation.validate_exp = false;
         validation.validate_aud = false;
-        let fits = |key: &&Key| {
+        let matches = |key: &&Key| {
             (header.kid.is_none() || key.id.is_none() || header.kid == key.id)
                 && key.algorithm.as_ref().is_none_or(|own| *own == algorithm)
         };
-        let [of_file, of_server] = [&self.of_file, &self.of_server]
+        let [file_keys, server_keys] = [&self.file_keys, &self.server_keys]
             .map(|keys| keys.read().unwrap_or_else(PoisonError::into_inner));
         let mut found = false;
-        for key in of_file.iter().chain(of_server.iter()).filter(fits) {
+        for key in file_keys.iter().chain(server_keys.iter()).filter(matches) {
             found = true;
             if let Ok(read) = decode::<Value>(token, &key.key, &validation) {
                 return Ok(read.claims);
@@ -162,7 +171,7 @@ impl Keys {
         if found {
             return Err(TokenError::Signature);
         }
-        self.wanted.notify_one();
+        self.unknown_key.notify_one();
         Err(TokenError::UnknownKey)
     }
 
@@ -179,8 +188,8 @@ impl Keys {
         if !self.config.issuer.is_empty() && issuer != Some(&self.config.issuer) {
             return Err(TokenError::Issuer);
         }
-        let names_us = words(claims.get("aud")).contains(&&*self.config.resource_server_id);
-        if self.config.verify_aud && !names_us {
+        let has_audience = words(claims.get("aud")).contains(&&*self.config.resource_server_id);
+        if self.config.verify_aud && !has_audience {
             return Err(TokenError::Audience);
         }
         Ok(expires.map(|at| Timestamp(at.saturating_mul(1000))))
@@ -206,13 +215,13 @@ impl Tokens for Keys {
     }
 }
 
-/// Seconds since 1970; some write them with a fraction.
+/// Reads a claim in seconds since the Unix epoch. Some issuers include a fraction.
 fn seconds(claims: &Value, key: &str) -> Option<u64> {
     let value = claims.get(key)?;
     value.as_u64().or_else(|| value.as_f64().filter(|at| *at >= 0.0).map(|at| at as u64))
 }
 
-/// The words of a text, or of a list of texts.
+/// Splits a string, or each string of a list, at whitespace.
 fn words(value: Option<&Value>) -> Vec<&str> {
     match value {
         Some(Value::String(text)) => text.split_whitespace().collect(),
@@ -223,8 +232,8 @@ fn words(value: Option<&Value>) -> Vec<&str> {
     }
 }
 
-/// The keys in a file; none if no file is named.
-fn of_file(path: &Path) -> Result<Vec<Key>, KeysError> {
+/// Reads the keys of a JWKS file. An empty path yields none.
+fn read_key_file(path: &Path) -> Result<Vec<Key>, KeysError> {
     if path.as_os_str().is_empty() {
         return Ok(Vec::new());
     }
@@ -234,16 +243,16 @@ fn of_file(path: &Path) -> Result<Vec<Key>, KeysError> {
     read(&bytes).map_err(|reason| KeysError::NoKeys { path: named(), reason })
 }
 
-impl Server {
-    /// The server that is configured; where neither a server nor a file is, the issuer.
-    fn of(config: &OAuth2, no_file: bool) -> Result<Option<Self>, KeysError> {
+impl KeySource {
+    /// Returns the configured JWKS URL, or the issuer if there is neither a URL nor a file.
+    fn new(config: &OAuth2, no_file: bool) -> Result<Option<Self>, KeysError> {
         if !config.jwks_url.is_empty() {
             return Ok(Some(Self::Keys(address(config, &config.jwks_url)?)));
         }
         if config.issuer.is_empty() || !no_file {
             return Ok(None);
         }
-        let url = format!("{}{DESCRIPTION}", config.issuer.trim_end_matches('/'));
+        let url = format!("{}{DISCOVERY_PATH}", config.issuer.trim_end_matches('/'));
         Ok(Some(Self::Issuer(address(config, &url)?)))
     }
 
@@ -253,32 +262,34 @@ impl Server {
         }
     }
 
-    async fn ask(&self, config: &OAuth2) -> Result<Vec<Key>, String> {
+    async fn fetch(&self, config: &OAuth2) -> Result<Vec<Key>, String> {
         let bytes = get(self.address()).await?;
         if matches!(self, Self::Keys(_)) {
             return read(&bytes);
         }
-        let description: Value = serde_json::from_slice(&bytes).map_err(|e| e.to_string())?;
-        let url =
-            description.get("jwks_uri").and_then(Value::as_str).ok_or("it has no jwks_uri")?;
+        let discovery: Value = serde_json::from_slice(&bytes).map_err(|e| e.to_string())?;
+        let url = discovery
+            .get("jwks_uri")
+            .and_then(Value::as_str)
+            .ok_or("the discovery document has no jwks_uri")?;
         read(&get(&address(config, url).map_err(|e| e.to_string())?).await?)
     }
 }
 
 fn address(config: &OAuth2, url: &str) -> Result<Address, AddressError> {
-    Address::of(url, &config.cacertfile, "auth.oauth2.cacertfile")
+    Address::parse(url, &config.cacertfile, "auth.oauth2.cacertfile")
 }
 
 async fn get(address: &Address) -> Result<Bytes, String> {
     let request = Request::builder().method(Method::GET);
     let (status, bytes) = address.send(request, String::new(), SET_BYTES_MAX).await?;
-    if status.is_success() { Ok(bytes) } else { Err(format!("it answered {status}")) }
+    if status.is_success() { Ok(bytes) } else { Err(format!("HTTP status {status}")) }
 }
 
-/// The keys of a JSON Web Key Set that signatures can be checked with; others are left out.
+/// Parses a JSON Web Key Set, skipping keys that cannot verify signatures.
 fn read(bytes: &[u8]) -> Result<Vec<Key>, String> {
     let set: Value = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-    let all = set.get("keys").and_then(Value::as_array).ok_or("it has no list of keys")?;
+    let all = set.get("keys").and_then(Value::as_array).ok_or("the key set has no `keys` array")?;
     let keys = all.iter().filter_map(|key| {
         let jwk: Jwk = serde_json::from_value(key.clone()).ok()?;
         if jwk.common.public_key_use == Some(PublicKeyUse::Encryption) {
@@ -289,7 +300,7 @@ fn read(bytes: &[u8]) -> Result<Vec<Key>, String> {
         Some(Key { id: jwk.common.key_id, algorithm, key })
     });
     let keys: Vec<Key> = keys.collect();
-    if keys.is_empty() { Err("none of its keys can be used".to_owned()) } else { Ok(keys) }
+    if keys.is_empty() { Err("the key set has no usable key".to_owned()) } else { Ok(keys) }
 }
 
 #[cfg(test)]

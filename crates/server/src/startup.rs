@@ -1,21 +1,26 @@
-//! A broker in this process: opens everything in order, keeps it running, and ends it gracefully.
+//! [`Server`]: a running broker, with its startup and graceful shutdown.
 
 mod definitions;
 mod delivered;
-mod kept;
+mod error;
+mod listeners;
 mod messages;
+mod metadata;
+mod recovery;
 pub(crate) mod service_manager;
+mod settings;
 pub mod signals;
 mod start;
 
 #[cfg(test)]
 mod tests;
 
-use crate::admin::control::Order;
+use crate::admin::control::ControlRequest;
 use crate::admin::process_view::ProcessView;
-use crate::cluster::Stopping;
+use crate::clock::Clock;
+use crate::cluster::GracefulStop;
 use crate::config::Config;
-use crate::net::listener::accept::Places;
+use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Acceptor;
 use crate::oauth2::Keys;
 use crate::storage::Storage;
@@ -32,80 +37,83 @@ use tokio::task::JoinSet;
 
 pub use definitions::DefinitionsError;
 pub(crate) use definitions::check as check_definitions;
-pub(crate) use kept::{FOLDER as META, topology_in};
+pub use error::StartError;
 pub(crate) use messages::FOLDER as MESSAGES;
-pub use start::StartError;
-pub(crate) use start::{connection_config, login_failures_max, random};
+pub(crate) use metadata::{FOLDER as META, read_topology};
+pub(crate) use settings::{connection_config, login_failures_max};
 
-/// What clients are told when the broker ends.
-// rabbitmq: 320 of a stopping node
+/// The reply text sent to clients at shutdown.
+// rabbitmq: the text of the 320 from a stopping node
 const SHUTDOWN_TEXT: &str = "broker forced connection closure with reason 'shutdown'";
 
-/// How long clients may take to answer `connection.close` when the broker ends. A client that is
-/// there answers at once; container runtimes kill after ten seconds.
-const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long clients may take to answer `connection.close` at shutdown. A live client answers
+/// immediately, and container runtimes kill the process after ten seconds.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A running broker. Dropping it ends it without a word to clients; [`Server::shutdown`] is polite.
+/// A running broker. Use [`Server::shutdown`] to stop it gracefully; dropping it does not notify
+/// clients.
 pub struct Server {
     node: Arc<Node>,
-    facts: ServerFacts,
-    places: Places,
+    clock: Arc<Clock>,
+    info: ServerInfo,
+    slots: ConnectionSlots,
     pub(crate) live: Live,
-    /// Accept loops of AMQP.
+    /// The AMQP accept loops.
     accepting: JoinSet<()>,
-    /// HTTP listeners and timers.
-    others: JoinSet<()>,
+    /// The HTTP listeners, timers and other background tasks.
+    background: JoinSet<()>,
     closing: watch::Sender<bool>,
-    /// Told when the broker is to start again.
+    /// Notified to request a restart.
     restart: Arc<Notify>,
-    /// What somebody on this machine wants of the broker as a whole, until it is listened to.
-    orders: Option<mpsc::Receiver<Order>>,
-    /// The connections to other nodes.
+    /// Requests from the control socket, until the main loop takes the receiver.
+    requests: Option<mpsc::Receiver<ControlRequest>>,
+    /// The peer transport, if `cluster.listen` is set.
     transport: Option<Arc<Transport>>,
-    /// What a node of a cluster does before it ends.
-    stopping: Option<Stopping>,
-    /// Go before the directory they are in.
+    /// The graceful stop steps, if this is a cluster node.
+    stopping: Option<GracefulStop>,
+    /// The stores are declared before `data_dir`, so that they close before its lock is released.
     storage: Storage,
-    meta: kept::Agreement,
+    raft: metadata::RaftHandle,
     data_dir: DataDir,
 }
 
-/// What a reload changes while the broker runs.
+/// The state that a reload changes.
 pub(crate) struct Live {
-    /// What is in force, and beside it what waits for the next start.
+    /// The most recently loaded configuration, including values that wait for a restart.
     pub(crate) config: watch::Sender<Arc<Config>>,
-    /// What TLS listeners accept with, if there are any.
+    /// The current TLS acceptor, if any listener uses TLS.
     pub(crate) certificates: Option<watch::Sender<Acceptor>>,
-    /// The keys that bearer tokens are signed with, if such are read.
+    /// The token signing keys, if OAuth 2 is enabled.
     pub(crate) tokens: Option<Arc<Keys>>,
-    /// Where management sees the thresholds of the alarms.
+    /// Holds the alarm thresholds.
     pub(crate) view: Arc<ProcessView>,
 }
 
-/// What a person or a test wants to know of a running broker.
+/// Information about a running broker, for the banner and for tests.
 #[derive(Clone, Debug)]
-pub struct ServerFacts {
-    /// The node's name.
+pub struct ServerInfo {
+    /// The node name.
     pub node_name: String,
-    /// The data directory, absolute.
+    /// The absolute path of the data directory.
     pub data_dir: PathBuf,
-    /// The administrator that a new broker has.
+    /// The name of the default user.
     pub default_user: String,
-    /// Whether its password is still the one everybody knows.
+    /// Whether the default user is configured as `guest` with the password `guest`.
     pub well_known_password: bool,
-    /// Whether it may only come from this machine.
+    /// Whether the default user may log in only from this machine.
     pub loopback_only: bool,
-    /// What `leveret ctl` needs to find this broker, with a blank before it; nothing in its usual place.
+    /// The options that `leveret ctl` needs to find this broker, with a leading space. Empty for
+    /// the default data directory.
     pub ctl_options: String,
-    /// What the paths of management begin with.
+    /// The path prefix of the management API.
     pub management_prefix: String,
-    /// The path of the metrics.
+    /// The URL path of the metrics.
     pub metrics_path: String,
-    /// Where the broker listens, with RabbitMQ's names of the protocols.
+    /// The listeners and their bound addresses.
     pub listeners: Vec<(Protocol, SocketAddr)>,
 }
 
-/// What a listener serves.
+/// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// AMQP 0-9-1.
@@ -123,13 +131,13 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Whether it is spoken over TLS.
+    /// Returns whether the listener uses TLS.
     #[must_use]
     pub fn is_tls(self) -> bool {
         matches!(self, Self::Amqps | Self::Https | Self::PrometheusTls)
     }
 
-    /// RabbitMQ's name.
+    /// Returns RabbitMQ's name for the protocol.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -143,8 +151,8 @@ impl Protocol {
     }
 }
 
-impl ServerFacts {
-    /// The first address on which a protocol is served.
+impl ServerInfo {
+    /// Returns the first address that serves a protocol.
     #[must_use]
     pub fn address(&self, protocol: Protocol) -> Option<SocketAddr> {
         let mut all = self.listeners.iter().filter(|(served, _)| *served == protocol);
@@ -162,65 +170,71 @@ impl ServerFacts {
 }
 
 impl Server {
-    /// What it is and where it listens.
+    /// Returns the broker's name, data directory and listeners.
     #[must_use]
-    pub fn facts(&self) -> ServerFacts {
-        self.facts.clone()
+    pub fn info(&self) -> ServerInfo {
+        self.info.clone()
     }
 
-    /// The node behind it.
+    /// Returns the node.
     #[must_use]
     pub fn node(&self) -> &Arc<Node> {
         &self.node
     }
 
-    /// Puts `cluster.feature_level_max` in force.
+    /// Applies `cluster.feature_level_max`.
     pub(crate) fn set_feature_level_max(&self, max: u8) {
-        self.meta.consensus.set_feature_level_max(leveret_cluster::replication::FeatureLevel(max));
+        self.raft.consensus.set_feature_level_max(leveret_cluster::replication::FeatureLevel(max));
     }
 
-    /// Waits until the broker is to start again, as a node of a cluster or alone.
-    pub async fn restart_wanted(&self) {
+    /// Waits until the broker needs a restart to join or leave a cluster.
+    pub async fn restart_requested(&self) {
         self.restart.notified().await;
     }
 
-    /// What somebody on this machine wants of the broker as a whole; nothing when it is asked again.
-    pub(crate) fn take_orders(&mut self) -> mpsc::Receiver<Order> {
-        self.orders.take().unwrap_or_else(|| mpsc::channel(1).1)
+    /// Takes the receiver of control socket requests. Later calls return a closed receiver.
+    pub(crate) fn take_requests(&mut self) -> mpsc::Receiver<ControlRequest> {
+        self.requests.take().unwrap_or_else(|| mpsc::channel(1).1)
     }
 
-    /// Takes no new clients, tells those that are there to go, and waits for them, but not for
-    /// long. Returns how many were cut off.
+    /// Stops accepting clients, closes the connections and flushes the stores. Returns the number
+    /// of connections that did not close within the timeout.
     pub async fn shutdown(mut self) -> usize {
         self.accepting.shutdown().await;
         if let Some(stopping) = &self.stopping {
-            stopping.hand_over().await;
+            stopping.drain().await;
         }
         self.node.close_all(SHUTDOWN_TEXT);
-        // A health check that asks now is still answered; new requests are not.
+        // In-flight HTTP requests, such as health checks, are still answered. New ones are not.
         self.closing.send_replace(true);
-        let emptied = tokio::time::timeout(SHUTDOWN_TIME_MAX, self.places.emptied());
+        let closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.slots.wait_until_empty());
         let handed_over = async {
             if let Some(stopping) = &self.stopping {
-                stopping.hand_over_agreement().await;
+                stopping.transfer_raft_leadership().await;
             }
         };
-        let (emptied, ()) = tokio::join!(emptied, handed_over);
-        let left = if emptied.is_ok() { 0 } else { self.node.connection_count() };
-        self.others.shutdown().await;
+        let (closed, ()) = tokio::join!(closed, handed_over);
+        let left = if closed.is_ok() { 0 } else { self.node.connection_count() };
+        self.background.shutdown().await;
         if let Some(stopping) = &self.stopping {
-            stopping.gone().await;
+            stopping.fence().await;
         }
         let upto = self.storage.finish();
         self.node.flush_drop_log();
         if let Some(delivered) = self.node.delivered_before() {
-            delivered::note(self.data_dir.path(), upto, delivered);
+            delivered::save(self.data_dir.path(), upto, delivered);
         }
-        // What clients were answered is on disk; what they still wait for is refused.
-        self.meta.consensus.shutdown();
+        // Acknowledged metadata changes are on disk. Pending ones fail.
+        self.raft.consensus.shutdown();
         if let Some(transport) = &self.transport {
             transport.end();
         }
         left
     }
+}
+
+/// Returns cryptographically secure random bytes, for salts, ids and the seed of generated names.
+#[expect(clippy::disallowed_methods, reason = "the server is the source of randomness")]
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    rand::random()
 }

@@ -1,10 +1,15 @@
-//! The threads of the message store: one writes group commits, helped by a second one when much comes, and another now and then
-//! the chunks that came up with one; others read what queues want back in memory, one gives disk space back. They hold no rules:
-//! what is written and what follows from it the node says.
+//! The data directory and the message store's threads.
+//!
+//! One thread writes group commits, and a second one helps under load. A short-lived thread writes
+//! the chunks that a group commit produced. Reader threads load chunks back into memory, and a
+//! collector reclaims disk space. The threads contain no broker rules: the node decides what is
+//! written and what follows from it.
+//!
+//! With two writers, the next groups are written while an fsync is in progress:
 //!
 //! ```text
-//! one thread:       │ write 1 │ sync 1            │ sync 2 and 3      │ sync 4 ...
-//! the other one:              │ write 2 │ write 3 │ write 4 │ write 5 │ ...
+//! one writer:       │ write 1 │ sync 1            │ sync 2 and 3      │ sync 4 ...
+//! the other writer:           │ write 2 │ write 3 │ write 4 │ write 5 │ ...
 //! ```
 
 pub(crate) mod backup;
@@ -29,59 +34,61 @@ use tracing::error;
 use crate::clock::Clock;
 use crate::config::Config;
 
-/// What the process ends with when the disk fails: `EX_IOERR` of sysexits.h, so that a supervisor can tell it from
-/// a wrong configuration.
+/// The exit code after a disk failure: `EX_IOERR` from sysexits.h, which a supervisor can
+/// distinguish from a configuration error.
 const DISK_FAILED: i32 = 74;
 
-/// What it ends with when the store's threads have a fault: `EX_SOFTWARE`.
-const BROKEN: i32 = 70;
+/// The exit code after a panic in a storage thread: `EX_SOFTWARE`.
+const PANICKED: i32 = 70;
 
-/// Threads that read chunks. Two keep a disk busy while one of them hands over.
+/// The number of chunk reader threads. With two, the disk stays busy while one passes its chunk to
+/// the node.
 const READERS: usize = 2;
 
-/// How often disk space is looked for that could be given back, and how much is written again for it at a time.
-const COLLECT_EVERY: Duration = Duration::from_secs(5);
+/// How often the collector runs. `COLLECT_BYTES` limits the bytes that it rewrites per run.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
 const COLLECT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// How often the memory of the queues is looked at: within this time publishers can fill about as much as the default
-/// allows, and no more.
-const PAGING_EVERY: Duration = Duration::from_millis(100);
+/// How often the queues' memory use is checked. In this time, publishers can add at most about the
+/// default `message_memory`.
+const PAGING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What part of the time may go into looking: with very many queues they are looked at less often.
-const PAGING_SHARE: u32 = 10;
+/// The pause between checks is at least this multiple of a check's duration, which bounds their
+/// cost with very many queues.
+const PAGING_PAUSE_FACTOR: u32 = 10;
 
-/// The threads, as long as the broker runs.
+/// The storage threads. Dropping this stops them.
 pub(crate) struct Storage {
     store: Arc<RocksStore>,
-    ending: Arc<AtomicBool>,
+    stopping: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Drop for Storage {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }
 
-/// What each thread works with.
+/// The state shared by the storage threads.
 #[derive(Clone)]
 struct Shared {
     node: Arc<Node>,
     store: Arc<RocksStore>,
     data_dir: Arc<Path>,
     clock: Arc<Clock>,
-    ending: Arc<AtomicBool>,
-    turns: Arc<Turns>,
+    stopping: Arc<AtomicBool>,
+    stages: Arc<Stages>,
 }
 
-/// Groups go through both in their order.
+/// The locks of the write and fsync stages. Groups pass through both in order.
 #[derive(Default)]
-struct Turns {
-    /// To seal a group and write it; with the thread that writes chunks beside.
+struct Stages {
+    /// Held to seal and write a group. Contains the handle of the latest chunk flush thread.
     write: Mutex<Option<JoinHandle<()>>>,
-    /// To sync what is written and to tell publishers.
+    /// Held to fsync the written groups and confirm their publishes.
     sync: Mutex<()>,
-    /// The groups that wait for that, oldest first, and whether there was anything of them to write.
+    /// The groups waiting for an fsync, oldest first, each with whether it wrote any data.
     written: Mutex<Vec<(Sealed, bool)>>,
 }
 
@@ -89,158 +96,171 @@ impl Storage {
     /// Starts the threads.
     ///
     /// # Errors
-    /// When the system has no thread left.
+    /// Fails if a thread cannot be spawned.
     pub(crate) fn start(
         node: &Arc<Node>,
         store: Arc<RocksStore>,
         data_dir: &Path,
         clock: &Arc<Clock>,
     ) -> std::io::Result<Self> {
-        let ending = Arc::new(AtomicBool::new(false));
+        let stopping = Arc::new(AtomicBool::new(false));
         let shared = Shared {
             node: Arc::clone(node),
             store: Arc::clone(&store),
             data_dir: data_dir.into(),
             clock: Arc::clone(clock),
-            ending: Arc::clone(&ending),
-            turns: Arc::default(),
+            stopping: Arc::clone(&stopping),
+            stages: Arc::default(),
         };
         let (first, second) = (shared.clone(), shared.clone());
         let mut threads = vec![
-            spawn("store-write", move || first.write())?,
-            spawn("store-write-2", move || second.help_write())?,
+            spawn("store-write", move || first.run_writer())?,
+            spawn("store-write-2", move || second.run_second_writer())?,
         ];
         for _ in 0..READERS {
             let reader = shared.clone();
-            threads.push(spawn("store-read", move || reader.read())?);
+            threads.push(spawn("store-read", move || reader.run_reader())?);
         }
-        threads.push(spawn("store-collect", move || shared.collect())?);
-        Ok(Self { store, ending, threads })
+        threads.push(spawn("store-collect", move || shared.run_collector())?);
+        Ok(Self { store, stopping, threads })
     }
 
-    /// Waits until everything that came is on disk, and ends the threads. Says what the last group commit is.
+    /// Waits until all pending writes are durable, stops the threads and returns the last group
+    /// commit number.
     pub(crate) fn finish(&mut self) -> Gcn {
-        self.end();
-        self.store.sync().unwrap_or_else(|failed| give_up(&failed))
+        self.stop();
+        self.store.sync().unwrap_or_else(|failed| exit_on_failure(&failed))
     }
 
-    fn end(&mut self) {
-        self.ending.store(true, Ordering::Release);
-        // All before the first is waited for: that one may wait for another.
+    fn stop(&mut self) {
+        self.stopping.store(true, Ordering::Release);
+        // Wake all threads before joining any, because one may be waiting for another.
         self.threads.iter().for_each(|thread| thread.thread().unpark());
         for thread in self.threads.drain(..) {
-            // One that panics ends the process.
-            let _ended = thread.join();
+            // A panic in a storage thread exits the process, so the result is always `Ok`.
+            let _ = thread.join();
         }
     }
 }
 
 impl Shared {
-    /// One group after another; sleeps when there is none.
-    fn write(self) {
+    /// Runs the main writer: commits one group after another and sleeps when there is none.
+    fn run_writer(self) {
         let waker = waker();
         loop {
-            let mut turn = self.turns.write.lock();
-            let Some(group) = self.next_group(&waker, &mut turn) else { break };
-            self.commit(group, turn);
+            let mut guard = self.stages.write.lock();
+            let Some(group) = self.next_group(&waker, &mut guard) else { break };
+            self.commit(group, guard);
         }
-        // Brings the durable marker up to date.
+        // Updates the durable marker.
         if let Err(failed) = self.store.sync() {
-            give_up(&failed);
+            exit_on_failure(&failed);
         }
     }
 
-    /// Waits for a group; `None` when all is written and the broker ends.
-    fn next_group(&self, waker: &Waker, filing: &mut Option<JoinHandle<()>>) -> Option<Sealed> {
+    /// Waits for the next group. Returns `None` at shutdown once everything is written.
+    fn next_group(
+        &self,
+        waker: &Waker,
+        flush_thread: &mut Option<JoinHandle<()>>,
+    ) -> Option<Sealed> {
         loop {
-            // Before the look: what comes after it is not missed. And what others are still at may bring more.
-            let ending = self.ending.load(Ordering::Acquire);
-            if ending {
-                _ = filing.take().map(JoinHandle::join);
-                self.sync_written(&self.turns.sync.lock());
+            // Read the flag before sealing, so that no write that preceded it is missed. At
+            // shutdown, first finish the other threads' work, which may produce more writes.
+            let stopping = self.stopping.load(Ordering::Acquire);
+            if stopping {
+                _ = flush_thread.take().map(JoinHandle::join);
+                self.sync_written(&self.stages.sync.lock());
             }
             if let Err(failed) = self.node.serve_copies(&*self.store, self.clock.now()) {
-                give_up(&failed);
+                exit_on_failure(&failed);
             }
             if let Some(group) = self.seal(waker) {
                 return Some(group);
             }
-            if ending {
+            if stopping {
                 return None;
             }
             thread::park();
         }
     }
 
-    /// Writes the large groups that come during a sync.
-    fn help_write(self) {
+    /// Runs the second writer, which writes large groups that accumulate during an fsync.
+    fn run_second_writer(self) {
         let waker = waker();
-        while !self.ending.load(Ordering::Acquire) {
+        while !self.stopping.load(Ordering::Acquire) {
             if !self.node.wants_second_writer(&waker) {
                 thread::park();
                 continue;
             }
-            let turn = self.turns.write.lock();
-            // The other one may have written it meanwhile. Then this one is to be woken for the next, which sealing would not do.
+            let guard = self.stages.write.lock();
+            // The main writer may have taken the group in the meantime. Checking again registers
+            // this thread's waker for the next group, which sealing would not do.
             if self.node.wants_second_writer(&waker)
                 && let Some(group) = self.seal(Waker::noop())
             {
-                self.commit(group, turn);
+                self.commit(group, guard);
             }
         }
     }
 
     fn seal(&self, waker: &Waker) -> Option<Sealed> {
         let group = self.node.seal(waker, &mut || self.store.allocate_slot());
-        group.unwrap_or_else(|failed| give_up(&failed))
+        group.unwrap_or_else(|failed| exit_on_failure(&failed))
     }
 
-    /// Writes a group, and syncs it unless somebody is syncing: he syncs it next, with all that is written until then.
-    fn commit(&self, mut group: Sealed, mut turn: MutexGuard<'_, Option<JoinHandle<()>>>) {
-        for copy in group.old_copies(&*self.store).unwrap_or_else(|failed| give_up(&failed)) {
-            set_aside::save(&self.data_dir, copy).unwrap_or_else(|failed| give_up(&failed));
-        }
-        let rest = self.node.divide(&mut group);
-        let is_written = self.write_group(&mut group);
-        if let Some(rest) = rest {
-            *turn = Some(self.clone().file(rest));
-        }
-        self.turns.written.lock().push((group, is_written));
-        drop(turn);
-        // Looked at again after the turn is given up: whoever came meanwhile has left it to this thread.
-        while !self.turns.written.lock().is_empty()
-            && let Some(turn) = self.turns.sync.try_lock()
+    /// Writes a group and fsyncs it. If another thread is in an fsync, that thread syncs this group
+    /// next, together with all others written by then.
+    fn commit(&self, mut group: Sealed, mut guard: MutexGuard<'_, Option<JoinHandle<()>>>) {
+        for replica in
+            group.old_copies(&*self.store).unwrap_or_else(|failed| exit_on_failure(&failed))
         {
-            self.sync_written(&turn);
+            set_aside::save(&self.data_dir, replica)
+                .unwrap_or_else(|failed| exit_on_failure(&failed));
+        }
+        let chunks = self.node.divide(&mut group);
+        let is_written = self.write_group(&mut group);
+        if let Some(chunks) = chunks {
+            *guard = Some(self.clone().spawn_flush(chunks));
+        }
+        self.stages.written.lock().push((group, is_written));
+        drop(guard);
+        // Check again after releasing the sync lock: a thread that failed to take it relies on this
+        // one.
+        while !self.stages.written.lock().is_empty()
+            && let Some(guard) = self.stages.sync.try_lock()
+        {
+            self.sync_written(&guard);
         }
     }
 
-    /// Syncs all that is written, and tells its publishers.
-    fn sync_written(&self, _turn: &MutexGuard<'_, ()>) {
-        let groups = std::mem::take(&mut *self.turns.written.lock());
+    /// Fsyncs all written groups and confirms their publishes.
+    fn sync_written(&self, _guard: &MutexGuard<'_, ()>) {
+        let groups = std::mem::take(&mut *self.stages.written.lock());
         let is_any_written = groups.iter().any(|(_, is_written)| *is_written);
         self.node.set_syncing(is_any_written);
         self.sync_groups(groups.into_iter().map(|(group, _)| group), is_any_written);
         self.node.set_syncing(false);
     }
 
-    /// Writes what publishers do not wait for in a thread of its own, which is little beside what is written.
-    fn file(self, mut rest: Sealed) -> JoinHandle<()> {
-        let file = move || {
-            let is_written = self.write_group(&mut rest);
-            self.sync_groups([rest], is_written);
+    /// Writes the part of a group that no confirm waits for on a new thread. Spawning is cheap
+    /// compared with the write.
+    fn spawn_flush(self, mut chunks: Sealed) -> JoinHandle<()> {
+        let flush = move || {
+            let is_written = self.write_group(&mut chunks);
+            self.sync_groups([chunks], is_written);
             self.node.filed();
         };
-        spawn("store-file", file).unwrap_or_else(|failed| give_up(&failed))
+        spawn("store-file", flush).unwrap_or_else(|failed| exit_on_failure(&failed))
     }
 
-    /// Says whether there was anything to write.
+    /// Writes a group's batch. Returns `false` if it was empty.
     fn write_group(&self, group: &mut Sealed) -> bool {
         let batch = std::mem::take(&mut group.batch);
         if batch.is_empty() {
             return false;
         }
-        let gcn = self.store.write(batch).unwrap_or_else(|failed| give_up(&failed));
+        let gcn = self.store.write(batch).unwrap_or_else(|failed| exit_on_failure(&failed));
         self.node.written(group, gcn);
         true
     }
@@ -253,29 +273,30 @@ impl Shared {
             }
         };
         if is_written {
-            _ = self.store.sync_then(confirm).unwrap_or_else(|failed| give_up(&failed));
+            _ = self.store.sync_then(confirm).unwrap_or_else(|failed| exit_on_failure(&failed));
         } else {
             confirm();
         }
     }
 
-    /// Gives disk space back that chunks took which are gone, a step at a time.
-    fn collect(self) {
-        while !self.ending.load(Ordering::Acquire) {
+    /// Runs the collector, which incrementally reclaims the disk space of deleted chunks.
+    fn run_collector(self) {
+        while !self.stopping.load(Ordering::Acquire) {
             let mut done = self.store.collect(COLLECT_BYTES).map(|_| ());
             if done.is_ok() && self.node.has_alarm() {
-                // Or it may last although the queues are empty.
+                // Otherwise spare files could keep the disk alarm active although the queues are
+                // empty.
                 done = self.store.remove_spare();
             }
-            done.unwrap_or_else(|failed| give_up(&failed));
-            thread::park_timeout(COLLECT_EVERY);
+            done.unwrap_or_else(|failed| exit_on_failure(&failed));
+            thread::park_timeout(COLLECT_INTERVAL);
         }
     }
 
-    /// One chunk after another.
-    fn read(self) {
+    /// Runs a reader, which loads the chunks that queues request.
+    fn run_reader(self) {
         let waker = waker();
-        while !self.ending.load(Ordering::Acquire) {
+        while !self.stopping.load(Ordering::Acquire) {
             match self.node.next_load(&waker) {
                 Some(load) => self.read_chunk(load),
                 None => thread::park(),
@@ -286,50 +307,51 @@ impl Shared {
     fn read_chunk(&self, load: Load) {
         let (chunk, read) = (load.key, self.store.read_chunk(&load.key));
         let load = match &read {
-            Err(ReadError::Store(failed)) => give_up(failed),
+            Err(ReadError::Store(failed)) => exit_on_failure(failed),
             Err(ReadError::Damaged { .. }) => self.node.mend(load, self.clock.now()),
             Ok(_) | Err(ReadError::Missing { .. }) => Some(load),
         };
         let Some(load) = load else {
-            return error!(%chunk, "a part of a queue cannot be read; a mirror takes over. Look at the disk");
+            return error!(%chunk, "cannot read chunk; an in-sync replica takes over. Check the disk");
         };
         if self.node.loaded(load, read.as_ref().ok(), self.clock.now()) {
             return;
         }
         match read {
-            Ok(_) => error!(%chunk, "a part of a queue does not make sense; its messages are lost"),
+            Ok(_) => error!(%chunk, "cannot decode chunk; its messages are lost"),
             Err(damage) => {
-                error!(%damage, "a part of a queue cannot be read; its messages are lost, the rest goes on")
+                error!(%damage, "cannot read chunk; its messages are lost")
             }
         }
     }
 }
 
-/// Keeps the messages in memory within the bytes that are set. Runs until it is dropped.
+/// Keeps queued messages within `resources.message_memory`. Runs until it is dropped.
 #[expect(
     clippy::disallowed_methods,
-    reason = "how long a look took decides when the next one is due"
+    reason = "the duration of a check determines the pause before the next"
 )]
 pub(crate) async fn paging(node: Arc<Node>, config: watch::Receiver<Arc<Config>>) {
     loop {
         let start = Instant::now();
         let limit = config.borrow().resources.message_memory.0;
         node.limit_memory(limit as usize);
-        tokio::time::sleep(PAGING_EVERY.max(start.elapsed() * PAGING_SHARE)).await;
+        tokio::time::sleep(PAGING_INTERVAL.max(start.elapsed() * PAGING_PAUSE_FACTOR)).await;
     }
 }
 
-/// Starts a thread without which publishers would wait for ever: if it panics, the process ends.
+/// Spawns a storage thread. A panic exits the process, because publishers would otherwise wait
+/// forever.
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle<()>> {
     let guarded = move || {
         if catch_unwind(AssertUnwindSafe(work)).is_err() {
-            end_broken();
+            exit_after_panic();
         }
     };
     thread::Builder::new().name(name.into()).spawn(guarded)
 }
 
-/// Wakes this thread.
+/// Returns a waker that unparks the current thread.
 fn waker() -> Waker {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -340,24 +362,24 @@ fn waker() -> Waker {
     Waker::from(Arc::new(Unpark(thread::current())))
 }
 
-/// Ends the process after a panic, which has told where it was.
-#[expect(clippy::exit, reason = "nobody knows what the store's threads have left half done")]
-fn end_broken() -> ! {
+/// Exits the process after a panic. The panic hook has already printed its location.
+#[expect(clippy::exit, reason = "the storage threads may have left inconsistent state")]
+fn exit_after_panic() -> ! {
     error!(
-        "the message store met a fault of its own, so this broker ends: nothing that was confirmed is lost. Start it again, \
-         and report what is written above"
+        "a storage thread panicked; exiting. No confirmed message is lost. Restart the broker and \
+         report the panic above"
     );
-    std::process::exit(BROKEN)
+    std::process::exit(PANICKED)
 }
 
-/// Ends the process: what was not confirmed yet must not be, and a disk that failed once is not tried again, since the
-/// system may have dropped what it could not write.
-#[expect(clippy::exit, reason = "nothing that still runs may act on what is not on disk")]
-fn give_up(failed: &dyn std::error::Error) -> ! {
+/// Exits the process after a store failure. Pending publishes must not be confirmed, and a failed
+/// write is not retried, because the kernel may have dropped the dirty pages.
+#[expect(clippy::exit, reason = "no thread may act on state that is not durable")]
+fn exit_on_failure(failed: &dyn std::error::Error) -> ! {
     error!(
         %failed,
-        "the message store failed, so this broker ends: nothing that was confirmed is lost. Look at the disk, \
-         then start it again; `leveret check` tells what is in the data directory"
+        "the message store failed; exiting. No confirmed message is lost. Check the disk, then \
+         restart the broker; `leveret check` verifies the data directory"
     );
     std::process::exit(DISK_FAILED)
 }

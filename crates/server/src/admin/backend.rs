@@ -1,10 +1,10 @@
-//! The door for changes on behalf of a person: gives the node the time, and waits for its answers.
+//! [`AdminBackend`]: applies the management API's changes to the node and waits for their results.
 
 use crate::admin::internal_client;
 use crate::admin::internal_client::redrive::Redrives;
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::config::vhost_defaults::Beginnings;
+use crate::config::vhost_defaults::VhostDefaults;
 use leveret_engine::auth::{LogIn, User};
 use leveret_engine::command::Outcome;
 use leveret_engine::view::{
@@ -18,18 +18,18 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::warn;
 
-/// How long a change waits for the other nodes of a cluster before its caller is told that the outcome is open.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
+/// How long a change waits for the other nodes before it is reported as unacknowledged.
+const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const UNACKNOWLEDGED_TEXT: &str = "the change was not acknowledged by every node and may still be applied; \
                                    check the current state before retrying";
 
-/// A node and the clock of the process.
+/// Implements the write side of the management API on a [`Node`].
 pub(crate) struct AdminBackend {
     pub(crate) node: Arc<Node>,
     pub(crate) clock: Arc<Clock>,
     redrives: Redrives,
-    beginnings: Beginnings,
+    vhost_defaults: VhostDefaults,
     message_bytes_max: usize,
 }
 
@@ -37,58 +37,66 @@ impl AdminBackend {
     pub(crate) fn new(node: Arc<Node>, clock: Arc<Clock>, config: &Config) -> Self {
         let redrives = Redrives::new(Arc::clone(&node), Arc::clone(&clock));
         let message_bytes_max = config.amqp.max_message_size.0 as usize;
-        Self { node, clock, redrives, beginnings: Beginnings::new(config), message_bytes_max }
+        Self {
+            node,
+            clock,
+            redrives,
+            vhost_defaults: VhostDefaults::new(config),
+            message_bytes_max,
+        }
     }
 
-    async fn wait_for(&self, command: Command) -> Result<Outcome, BrokerError> {
-        self.wait_for_or(command, || {}).await
+    async fn propose_and_wait(&self, command: Command) -> Result<Outcome, BrokerError> {
+        self.propose_and_wait_or(command, || {}).await
     }
 
-    /// `on_error` runs when the command fails, even if the request has been dropped by then.
-    async fn wait_for_or(
+    /// Proposes a command and waits until every node has applied it. `on_error` runs if the command
+    /// fails, even if the request has been dropped by then.
+    async fn propose_and_wait_or(
         &self,
         command: Command,
         on_error: impl FnOnce() + Send + 'static,
     ) -> Result<Outcome, BrokerError> {
-        let (answer, later) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |outcome: Result<Outcome, BrokerError>| {
             if outcome.is_err() {
                 on_error();
             }
-            // Whoever asked may have gone.
-            let _unheard = answer.send(outcome);
+            // The request may have been dropped.
+            let _ = sender.send(outcome);
         });
         self.node.propose_known(command, self.clock.now(), done);
-        let outcome = async { later.await.unwrap_or(Err(BrokerError::ShuttingDown)) };
+        let outcome = async { receiver.await.unwrap_or(Err(BrokerError::ShuttingDown)) };
         if self.node.membership().is_none() {
             return outcome.await;
         }
-        let unsettled = |_| Err(BrokerError::Unsettled(UNACKNOWLEDGED_TEXT.into()));
-        tokio::time::timeout(ACKNOWLEDGED_WITHIN, outcome).await.unwrap_or_else(unsettled)
+        let unacknowledged = |_| Err(BrokerError::Unsettled(UNACKNOWLEDGED_TEXT.into()));
+        tokio::time::timeout(ACKNOWLEDGE_TIMEOUT, outcome).await.unwrap_or_else(unacknowledged)
     }
 
-    /// Applies a command; a vhost that it makes begins as the configuration says.
+    /// Applies a command. If it creates a vhost, also applies the `new_vhosts` defaults.
     async fn change(&self, command: Command) -> Result<Outcome, BrokerError> {
         let vhost = match command.deed() {
             Command::PutVhost(spec) => Some(Arc::clone(&spec.name)),
             _ => None,
         };
-        let outcome = self.wait_for(command).await?;
+        let outcome = self.propose_and_wait(command).await?;
         if let (Some(vhost), Outcome::Put { created: true }) = (vhost, &outcome) {
-            for command in self.beginnings.commands(&vhost) {
-                self.begin_with(command, &vhost).await;
+            for command in self.vhost_defaults.commands(&vhost) {
+                self.apply_vhost_default(command, &vhost).await;
             }
         }
         Ok(outcome)
     }
 
-    async fn begin_with(&self, command: Command, vhost: &str) {
-        let mut is_there = false;
+    async fn apply_vhost_default(&self, command: Command, vhost: &str) {
+        let mut user_exists = false;
         if let Command::PutUser(user) = &command {
-            self.node.with_topology(&mut |topology| is_there = topology.user(&user.name).is_some());
+            self.node
+                .with_topology(&mut |topology| user_exists = topology.user(&user.name).is_some());
         }
-        if !is_there && let Err(error) = self.wait_for(command).await {
-            warn!(vhost, %error, "the new vhost does not begin as `new_vhosts` says");
+        if !user_exists && let Err(error) = self.propose_and_wait(command).await {
+            warn!(vhost, %error, "cannot apply a `new_vhosts` default to the new vhost");
         }
     }
 
@@ -115,7 +123,7 @@ impl AdminBackend {
                 node.spare(queue.id, clock.now());
             }
         };
-        self.wait_for_or(command.by(user), on_error).await?;
+        self.propose_and_wait_or(command.by(user), on_error).await?;
         Ok(counts.ready)
     }
 }

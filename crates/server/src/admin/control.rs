@@ -1,11 +1,12 @@
-//! The socket in the data directory: the management API for the account that the broker runs in, which needs no
-//! password there, and what concerns this machine only.
+//! The control socket: a Unix socket in the data directory. It serves the management API without a
+//! password, plus the local-only routes for backup, configuration, cluster membership and shutdown.
 //!
-//! Whoever can open the socket can also read and change the files beside it, so there is nothing to protect from it.
+//! There is no authentication, because an account that can open the socket can also read and change
+//! the files beside it.
 
 use crate::config::Config;
 use crate::net::http;
-use crate::storage::backup::{BackupError, Sources};
+use crate::storage::backup::{BackupError, BackupSources};
 use axum::extract::{Json, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -21,38 +22,38 @@ use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{debug, info, warn};
 
-/// How long the loop rests when the system has no descriptor left.
-const EXHAUSTED_REST: Duration = Duration::from_millis(200);
+/// The pause after a failed accept, such as when file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// What somebody on this machine wants of the broker as a whole.
+/// A control socket request that the main loop handles.
 #[derive(Debug)]
-pub(crate) enum Order {
-    Change(Change),
+pub(crate) enum ControlRequest {
+    ConfigChange(ConfigChange),
     Stop,
 }
 
-/// Values that are to be in force until the configuration is read again.
+/// A change of configuration values that lasts until the next reload or restart.
 #[derive(Debug)]
-pub(crate) struct Change {
-    /// As the configuration file has them.
+pub(crate) struct ConfigChange {
+    /// The new values, in the structure of the configuration file.
     pub(crate) values: toml::Table,
-    /// Whoever wants to know whether they are, and why not.
-    pub(crate) answer: oneshot::Sender<Result<(), String>>,
+    /// Receives the result, or the reason for a rejection.
+    pub(crate) reply: oneshot::Sender<Result<(), String>>,
 }
 
-/// What only this machine can ask for.
+/// The state of the local-only routes.
 #[derive(Clone)]
-pub(crate) struct Machine {
-    pub(crate) sources: Sources,
+pub(crate) struct ControlState {
+    pub(crate) sources: BackupSources,
     pub(crate) config: watch::Receiver<Arc<Config>>,
-    pub(crate) orders: mpsc::Sender<Order>,
+    pub(crate) requests: mpsc::Sender<ControlRequest>,
 }
 
-/// Opens the socket. A broker without one goes on: only local commands miss it.
+/// Binds the control socket. A failure is logged and not fatal, since only local commands need it.
 pub(crate) fn listen(data_dir: &Path) -> Option<UnixListener> {
     let path = data_dir.join(SOCKET);
-    // The directory is held by this process, so nobody listens on what an earlier one left.
-    let _gone = fs::remove_file(&path);
+    // This process holds the directory lock, so an existing socket file is stale.
+    let _ = fs::remove_file(&path);
     let opened = UnixListener::bind(&path).and_then(|listener| {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
         Ok(listener)
@@ -60,31 +61,31 @@ pub(crate) fn listen(data_dir: &Path) -> Option<UnixListener> {
     opened
         .inspect_err(|error| {
             let path = path.display();
-            warn!(%path, %error, "no local socket: `leveret ctl` needs --url, and there are no backups");
+            warn!(%path, %error, "cannot open the control socket; `leveret ctl` needs --url and backups are unavailable");
         })
         .ok()
 }
 
-/// What is served there while the broker starts, which for a node of a cluster takes until others are there.
+/// Returns the router used during startup, which answers every request with 503. A cluster node
+/// stays in this phase until a majority of nodes is reachable.
 pub(crate) fn starting() -> axum::Router {
-    let reason = "this broker is starting; a node of a cluster waits until a majority of the nodes is there: start them, and see \
-                  the log of this one";
+    let reason = "this broker is starting; a cluster node waits for a majority of the nodes, so start the others and check this node's log";
     let body = serde_json::json!({"error": "starting", "reason": reason});
     axum::Router::new().fallback(async move || (StatusCode::SERVICE_UNAVAILABLE, Json(body)))
 }
 
-/// What is served there: the API, and what only this machine can ask for.
-pub(crate) fn router(api: axum::Router, machine: Machine) -> axum::Router {
-    let own = axum::Router::new()
+/// Returns the management API extended with the local-only routes.
+pub(crate) fn router(api: axum::Router, state: ControlState) -> axum::Router {
+    let local = axum::Router::new()
         .route(BACKUP, post(backup))
         .route(CONFIGURATION, get(configuration).post(change))
         .route(STOP, post(stop))
-        .with_state(machine);
-    api.merge(own)
+        .with_state(state);
+    api.merge(local)
 }
 
-/// Accepts until the task is dropped, and serves each client with the router of that moment; what is in flight ends after
-/// `closing` says so.
+/// Accepts connections until the task is dropped. Each connection uses the router that is current
+/// when it arrives. Once `closing` is set, connections close after their in-flight request.
 pub(crate) async fn run(
     listener: UnixListener,
     router: watch::Receiver<axum::Router>,
@@ -97,32 +98,33 @@ pub(crate) async fn run(
                 tokio::spawn(http::serve(stream, Client::Trusted, router, closing));
             }
             Err(error) => {
-                debug!(%error, "accept");
-                tokio::time::sleep(EXHAUSTED_REST).await;
+                debug!(%error, "accept failed");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn configuration(State(machine): State<Machine>) -> Response {
-    let config = machine.config.borrow().without_secrets();
+async fn configuration(State(state): State<ControlState>) -> Response {
+    let config = state.config.borrow().without_secrets();
     match toml::Table::try_from(config) {
         Ok(values) => Json(values).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
 
-async fn stop(State(machine): State<Machine>) -> StatusCode {
-    // Nobody takes it if the broker is ending already.
-    drop(machine.orders.send(Order::Stop).await);
+async fn stop(State(state): State<ControlState>) -> StatusCode {
+    // The send fails if the broker is already shutting down.
+    drop(state.requests.send(ControlRequest::Stop).await);
     StatusCode::NO_CONTENT
 }
 
-async fn change(State(machine): State<Machine>, Json(values): Json<toml::Table>) -> Response {
-    let (answer, changed) = oneshot::channel();
-    // A broker that is ending does not take it. What comes back then goes, and whoever would have answered with it.
-    drop(machine.orders.send(Order::Change(Change { values, answer })).await);
-    match changed.await.unwrap_or_else(|_| Err("the broker is ending".to_owned())) {
+async fn change(State(state): State<ControlState>, Json(values): Json<toml::Table>) -> Response {
+    let (reply, changed) = oneshot::channel();
+    // During shutdown the send fails. Dropping the returned request drops its sender, which ends
+    // the wait below.
+    drop(state.requests.send(ControlRequest::ConfigChange(ConfigChange { values, reply })).await);
+    match changed.await.unwrap_or_else(|_| Err("the broker is shutting down".to_owned())) {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(reason) => {
             let body = serde_json::json!({"error": "not_changed", "reason": reason});
@@ -132,23 +134,23 @@ async fn change(State(machine): State<Machine>, Json(values): Json<toml::Table>)
 }
 
 async fn backup(
-    State(Machine { sources, .. }): State<Machine>,
-    Json(wanted): Json<BackupRequest>,
+    State(ControlState { sources, .. }): State<ControlState>,
+    Json(request): Json<BackupRequest>,
 ) -> Response {
-    let to = wanted.to.clone();
-    let made = tokio::task::spawn_blocking(move || sources.backup(&wanted.to)).await;
-    match made {
+    let to = request.to.clone();
+    let result = tokio::task::spawn_blocking(move || sources.backup(&request.to)).await;
+    match result {
         Ok(Ok(bytes)) => {
-            info!(to = %to.display(), bytes, "backup made");
+            info!(to = %to.display(), bytes, "backup completed");
             Json(BackupDone { bytes }).into_response()
         }
-        Ok(Err(error)) => refused(&error),
+        Ok(Err(error)) => backup_failed(&error),
         Err(panicked) => (StatusCode::INTERNAL_SERVER_ERROR, panicked.to_string()).into_response(),
     }
 }
 
-fn refused(error: &BackupError) -> Response {
-    warn!(%error, "no backup made");
+fn backup_failed(error: &BackupError) -> Response {
+    warn!(%error, "backup failed");
     let status = match error {
         BackupError::Exists(_) | BackupError::Relative(_) => StatusCode::BAD_REQUEST,
         BackupError::Store(_) | BackupError::Meta(_) => StatusCode::INTERNAL_SERVER_ERROR,

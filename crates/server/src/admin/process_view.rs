@@ -1,4 +1,4 @@
-//! What management shows of the process: its name, where it listens, what it uses.
+//! [`ProcessView`]: the node's name, listeners and resource usage, for the management API.
 
 use crate::clock::Clock;
 use crate::config::Config;
@@ -18,12 +18,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The global parameter that renames the cluster.
+/// The global parameter that overrides the cluster name.
 // rabbitmq: cluster_name
 const CLUSTER_NAME: &str = "cluster_name";
 
-/// What does not change while the process runs.
-pub(crate) struct ProcessFacts {
+/// Properties that are fixed while the process runs.
+pub(crate) struct ProcessInfo {
     pub(crate) name: String,
     pub(crate) cluster_name: String,
     pub(crate) product_version: String,
@@ -34,16 +34,16 @@ pub(crate) struct ProcessFacts {
     pub(crate) default_queue_type: Option<QueueKind>,
 }
 
-/// The facts, and what the last look at the machine found.
+/// The fixed properties of the process and its latest resource readings.
 pub(crate) struct ProcessView {
     node: Arc<Node>,
     store: Arc<dyn MessageStore>,
     meta: Arc<RaftConsensus>,
-    facts: ProcessFacts,
+    info: ProcessInfo,
     clock: Arc<Clock>,
     started: Timestamp,
     thresholds: Mutex<Thresholds>,
-    /// What TLS listeners accept with, if there are any.
+    /// The current TLS acceptor, if any listener uses TLS.
     certificates: Option<Certificates>,
     last: Mutex<(Readings, Alarms)>,
     config: watch::Receiver<Arc<Config>>,
@@ -55,31 +55,31 @@ impl ProcessView {
         store: Arc<dyn MessageStore>,
         meta: Arc<RaftConsensus>,
         clock: Arc<Clock>,
-        facts: ProcessFacts,
+        info: ProcessInfo,
         (thresholds, certificates): (Thresholds, Option<Certificates>),
         config: watch::Receiver<Arc<Config>>,
     ) -> Self {
         let started = clock.now();
         let thresholds = Mutex::new(thresholds);
         let last = Mutex::default();
-        Self { node, store, meta, facts, clock, started, thresholds, certificates, last, config }
+        Self { node, store, meta, info, clock, started, thresholds, certificates, last, config }
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
-        &self.facts.data_dir
+        &self.info.data_dir
     }
 
     pub(crate) fn thresholds(&self) -> Thresholds {
         *self.thresholds.lock()
     }
 
-    /// The alarms stand there from now on.
+    /// Replaces the alarm thresholds.
     pub(crate) fn set_thresholds(&self, thresholds: Thresholds) {
         *self.thresholds.lock() = thresholds;
     }
 
-    /// Keeps what a look at the machine found.
-    pub(crate) fn note(&self, readings: Readings, alarms: Alarms) {
+    /// Stores the latest resource readings and alarm state.
+    pub(crate) fn record(&self, readings: Readings, alarms: Alarms) {
         *self.last.lock() = (readings, alarms);
     }
 
@@ -90,11 +90,11 @@ impl ProcessView {
 
 impl NodeView for ProcessView {
     fn name(&self) -> &str {
-        &self.facts.name
+        &self.info.name
     }
 
     fn data_dir(&self) -> String {
-        self.facts.data_dir.display().to_string()
+        self.info.data_dir.display().to_string()
     }
 
     fn configuration(&self) -> String {
@@ -103,7 +103,7 @@ impl NodeView for ProcessView {
     }
 
     fn default_queue_type(&self) -> Option<QueueKind> {
-        self.facts.default_queue_type
+        self.info.default_queue_type
     }
 
     fn certificates(&self) -> Vec<CertificateView> {
@@ -118,7 +118,7 @@ impl NodeView for ProcessView {
                 .and_then(|value| value.as_str())
                 .map(str::to_owned);
         });
-        given.unwrap_or_else(|| self.facts.cluster_name.clone())
+        given.unwrap_or_else(|| self.info.cluster_name.clone())
     }
 
     fn store(&self) -> Option<StoreView> {
@@ -143,7 +143,7 @@ impl NodeView for ProcessView {
     }
 
     fn product_version(&self) -> &str {
-        &self.facts.product_version
+        &self.info.product_version
     }
 
     fn uptime_ms(&self) -> u64 {
@@ -151,7 +151,7 @@ impl NodeView for ProcessView {
     }
 
     fn listeners(&self) -> Vec<ListenerView> {
-        self.facts.listeners.clone()
+        self.info.listeners.clone()
     }
 
     fn alarms(&self) -> Vec<Alarm> {
@@ -173,13 +173,13 @@ impl NodeView for ProcessView {
             disk_limit: thresholds.disk,
             descriptors_used: readings.descriptors_used,
             descriptors_total: resources::descriptor_limit(),
-            sockets_total: self.facts.sockets_total,
+            sockets_total: self.info.sockets_total,
             processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             os_pid: std::process::id(),
         }
     }
 
     fn connection_max(&self) -> Option<u64> {
-        self.facts.connection_max
+        self.info.connection_max
     }
 }

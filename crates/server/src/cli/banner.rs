@@ -1,28 +1,27 @@
-//! What is shown when the broker is ready: where it listens, who may log in, what to do next. Short,
-//! because it is read every day.
+//! The startup banner: listen addresses, the default user and next steps.
 
 use crate::config::LogFormat;
-use crate::startup::{Protocol, ServerFacts};
+use crate::startup::{Protocol, ServerInfo};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use tracing::{info, warn};
 
-/// Shows the banner, or one log line where machines read the log.
-pub(crate) fn show(facts: &ServerFacts, format: LogFormat, warning: Option<String>) {
+/// Prints the banner, or logs a single line if the log format is JSON.
+pub(crate) fn show(info: &ServerInfo, format: LogFormat, warning: Option<String>) {
     if format == LogFormat::Plain {
         let mut out = std::io::stdout().lock();
-        // Nobody may be reading; the broker runs all the same.
-        let _unread = out.write_all(text(facts).as_bytes()).and_then(|()| out.flush());
+        // A closed stdout must not stop the broker.
+        let _ = out.write_all(text(info).as_bytes()).and_then(|()| out.flush());
     } else {
-        let listeners: Vec<String> = facts
+        let listeners: Vec<String> = info
             .listeners
             .iter()
             .map(|(protocol, address)| format!("{} {address}", protocol.name()))
             .collect();
         info!(
-            node = facts.node_name,
-            data_dir = %facts.data_dir.display(),
+            node = info.node_name,
+            data_dir = %info.data_dir.display(),
             listeners = listeners.join(", "),
             "leveret is ready"
         );
@@ -32,64 +31,64 @@ pub(crate) fn show(facts: &ServerFacts, format: LogFormat, warning: Option<Strin
     }
 }
 
-fn text(facts: &ServerFacts) -> String {
+fn text(info: &ServerInfo) -> String {
     let mut text = format!(
         "\nleveret {} is ready: node {}, data in {}\n\n",
         env!("CARGO_PKG_VERSION"),
-        facts.node_name,
-        facts.data_dir.display()
+        info.node_name,
+        info.data_dir.display()
     );
-    for (protocol, address) in &facts.listeners {
-        let (what, url) = connect_to(facts, *protocol, *address);
+    for (protocol, address) in &info.listeners {
+        let (label, url) = label_and_url(info, *protocol, *address);
         // Writing into a String cannot fail.
-        let _ok = writeln!(text, "  {what:<12}{url}{}", everywhere(*address));
+        let _ = writeln!(text, "  {label:<12}{url}{}", wildcard_note(*address));
     }
     text.push('\n');
-    text.push_str(&login(facts));
+    text.push_str(&login_hint(info));
     text.push_str(
-        "  Stop it with Ctrl-C or SIGTERM. Everything that can be set: leveret serve --help\n\n",
+        "  Stop with Ctrl-C or SIGTERM. List all settings with: leveret config reference\n\n",
     );
     text
 }
 
-/// A name and an address to connect to.
-fn connect_to(
-    facts: &ServerFacts,
+/// Returns the label and URL of a listener.
+fn label_and_url(
+    info: &ServerInfo,
     protocol: Protocol,
     address: SocketAddr,
 ) -> (&'static str, String) {
-    let (prefix, metrics) = (&facts.management_prefix, &facts.metrics_path);
-    let place = if address.ip().is_unspecified() {
+    let (prefix, metrics) = (&info.management_prefix, &info.metrics_path);
+    let authority = if address.ip().is_unspecified() {
         format!("localhost:{}", address.port())
     } else {
         address.to_string()
     };
     match protocol {
-        Protocol::Amqp => ("AMQP", format!("amqp://{place}")),
-        Protocol::Amqps => ("AMQP, TLS", format!("amqps://{place}")),
-        Protocol::Http => ("Management", format!("http://{place}{prefix}/")),
-        Protocol::Https => ("Management", format!("https://{place}{prefix}/")),
-        Protocol::Prometheus => ("Metrics", format!("http://{place}{metrics}")),
-        Protocol::PrometheusTls => ("Metrics", format!("https://{place}{metrics}")),
+        Protocol::Amqp => ("AMQP", format!("amqp://{authority}")),
+        Protocol::Amqps => ("AMQP, TLS", format!("amqps://{authority}")),
+        Protocol::Http => ("Management", format!("http://{authority}{prefix}/")),
+        Protocol::Https => ("Management", format!("https://{authority}{prefix}/")),
+        Protocol::Prometheus => ("Metrics", format!("http://{authority}{metrics}")),
+        Protocol::PrometheusTls => ("Metrics", format!("https://{authority}{metrics}")),
     }
 }
 
-fn everywhere(address: SocketAddr) -> &'static str {
-    if address.ip().is_unspecified() { "  (and from other machines)" } else { "" }
+fn wildcard_note(address: SocketAddr) -> &'static str {
+    if address.ip().is_unspecified() { "  (all interfaces)" } else { "" }
 }
 
-fn login(facts: &ServerFacts) -> String {
-    let user = &facts.default_user;
-    let ctl = &facts.ctl_options;
-    let password = if facts.well_known_password { " (password: guest)" } else { "" };
-    if facts.loopback_only {
+fn login_hint(info: &ServerInfo) -> String {
+    let user = &info.default_user;
+    let ctl = &info.ctl_options;
+    let password = if info.well_known_password { " (password: guest)" } else { "" };
+    if info.loopback_only {
         return format!(
-            "  User {user}{password} may log in from this machine only. For others make a user:\n  \
+            "  User {user}{password} may log in from this machine only. For remote clients, add a user:\n  \
              leveret ctl{ctl} add_user NAME PASSWORD\n  leveret ctl{ctl} set_permissions NAME '.*' '.*' '.*'\n"
         );
     }
-    let advice = if facts.well_known_password {
-        ".\n  Everybody knows that password: change it before strangers can reach this broker"
+    let advice = if info.well_known_password {
+        ".\n  This is the default password: change it before exposing the broker to a network"
     } else {
         ""
     };
@@ -100,8 +99,8 @@ fn login(facts: &ServerFacts) -> String {
 mod tests {
     use super::*;
 
-    fn facts(loopback_only: bool) -> ServerFacts {
-        ServerFacts {
+    fn info(loopback_only: bool) -> ServerInfo {
+        ServerInfo {
             node_name: "rabbit@hare".to_owned(),
             data_dir: "/var/lib/leveret".into(),
             default_user: "guest".to_owned(),
@@ -118,11 +117,11 @@ mod tests {
     }
 
     #[test]
-    fn the_banner_says_where_to_connect_and_who_may() {
-        let text = text(&facts(true));
+    fn banner_lists_addresses_and_default_user() {
+        let text = text(&info(true));
         for part in [
             "node rabbit@hare, data in /var/lib/leveret",
-            "AMQP        amqp://localhost:5672  (and from other machines)\n",
+            "AMQP        amqp://localhost:5672  (all interfaces)\n",
             "Management  http://127.0.0.1:15672/\n",
             "leveret ctl --data-dir /var/lib/leveret add_user",
             "User guest (password: guest) may log in from this machine only",
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_known_password_open_to_everybody_is_warned_about() {
-        assert!(text(&facts(false)).contains("Everybody knows that password"));
+    fn banner_warns_about_remote_default_password() {
+        assert!(text(&info(false)).contains("This is the default password"));
     }
 }

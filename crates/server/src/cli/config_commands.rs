@@ -1,4 +1,4 @@
-//! `leveret config`: what a configuration says and whether a broker can start with it, before one does.
+//! `leveret config`: validates and prints the configuration without starting a broker.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -11,19 +11,20 @@ use crate::config::{Config, reference};
 use crate::net::tls;
 use crate::startup::check_definitions;
 
-/// What to do with the configuration.
+/// The subcommands of `leveret config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Say whether a broker can start with a configuration: keys, values, certificates, definitions.
+    /// Validate the configuration: keys, values, certificates and definitions files.
     ///
-    /// Ends with 0 if it can. Takes the flags of `leveret serve`, and opens nothing: definitions are tried as a new broker
-    /// would take them in. One with data is taken to have the virtual hosts and users that they speak of.
+    /// Exits with 0 if a broker can start with it. Accepts the flags of `leveret serve`. No port or
+    /// store is opened: definitions are imported into an empty in-memory broker. If the data
+    /// directory already has data, the vhosts and users that they refer to are assumed to exist.
     Check(Box<Serve>),
-    /// Print what the file, the environment and the flags make together. Secrets are not shown.
+    /// Print the effective configuration from the file, environment and flags, with secrets masked.
     Show(Box<Serve>),
-    /// Print the page of all keys, in Markdown.
+    /// Print the reference of all configuration keys as Markdown.
     Reference,
-    /// Print a JSON schema of the file, for editors.
+    /// Print a JSON Schema of the configuration file, for editors.
     Schema,
 }
 
@@ -34,8 +35,8 @@ pub(crate) fn run(command: &ConfigCommand) -> anyhow::Result<ExitCode> {
         ConfigCommand::Reference => reference::page(),
         ConfigCommand::Schema => serde_json::to_string_pretty(&reference::schema())? + "\n",
     };
-    // A closed pipe ends the output.
-    let _unread = std::io::stdout().write_all(text.as_bytes());
+    // A closed pipe is not an error.
+    let _ = std::io::stdout().write_all(text.as_bytes());
     Ok(ExitCode::SUCCESS)
 }
 
@@ -46,15 +47,15 @@ fn check(options: &Serve) -> anyhow::Result<String> {
         tls::acceptor(&config.tls)?;
     }
     let definitions = check_definitions(config)?;
-    let mut lines = vec!["a broker can start with it".to_owned()];
+    let mut lines = vec!["the configuration is valid: a broker can start with it".to_owned()];
     lines.extend(loaded.warnings.iter().map(|warning| format!("warning: {warning}")));
-    lines.extend(facts(config));
+    lines.extend(summary(config));
     lines.extend(definitions.iter().map(|path| format!("  definitions  {}", path.display())));
     Ok(lines.join("\n") + "\n")
 }
 
-/// What the broker would do, in a few lines.
-fn facts(config: &Config) -> Vec<String> {
+/// Summarises the node name, data directory and listeners.
+fn summary(config: &Config) -> Vec<String> {
     let listening = [
         ("AMQP", &config.amqp.listen),
         ("AMQP, TLS", &config.amqp.tls_listen),
@@ -74,6 +75,5 @@ fn facts(config: &Config) -> Vec<String> {
 
 fn show(options: &Serve) -> anyhow::Result<String> {
     let config = options.load(crate::cli::program::environment())?.config;
-    toml::to_string(&config.without_secrets())
-        .context("the configuration cannot be written as TOML")
+    toml::to_string(&config.without_secrets()).context("cannot serialise the configuration as TOML")
 }

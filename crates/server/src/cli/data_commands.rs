@@ -1,10 +1,10 @@
-//! The commands about a data directory as a whole: `check`, `repair` and `restore` while no broker uses it, `backup`
-//! while one does.
+//! Data directory commands: `check`, `repair` and `restore` work offline, and `backup` goes through
+//! a running broker.
 
 use crate::cli::program::{environment, local_host};
 use crate::cluster::is_member;
 use crate::config::{Config, data_location};
-use crate::startup::{MESSAGES, META, topology_in};
+use crate::startup::{MESSAGES, META, read_topology};
 use crate::storage::backup::restore_to;
 use crate::storage::data_dir::DataDir;
 use anyhow::Context as _;
@@ -16,25 +16,26 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Which data directory.
+/// Options of the offline commands.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DataArgs {
-    /// Directory that holds everything the broker keeps [default: the one that the environment gives a broker, or ./data].
+    /// Data directory [default: the one that `leveret serve` would use in this environment, or
+    /// ./data].
     #[arg(long, value_name = "DIR", env = "LEVERET_DATA_DIR")]
     data_dir: Option<PathBuf>,
 }
 
 impl DataArgs {
-    /// Takes the directory, which must be there, for as long as the command works on it.
-    fn take(&self) -> anyhow::Result<DataDir> {
+    /// Locks the data directory, which must exist, for the duration of the command.
+    fn lock(&self) -> anyhow::Result<DataDir> {
         let data_dir = self.data_dir.clone().map_or_else(default_data_dir, Ok)?;
         if !data_dir.join(MESSAGES).is_dir() {
             anyhow::bail!(
-                "{} is not the data directory of a broker; name it with --data-dir",
+                "{} is not the data directory of a broker; specify one with --data-dir",
                 data_dir.display()
             );
         }
-        Ok(DataDir::take(&data_dir)?)
+        Ok(DataDir::lock(&data_dir)?)
     }
 }
 
@@ -43,66 +44,67 @@ fn default_data_dir() -> anyhow::Result<PathBuf> {
         [] => Ok(Config::default().data_dir),
         [only] => Ok(only.clone()),
         [one, other, ..] => anyhow::bail!(
-            "both {} and {} may hold data; name one with --data-dir",
+            "both {} and {} may hold data; choose one with --data-dir",
             one.display(),
             other.display()
         ),
     }
 }
 
-/// Reads everything and verifies every checksum. Fails, after the report, if something is damaged.
+/// Runs `leveret check`. Prints a report and exits with a failure if anything is corrupt.
 pub(crate) fn check(args: &DataArgs) -> anyhow::Result<ExitCode> {
-    let dir = args.take()?;
+    let dir = args.lock()?;
     let report = check_folder(&dir.path().join(MESSAGES))?;
     show(&report)?;
     let meta = RocksMeta::check(&dir.path().join(META));
-    if let Err(damage) = &meta {
-        show(damage)?;
+    if let Err(error) = &meta {
+        show(error)?;
     }
     if !report.is_whole() || meta.as_ref().is_err_and(MetaError::is_damage) {
-        show(&"stop here and make a copy of the directory; then run `leveret repair` on it")?;
+        show(&"corruption found: copy the directory, then run `leveret repair` on it")?;
     } else if meta.is_ok() {
-        show(&"everything could be read as it was written")?;
+        show(&"no corruption found: all data reads back as it was written")?;
         return Ok(ExitCode::SUCCESS);
     }
     Ok(ExitCode::FAILURE)
 }
 
-/// Keeps what can be read, and says what cannot.
-pub(crate) fn mend(args: &DataArgs) -> anyhow::Result<ExitCode> {
-    let dir = args.take()?;
+/// Runs `leveret repair`: keeps the readable data and reports the rest.
+pub(crate) fn repair_data_dir(args: &DataArgs) -> anyhow::Result<ExitCode> {
+    let dir = args.lock()?;
     let messages = dir.path().join(MESSAGES);
     if RocksMeta::check(&dir.path().join(META)).is_err_and(|error| error.is_damage()) {
-        mend_meta(&dir)?;
+        repair_metadata(&dir)?;
         if check_folder(&messages).is_ok_and(|report| report.is_whole()) {
-            show(&"the messages could be read as they were written, and are left as they are")?;
+            show(&"the message store is intact and was not modified")?;
             return Ok(ExitCode::SUCCESS);
         }
     }
-    let report = repair(&messages, new_id()).context("the messages were not changed")?;
+    let report =
+        repair(&messages, new_id()).context("repair failed; the message store was not modified")?;
     show(&format_args!(
-        "kept:\n{}\nwhat is called damaged here is lost; the damaged files are in {}",
+        "kept:\n{}\ndata reported as corrupt is lost; the original files are in {}",
         report.kept,
         report.damaged.display()
     ))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The same for vhosts, users and queues.
-fn mend_meta(dir: &DataDir) -> anyhow::Result<()> {
+/// Repairs the metadata store of a standalone broker.
+fn repair_metadata(dir: &DataDir) -> anyhow::Result<()> {
     if is_member(dir.path()) {
         anyhow::bail!(
-            "vhosts, users and queues are damaged here, and the other nodes of the cluster have them: use `leveret cluster forget` \
-             on one of those, and let this one join with an empty data directory"
+            "this node's metadata is corrupt, but the other cluster nodes have it: run \
+             `leveret cluster forget` on one of them, then rejoin with an empty data directory"
         );
     }
     let damaged = RocksMeta::repair(&dir.path().join(META));
-    let damaged = damaged.context("too much is damaged, so nothing was changed")?;
-    let kept = topology_in(dir.path())?;
+    let damaged = damaged.context("the metadata is beyond repair; nothing was modified")?;
+    let kept = read_topology(dir.path())?;
     show(&format_args!(
         "kept: {} vhosts, {} users, {} queues\n\
-         what was changed last may be missing, and the next start removes the messages of queues that are; the damaged files \
-         are in {}",
+         recent changes may be missing, and the next start removes the messages of missing queues; \
+         the original files are in {}",
         kept.vhosts().count(),
         kept.users().count(),
         kept.n_queues(),
@@ -111,20 +113,21 @@ fn mend_meta(dir: &DataDir) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Make a copy of everything a running broker keeps, while it goes on.
+/// Back up a running broker.
 ///
-/// The copy is consistent: it has every message that was confirmed before the command, and every queue it was in. `leveret
-/// restore` makes a data directory from it, and `leveret check` reads it.
+/// The backup is consistent: it contains every message that was confirmed before the command
+/// started, and the queues that hold them. Verify it with `leveret check`, and turn it into a data
+/// directory with `leveret restore`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     target: Target,
-    /// The new directory; the broker writes it, on its own machine.
+    /// Directory to create. The broker writes it on its own machine.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
 }
 
-/// Has the broker make a backup.
+/// Runs `leveret backup`.
 pub(crate) fn backup(mut args: BackupArgs) -> anyhow::Result<ExitCode> {
     args.target.set_local_host(local_host());
     let to = std::path::absolute(&args.to)?;
@@ -133,10 +136,11 @@ pub(crate) fn backup(mut args: BackupArgs) -> anyhow::Result<ExitCode> {
     let work = args.target.call(hyper::Method::POST, BACKUP, Some(&body));
     let done =
         runtime.block_on(progress::shown("Copying messages", work, async || String::new()))?;
-    let BackupDone { bytes } = serde_json::from_value(done).context("the broker is another one")?;
+    let BackupDone { bytes } =
+        serde_json::from_value(done).context("unexpected response from the broker")?;
     show(&format_args!(
-        "{} bytes of messages, and everything else, are in {}\n\
-         `leveret restore --from {} --data-dir DIR` makes a data directory from it",
+        "backed up {} bytes of messages and all metadata to {}\n\
+         `leveret restore --from {} --data-dir DIR` restores it",
         bytes,
         to.display(),
         to.display()
@@ -144,18 +148,18 @@ pub(crate) fn backup(mut args: BackupArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Make a data directory from a backup, and verify every checksum in it.
+/// Create a data directory from a backup and verify every checksum.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup; it is not changed.
+    /// Backup directory; it is not modified.
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
-    /// The new data directory.
+    /// Data directory to create.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
 }
 
-/// Makes a data directory from a backup.
+/// Runs `leveret restore`.
 pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let report = restore_to(&args.from, &args.data_dir, new_id())?;
     show(&report)?;
@@ -163,15 +167,15 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The name of a store that was not there before.
-#[expect(clippy::disallowed_methods, reason = "the new name of a store has to be random")]
+/// Generates the id of a new store.
+#[expect(clippy::disallowed_methods, reason = "a store id must be random")]
 fn new_id() -> StoreId {
     StoreId(rand::random())
 }
 
-/// A closed pipe ends the output, not the work.
-fn show(what: &impl std::fmt::Display) -> std::io::Result<()> {
-    match writeln!(std::io::stdout(), "{what}") {
+/// Prints a line. A closed pipe is not an error.
+fn show(text: &impl std::fmt::Display) -> std::io::Result<()> {
+    match writeln!(std::io::stdout(), "{text}") {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
     }
@@ -183,24 +187,24 @@ mod tests {
     use leveret_store::{RocksOptions, RocksStore};
 
     #[test]
-    fn a_repair_keeps_the_vhosts_and_users_that_were_there_before_the_damage() {
+    fn repair_keeps_metadata_written_before_the_corruption() {
         let data_dir = std::env::temp_dir().join(format!("leveret-mend-{}", std::process::id()));
         let (messages, meta) = (data_dir.join(MESSAGES), data_dir.join(META));
         std::fs::create_dir_all(&data_dir).unwrap();
         drop(RocksStore::open(&messages, &RocksOptions::new(StoreId(1))).unwrap());
-        // The second start has a log file of its own, which is the one to be damaged.
+        // The second start creates a new log file, which the test corrupts.
         for _ in 0..2 {
-            assert!(topology_in(&data_dir).unwrap().user("guest").is_some());
+            assert!(read_topology(&data_dir).unwrap().user("guest").is_some());
         }
         let files = std::fs::read_dir(&meta).unwrap().map(|file| file.unwrap().path());
         let log = files.filter(|path| path.extension().is_some_and(|e| e == "log")).max().unwrap();
         let mut bytes = std::fs::read(&log).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&log, bytes).unwrap();
-        let refused = topology_in(&data_dir).err().unwrap().to_string();
+        let refused = read_topology(&data_dir).err().unwrap().to_string();
         assert!(refused.contains("leveret repair"), "{refused}");
-        mend(&DataArgs { data_dir: Some(data_dir.clone()) }).unwrap();
-        assert!(topology_in(&data_dir).unwrap().user("guest").is_some());
+        repair_data_dir(&DataArgs { data_dir: Some(data_dir.clone()) }).unwrap();
+        assert!(read_topology(&data_dir).unwrap().user("guest").is_some());
         std::fs::remove_dir_all(&data_dir).unwrap();
     }
 }

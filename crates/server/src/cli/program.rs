@@ -1,7 +1,7 @@
-//! From the command line to an exit code: reads the configuration, starts the log and the threads,
-//! runs the broker until it is told to end.
+//! The entry point: parses the command line and dispatches it. For `serve`, it starts logging and
+//! the runtime and runs the broker until shutdown.
 
-use crate::admin::control::Order;
+use crate::admin::control::ControlRequest;
 use crate::cli::banner;
 use crate::cli::config_commands;
 use crate::cli::data_commands;
@@ -13,7 +13,7 @@ use crate::monitor::logging::LogControl;
 use crate::monitor::resources;
 use crate::startup::Server;
 use crate::startup::service_manager::{self, Phase};
-use crate::startup::signals::{Asked, INTERRUPTED, Signals};
+use crate::startup::signals::{INTERRUPTED, SignalAction, Signals};
 use anyhow::Context as _;
 use clap::Parser as _;
 use leveret_ctl::{Failure, LocalHost, USAGE, cluster, migrate, plugins, top, verbs};
@@ -23,9 +23,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// Runs the program with the arguments of the process and returns what it ends with: 0 when it did
-/// what it was asked, 1 when it could not, 2 when the command line was wrong, 130 when it was
-/// interrupted twice. `leveret ctl` also has rabbitmqctl's codes.
+/// Runs the command given by the process arguments and returns its exit code: 0 on success, 1 on
+/// failure, 2 for a usage error, and 130 after a second interrupt. `leveret ctl` also uses
+/// rabbitmqctl's exit codes.
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
@@ -35,7 +35,7 @@ pub fn run() -> ExitCode {
     let done = match cli.command {
         Command::Serve(options) => serve(&options),
         Command::Check(options) => data_commands::check(&options),
-        Command::Repair(options) => data_commands::mend(&options),
+        Command::Repair(options) => data_commands::repair_data_dir(&options),
         Command::Backup(options) => data_commands::backup(options),
         Command::Restore(options) => data_commands::restore(&options),
         Command::Config { command } => config_commands::run(&command),
@@ -45,8 +45,8 @@ pub fn run() -> ExitCode {
         Command::Plugins(options) => plugins::run(&options),
         Command::Top(options) => top::run(options, local_host()),
         Command::Completion { shell } => {
-            // A closed pipe ends the output.
-            let _unread = std::io::stdout().write_all(&cli::completion(shell));
+            // A closed pipe is not an error.
+            let _ = std::io::stdout().write_all(&cli::completion(shell));
             Ok(ExitCode::SUCCESS)
         }
         Command::Perf(options) => {
@@ -54,15 +54,16 @@ pub fn run() -> ExitCode {
         }
     };
     done.unwrap_or_else(|error| {
-        // The log may not have begun, and this is for the person at the terminal.
-        let _unheard = writeln!(std::io::stderr(), "leveret: {}", told_once(&error));
+        // Logging may not have started, so write to the terminal directly.
+        let _ = writeln!(std::io::stderr(), "leveret: {}", format_error_chain(&error));
         Failure::code_of(&error)
     })
 }
 
-/// Prints the help that was asked for, or what is wrong with the command line. `leveret ctl` then ends as rabbitmqctl does.
+/// Prints the requested help or the usage error. For `leveret ctl`, a usage error has rabbitmqctl's
+/// exit code.
 fn show_usage(error: &clap::Error) -> ExitCode {
-    let _unheard = error.print();
+    let _ = error.print();
     if !error.use_stderr() {
         return ExitCode::SUCCESS;
     }
@@ -70,13 +71,13 @@ fn show_usage(error: &clap::Error) -> ExitCode {
     ExitCode::from(if for_ctl { USAGE } else { 2 })
 }
 
-/// An error with its causes, each said once: the text of many has that of their cause already.
-fn told_once(error: &anyhow::Error) -> String {
-    error.chain().map(ToString::to_string).fold(String::new(), |told, cause| {
+/// Formats an error with its causes, skipping causes whose text is already included.
+fn format_error_chain(error: &anyhow::Error) -> String {
+    error.chain().map(ToString::to_string).fold(String::new(), |text, cause| {
         match cause.trim_end() {
-            cause if told.is_empty() => cause.to_owned(),
-            cause if told.contains(cause) => told,
-            cause => format!("{told}: {cause}"),
+            cause if text.is_empty() => cause.to_owned(),
+            cause if text.contains(cause) => text,
+            cause => format!("{text}: {cause}"),
         }
     })
 }
@@ -84,44 +85,44 @@ fn told_once(error: &anyhow::Error) -> String {
 fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
     let loaded = options.load(environment())?;
     let log = logging::start(&loaded.config.log)?;
-    tell(&loaded.warnings);
+    log_warnings(&loaded.warnings);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.enable_all().thread_name("leveret");
     if loaded.config.worker_threads > 0 {
         runtime.worker_threads(loaded.config.worker_threads);
     }
-    let runtime = runtime.build().context("cannot start threads")?;
-    let end = runtime.block_on(serve_until_told(options, loaded.config, &log));
-    // Tasks that still run, such as an idle HTTP connection, do not hold up the end.
+    let runtime = runtime.build().context("cannot start the runtime threads")?;
+    let end = runtime.block_on(serve_until_shutdown(options, loaded.config, &log));
+    // Remaining tasks, such as idle HTTP connections, must not delay the exit.
     runtime.shutdown_background();
     match end? {
-        End::Exit(code) => Ok(code),
-        End::Again => start_again(),
+        AfterShutdown::Exit(code) => Ok(code),
+        AfterShutdown::Restart => restart(),
     }
 }
 
-fn tell(warnings: &[String]) {
+fn log_warnings(warnings: &[String]) {
     for warning in warnings {
         warn!("{warning}");
     }
 }
 
-/// What comes after a broker.
-enum End {
+/// The action to take after the broker has shut down.
+enum AfterShutdown {
     Exit(ExitCode),
-    /// Another one, in the same place: what this one is has changed.
-    Again,
+    /// Restart the process, because the broker has joined or left a cluster.
+    Restart,
 }
 
-/// Puts a new process in the place of this one, with its arguments and its number: nothing that still runs here can
-/// hold anything that it needs.
-fn start_again() -> anyhow::Result<ExitCode> {
-    let program = std::env::current_exe().context("the path of this program cannot be read")?;
+/// Replaces the process with a fresh one, keeping its arguments and PID. Using `exec` guarantees
+/// that no leftover task holds a port or lock that the new broker needs.
+fn restart() -> anyhow::Result<ExitCode> {
+    let program = std::env::current_exe().context("cannot find the path of this executable")?;
     let error = std::process::Command::new(program).args(std::env::args_os().skip(1)).exec();
-    Err(error).context("cannot start again; start the broker by hand")
+    Err(error).context("cannot restart; start the broker manually")
 }
 
-/// The environment as far as it is text; what is not text is no configuration of ours.
+/// Returns the environment variables, skipping those that are not valid UTF-8.
 pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -135,61 +136,61 @@ pub(crate) fn local_host() -> LocalHost {
     }
 }
 
-async fn serve_until_told(
+async fn serve_until_shutdown(
     options: &Serve,
     config: Config,
     log: &LogControl,
-) -> anyhow::Result<End> {
-    // Before anything is opened, so that no signal ends the process half way.
-    let mut signals = Signals::new().context("cannot listen to signals")?;
+) -> anyhow::Result<AfterShutdown> {
+    // Install the handlers first, so that a signal cannot kill a half-started broker.
+    let mut signals = Signals::new().context("cannot install signal handlers")?;
     let limit = resources::raise_descriptor_limit();
     let format = config.log.format;
     let mut server = tokio::select! {
         started = Server::start(config) => started?,
-        // It may wait for other nodes, and nothing of clients is lost.
-        _ = signals.end_requested() => return Ok(End::Exit(ExitCode::SUCCESS)),
+        // Startup may wait for other nodes. No client is connected yet, so exiting is safe.
+        _ = signals.shutdown_requested() => return Ok(AfterShutdown::Exit(ExitCode::SUCCESS)),
     };
-    banner::show(&server.facts(), format, resources::descriptor_warning(limit));
-    service_manager::tell(Phase::Ready);
-    let mut orders = server.take_orders();
+    banner::show(&server.info(), format, resources::descriptor_warning(limit));
+    service_manager::notify(Phase::Ready);
+    let mut requests = server.take_requests();
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     let name = loop {
         tokio::select! {
-            asked = signals.next() => match asked {
-                Asked::End(name) => break Some(name),
-                Asked::Reload => reload::reload(&mut server, log, || {
+            signal = signals.next() => match signal {
+                SignalAction::End(name) => break Some(name),
+                SignalAction::Reload => reload::reload(&mut server, log, || {
                     let loaded = options.load(environment())?;
-                    tell(&loaded.warnings);
+                    log_warnings(&loaded.warnings);
                     Ok(loaded.config)
                 }),
             },
             _ = seconds.tick() => log.next_second(),
-            Some(order) = orders.recv() => match order {
-                Order::Change(change) => reload::change(&mut server, log, change),
-                Order::Stop => break Some("leveret ctl stop"),
+            Some(order) = requests.recv() => match order {
+                ControlRequest::ConfigChange(change) => reload::change(&mut server, log, change),
+                ControlRequest::Stop => break Some("leveret ctl stop"),
             },
-            () = server.restart_wanted() => break None,
+            () = server.restart_requested() => break None,
         }
     };
     match name {
         Some(name) => {
-            service_manager::tell(Phase::Stopping);
-            info!("{name}: ending; no new clients, and those connected are told so");
+            service_manager::notify(Phase::Stopping);
+            info!("{name}: shutting down; closing client connections");
         }
-        None => info!("starting again; clients are told so"),
+        None => info!("restarting; closing client connections"),
     }
     tokio::select! {
         left = server.shutdown() => {
             if left > 0 {
-                warn!(connections = left, "clients that did not answer were cut off");
+                warn!(connections = left, "dropped connections that did not close in time");
             }
             if name.is_none() {
-                return Ok(End::Again);
+                return Ok(AfterShutdown::Restart);
             }
-            info!("ended");
-            Ok(End::Exit(ExitCode::SUCCESS))
+            info!("shutdown complete");
+            Ok(AfterShutdown::Exit(ExitCode::SUCCESS))
         }
-        () = signals.end_demanded() => Ok(End::Exit(ExitCode::from(INTERRUPTED))),
+        () = signals.exit_requested() => Ok(AfterShutdown::Exit(ExitCode::from(INTERRUPTED))),
     }
 }
 
@@ -198,10 +199,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn error_chain_omits_repeated_causes() {
         let error = anyhow::anyhow!("the port is taken\n");
-        assert_eq!(told_once(&error), "the port is taken");
+        assert_eq!(format_error_chain(&error), "the port is taken");
         let error = error.context("cannot listen: the port is taken").context("cannot start");
-        assert_eq!(told_once(&error), "cannot start: cannot listen: the port is taken");
+        assert_eq!(format_error_chain(&error), "cannot start: cannot listen: the port is taken");
     }
 }

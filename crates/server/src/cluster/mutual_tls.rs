@@ -1,4 +1,4 @@
-//! Connections between nodes, encrypted by TLS 1.3 with a certificate on both sides.
+//! Mutual TLS 1.3 for connections between nodes.
 
 use crate::config::ClusterTls;
 use crate::net::tls::{TlsError, certificates, private_key};
@@ -17,47 +17,48 @@ const CERT: &str = "cluster.tls.certfile";
 const KEY: &str = "cluster.tls.keyfile";
 const CA: &str = "cluster.tls.cacertfile";
 
-/// Both ends of an encrypted connection.
+/// The connector and acceptor for peer connections.
 pub(super) struct MutualTls {
     connector: TlsConnector,
     acceptor: TlsAcceptor,
 }
 
 impl MutualTls {
-    /// Reads the files.
+    /// Loads the certificate, key and CA files.
     ///
     /// # Errors
-    /// Names the first that is missing or not what it should be.
+    /// Names the first file that is missing or invalid.
     pub(super) fn new(tls: &ClusterTls) -> Result<Self, TlsError> {
-        fn set<'a>(
+        fn required<'a>(
             key: &'static str,
             file: &'a Option<std::path::PathBuf>,
         ) -> Result<&'a Path, TlsError> {
             file.as_deref().ok_or(TlsError::Unset(key))
         }
-        let (certfile, keyfile) = (set(CERT, &tls.certfile)?, set(KEY, &tls.keyfile)?);
+        let (certfile, keyfile) = (required(CERT, &tls.certfile)?, required(KEY, &tls.keyfile)?);
         let mut roots = RootCertStore::empty();
-        for authority in certificates(CA, set(CA, &tls.cacertfile)?)? {
+        for authority in certificates(CA, required(CA, &tls.cacertfile)?)? {
             roots.add(authority)?;
         }
         let roots = Arc::new(roots);
         let chain = certificates(CERT, certfile)?;
         let provider = Arc::new(crypto::ring::default_provider());
-        let trouble = |error: &dyn std::fmt::Display| TlsError::Verifier(error.to_string());
-        let of_callers =
+        let verifier_error = |error: &dyn std::fmt::Display| TlsError::Verifier(error.to_string());
+        let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
-                .map_err(|error| trouble(&error))?;
-        let of_called = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
-            .build()
-            .map_err(|error| trouble(&error))?;
+                .map_err(|error| verifier_error(&error))?;
+        let server_verifier =
+            WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
+                .build()
+                .map_err(|error| verifier_error(&error))?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&version::TLS13])?
-            .with_client_cert_verifier(of_callers)
+            .with_client_cert_verifier(client_verifier)
             .with_single_cert(chain.clone(), private_key(KEY, keyfile)?)?;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&version::TLS13])?
-            .with_webpki_verifier(of_called)
+            .with_webpki_verifier(server_verifier)
             .with_client_auth_cert(chain, private_key(KEY, keyfile)?)?;
         Ok(Self {
             connector: TlsConnector::from(Arc::new(client)),
@@ -66,9 +67,12 @@ impl MutualTls {
     }
 }
 
-/// The same error, with what it is about.
-fn said(error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("TLS between nodes: {error}; see cluster.tls on both"))
+/// Adds the `cluster.tls` hint to a handshake error.
+fn with_tls_hint(error: &io::Error) -> io::Error {
+    io::Error::new(
+        error.kind(),
+        format!("TLS between nodes: {error}; see cluster.tls on both nodes"),
+    )
 }
 
 impl Wrap for MutualTls {
@@ -78,7 +82,8 @@ impl Wrap for MutualTls {
         let connector = self.connector.clone();
         Box::pin(async move {
             let name = name.map_err(|error| io::Error::other(error.to_string()))?;
-            let stream = connector.connect(name, socket).await.map_err(|error| said(&error))?;
+            let stream =
+                connector.connect(name, socket).await.map_err(|error| with_tls_hint(&error))?;
             Ok(Box::new(stream) as Stream)
         })
     }
@@ -86,7 +91,7 @@ impl Wrap for MutualTls {
     fn accept(&self, socket: TcpStream) -> BoxFuture<io::Result<Stream>> {
         let acceptor = self.acceptor.clone();
         Box::pin(async move {
-            let stream = acceptor.accept(socket).await.map_err(|error| said(&error))?;
+            let stream = acceptor.accept(socket).await.map_err(|error| with_tls_hint(&error))?;
             Ok(Box::new(stream) as Stream)
         })
     }

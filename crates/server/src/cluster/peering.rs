@@ -1,4 +1,4 @@
-//! The node, as the connections to other nodes know it.
+//! Connects the node to the peer transport and to the Raft lease.
 
 use crate::clock::Clock;
 use leveret_cluster::RaftConsensus;
@@ -12,48 +12,51 @@ use std::task::Waker;
 use std::time::Duration;
 use tracing::warn;
 
-/// How often the node learns until when it may deliver: a small part of what a lease lasts.
-const LEASE_EVERY: Duration = Duration::from_millis(100);
+/// How often the node's lease is updated; a small fraction of the lease duration.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a node hears nothing from a majority before its clients are sent away, in milliseconds: others may serve them.
-/// A longer `cluster.node_timeout` takes its place.
-const CLIENTS_GO_AFTER_MS: u64 = 10_000;
+/// How long a node may be without a lease, in milliseconds, before it closes its client connections
+/// so that clients can reconnect to another node. A longer `cluster.node_timeout` overrides it.
+const CLOSE_CLIENTS_AFTER_MS: u64 = 10_000;
 
-/// What they are told.
-const CLIENTS_GO_TEXT: &str = "this node does not reach a majority of its cluster";
+/// The reply text for those connections.
+const NO_MAJORITY_TEXT: &str = "this node cannot reach a majority of its cluster";
 
-/// Tells the node until when it may serve clients. Runs until it is dropped.
-pub(crate) async fn lease(node: Arc<Node>, consensus: Arc<RaftConsensus>, clock: Arc<Clock>) {
-    let mut told = Timestamp(0);
-    let mut current_at = clock.now();
+/// Passes lease renewals to the node, and closes client connections during a long loss of the
+/// majority, such as in a network partition. Runs until it is dropped.
+pub(crate) async fn watch_lease(node: Arc<Node>, consensus: Arc<RaftConsensus>, clock: Arc<Clock>) {
+    let mut last_until = Timestamp(0);
+    let mut last_valid_at = clock.now();
     loop {
         let (until, now) = (consensus.lease_until(), clock.now());
-        if until != told {
-            told = until;
+        if until != last_until {
+            last_until = until;
             node.set_lease(until, now);
         }
         if now < until {
-            current_at = now;
-        } else if now.since(current_at) >= CLIENTS_GO_AFTER_MS.max(consensus.node_timeout_ms()) {
-            current_at = now;
+            last_valid_at = now;
+        } else if now.since(last_valid_at)
+            >= CLOSE_CLIENTS_AFTER_MS.max(consensus.node_timeout_ms())
+        {
+            last_valid_at = now;
             if node.connection_count() > 0 {
                 warn!(
-                    "no majority of the cluster is heard of: clients are sent away, see `leveret cluster status`"
+                    "cannot reach a majority of the cluster; closing client connections (see `leveret cluster status`)"
                 );
-                node.close_all(CLIENTS_GO_TEXT);
+                node.close_all(NO_MAJORITY_TEXT);
             }
         }
-        tokio::time::sleep(LEASE_EVERY).await;
+        tokio::time::sleep(LEASE_POLL_INTERVAL).await;
     }
 }
 
-/// A node and the clock of the process.
-pub(crate) struct Peering {
+/// Adapts the node to the peer transport's callbacks.
+pub(crate) struct PeerHandler {
     pub(crate) node: Arc<Node>,
     pub(crate) clock: Arc<Clock>,
 }
 
-impl Frames for Peering {
+impl Frames for PeerHandler {
     fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
         self.take_for(waker, &|_| true)
     }

@@ -1,8 +1,8 @@
-//! What `leveret cluster` asks a running broker, over the socket in its data directory.
+//! The control socket routes behind `leveret cluster`.
 
-use super::folder::{self, Remembered};
-use super::start::Settings;
-use super::view::{in_names, name_of};
+use super::membership::{self, MemberRecord};
+use super::start::ClusterSettings;
+use super::view::{describe_refusal, name_of};
 use crate::clock::Clock;
 use axum::Router;
 use axum::extract::{Json, State};
@@ -22,29 +22,29 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tracing::info;
 
-/// How long a node that leaves waits for the others to go on without it.
-const LEFT_WITHIN: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How long to wait for a voter removal or a Raft leadership transfer to take effect.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long it may take until an answer is on its way.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(200);
+/// The delay before a restart, which lets the HTTP response go out first.
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 
-/// What the answers are made from.
+/// The state of the cluster routes.
 #[derive(Clone)]
-pub(crate) struct Control {
-    pub(crate) settings: Option<Settings>,
-    pub(crate) remembered: Option<Remembered>,
+pub(crate) struct ClusterControl {
+    pub(crate) settings: Option<ClusterSettings>,
+    pub(crate) record: Option<MemberRecord>,
     pub(crate) transport: Option<Arc<Transport>>,
     pub(crate) data_dir: PathBuf,
     pub(crate) node: Arc<Node>,
     pub(crate) consensus: Arc<RaftConsensus>,
     pub(crate) clock: Arc<Clock>,
-    /// Told when the broker is to start again.
+    /// Notified to request a restart.
     pub(crate) restart: Arc<Notify>,
 }
 
-/// The routes.
-pub(crate) fn router(control: Control) -> Router {
+/// Returns the cluster routes.
+pub(crate) fn router(control: ClusterControl) -> Router {
     Router::new()
         .route(STATUS, get(status))
         .route(INIT, post(init))
@@ -55,67 +55,69 @@ pub(crate) fn router(control: Control) -> Router {
         .with_state(control)
 }
 
-/// Why not. The text is for the person who asks.
-struct No(String);
+/// A rejected request, with the reason for the operator.
+struct Rejection(String);
 
-impl IntoResponse for No {
+impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         let body = json!({"error": "bad_request", "reason": self.0});
         (StatusCode::BAD_REQUEST, Json(body)).into_response()
     }
 }
 
-fn no<T>(reason: impl Into<String>) -> Result<T, No> {
-    Err(No(reason.into()))
+fn reject<T>(reason: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection(reason.into()))
 }
 
-async fn status(State(control): State<Control>) -> Json<Value> {
+async fn status(State(control): State<ClusterControl>) -> Json<Value> {
     Json(control.status().await)
 }
 
-async fn init(State(control): State<Control>) -> Result<Json<Value>, No> {
-    let found = control.outside()?.found();
-    control.become_node(&found)
+async fn init(State(control): State<ClusterControl>) -> Result<Json<Value>, Rejection> {
+    let created = control.require_standalone()?.create_cluster();
+    control.become_node(&created)
 }
 
 async fn join(
-    State(control): State<Control>,
+    State(control): State<ClusterControl>,
     Json(Seed { seed }): Json<Seed>,
-) -> Result<Json<Value>, No> {
-    let settings = control.outside()?;
+) -> Result<Json<Value>, Rejection> {
+    let settings = control.require_standalone()?;
     let mut n_queues = 0;
     control.node.with_topology(&mut |topology| {
         let queues = topology.vhosts().flat_map(|vhost| vhost.queues());
         n_queues = queues.filter(|queue| queue.durable).count();
     });
     if n_queues > 0 {
-        return no(format!(
-            "this broker has {n_queues} durable queues, which it would lose: move their messages with `leveret migrate` and delete \
-             them, or found the cluster here with `leveret cluster init` and let the other nodes join this one"
+        return reject(format!(
+            "this broker has {n_queues} durable queues, which it would lose: move their messages with \
+             `leveret migrate` and delete them, or create the cluster here with \
+             `leveret cluster init` and join the other nodes to this one"
         ));
     }
-    let joined = settings.join(&seed).await.map_err(|error| No(error.to_string()))?;
+    let joined = settings.join(&seed).await.map_err(|error| Rejection(error.to_string()))?;
     control.become_node(&joined)
 }
 
-async fn leave(State(control): State<Control>) -> Result<Json<Value>, No> {
-    let (me, _) = control.inside()?;
-    let alone = control.node.with_metadata(|metadata| {
+async fn leave(State(control): State<ClusterControl>) -> Result<Json<Value>, Rejection> {
+    let (me, _) = control.require_member()?;
+    let n_sole_replicas = control.node.with_metadata(|metadata| {
         if metadata.nodes().count() < 2 {
-            return Err(No("this is the only node; stop it instead".into()));
+            return Err(Rejection("this is the only node; stop it instead".into()));
         }
         Ok(metadata.queues().filter(|(_, queue)| queue.in_sync().eq([me])).count())
     })?;
     if control.consensus.standing().voters == [me] {
-        return no(
-            "this is the only node that votes, and the others cannot agree on anything without it: let a third node join and wait \
-             until three vote (`leveret cluster status`), or let the others leave and keep this one",
+        return reject(
+            "this is the only Raft voter, so the other nodes cannot continue without it: \
+             let a third node join and wait for three voters (`leveret cluster status`), or remove \
+             the other nodes instead",
         );
     }
-    if alone > 0 {
-        return no(format!(
-            "{alone} queues have their only copy in sync on this node and would be lost: set a policy with ha-mode for them and \
-             wait until it is in sync elsewhere, or delete them"
+    if n_sole_replicas > 0 {
+        return reject(format!(
+            "{n_sole_replicas} queues have their only in-sync replica on this node and would be lost: apply an \
+             ha-mode policy and wait until another replica is in sync, or delete them"
         ));
     }
     let incarnation = control.node.membership().map(|membership| membership.incarnation);
@@ -123,100 +125,105 @@ async fn leave(State(control): State<Control>) -> Result<Json<Value>, No> {
     control.decide(ClusterCommand::Drain { node: me }).await?;
     control.decide(ClusterCommand::Fence { node: me, incarnation, lease_over: false }).await?;
     control.decide(ClusterCommand::Forget { node: me }).await?;
-    let gone = async {
+    let removed = async {
         while control.consensus.standing().voters.contains(&me) {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    if tokio::time::timeout(LEFT_WITHIN, gone).await.is_err() {
-        info!("the other nodes will notice by themselves that this one no longer votes");
+    if tokio::time::timeout(CHANGE_TIMEOUT, removed).await.is_err() {
+        info!(
+            "timed out waiting for removal from the Raft voters; the other nodes will complete it"
+        );
     }
-    folder::will_leave(&control.data_dir).map_err(|error| No(error.to_string()))?;
+    membership::schedule_leave(&control.data_dir).map_err(|error| Rejection(error.to_string()))?;
     control.restart_soon();
     Ok(Json(json!({"left": true})))
 }
 
 async fn forget(
-    State(control): State<Control>,
+    State(control): State<ClusterControl>,
     Json(named): Json<Named>,
-) -> Result<Json<Value>, No> {
-    let (me, _) = control.inside()?;
+) -> Result<Json<Value>, Rejection> {
+    let (me, _) = control.require_member()?;
     let node = control.find(&named.node)?;
     if node == me {
-        return no("a node that is running leaves: `leveret cluster leave`");
+        return reject("a node cannot forget itself; use `leveret cluster leave`");
     }
     control.decide(ClusterCommand::Forget { node }).await?;
     Ok(Json(json!({"forgotten": node.0})))
 }
 
 async fn transfer(
-    State(control): State<Control>,
+    State(control): State<ClusterControl>,
     Json(named): Json<Named>,
-) -> Result<Json<Value>, No> {
-    control.inside()?;
+) -> Result<Json<Value>, Rejection> {
+    control.require_member()?;
     let node = control.find(&named.node)?;
     if !control.consensus.standing().voters.contains(&node) {
-        return no(format!("node {node} has no vote, so that it cannot lead"));
+        return reject(format!("node {node} is not a Raft voter and cannot become the leader"));
     }
     let leads = async {
-        let mut asked = None;
+        let mut last_leader = None;
         while let leader = control.consensus.standing().leader
             && leader != Some(node)
         {
-            // A third node may win the election.
-            if std::mem::replace(&mut asked, leader) != leader && leader.is_some() {
+            // A third node may win the election, so repeat the request for each new leader.
+            if std::mem::replace(&mut last_leader, leader) != leader && leader.is_some() {
                 control.consensus.transfer(node);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    match tokio::time::timeout(LEFT_WITHIN, leads).await {
+    match tokio::time::timeout(CHANGE_TIMEOUT, leads).await {
         Ok(()) => Ok(Json(json!({"leader": node.0}))),
-        Err(_) => no(format!(
-            "node {node} does not lead yet: see `leveret cluster status`, and ask again"
+        Err(_) => reject(format!(
+            "node {node} is not the Raft leader yet; check `leveret cluster status` and retry"
         )),
     }
 }
 
-impl Control {
-    /// The settings of a broker that may become a node.
-    fn outside(&self) -> Result<&Settings, No> {
-        if let Some(remembered) = &self.remembered {
-            return no(format!(
-                "this broker is node {} of cluster {} already; `leveret cluster leave` comes first",
-                remembered.node(),
-                remembered.cluster()
+impl ClusterControl {
+    /// Returns the cluster settings if the broker is standalone and configured to join a cluster.
+    fn require_standalone(&self) -> Result<&ClusterSettings, Rejection> {
+        if let Some(record) = &self.record {
+            return reject(format!(
+                "this broker is node {} of cluster {} already; run `leveret cluster leave` first",
+                record.node(),
+                record.cluster()
             ));
         }
         self.settings.as_ref().ok_or_else(|| {
-            No("start this broker with `cluster.listen` and `cluster.secret` first: the other nodes have to reach it".into())
+            Rejection("clustering is not configured; restart this broker with `cluster.listen` and `cluster.secret`".into())
         })
     }
 
-    fn inside(&self) -> Result<(NodeId, &Remembered), No> {
-        match &self.remembered {
-            Some(remembered) => Ok((remembered.node(), remembered)),
-            None => no("this broker belongs to no cluster; see `leveret cluster init` and `join`"),
+    fn require_member(&self) -> Result<(NodeId, &MemberRecord), Rejection> {
+        match &self.record {
+            Some(record) => Ok((record.node(), record)),
+            None => {
+                reject("this broker belongs to no cluster; see `leveret cluster init` and `join`")
+            }
         }
     }
 
-    fn become_node(&self, remembered: &Remembered) -> Result<Json<Value>, No> {
-        folder::will_join(&self.data_dir, remembered).map_err(|error| No(error.to_string()))?;
+    fn become_node(&self, record: &MemberRecord) -> Result<Json<Value>, Rejection> {
+        membership::schedule_join(&self.data_dir, record)
+            .map_err(|error| Rejection(error.to_string()))?;
         self.restart_soon();
-        let cluster = remembered.cluster().to_string();
-        Ok(Json(json!({"cluster": cluster, "node": remembered.node().0})))
+        let cluster = record.cluster().to_string();
+        Ok(Json(json!({"cluster": cluster, "node": record.node().0})))
     }
 
-    /// Lets the broker start again once whoever asked for what needs that has been answered.
+    /// Requests a restart after the current response has been sent.
     fn restart_soon(&self) {
         let restart = Arc::clone(&self.restart);
         tokio::spawn(async move {
-            tokio::time::sleep(ANSWERED_WITHIN).await;
+            tokio::time::sleep(RESTART_DELAY).await;
             restart.notify_one();
         });
     }
 
-    fn find(&self, named: &str) -> Result<NodeId, No> {
+    fn find(&self, named: &str) -> Result<NodeId, Rejection> {
         let found = self.node.with_metadata(|metadata| {
             let by_number = || {
                 let id = NodeId(named.parse().ok()?);
@@ -224,25 +231,27 @@ impl Control {
             };
             metadata.node_named(named).map(|(id, _)| id).or_else(by_number)
         });
-        found.ok_or_else(|| No(format!("there is no node '{named}': see `leveret cluster status`")))
+        found.ok_or_else(|| {
+            Rejection(format!("there is no node '{named}': see `leveret cluster status`"))
+        })
     }
 
-    async fn decide(&self, command: ClusterCommand) -> Result<Reply, No> {
-        let (tell, told) = oneshot::channel();
+    async fn decide(&self, command: ClusterCommand) -> Result<Reply, Rejection> {
+        let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |decided| {
-            // Whoever asked may have gone.
-            let _ = tell.send(decided);
+            // The request may have been dropped.
+            let _ = sender.send(decided);
         });
         self.consensus.decide(command, self.clock.now(), done);
-        match told.await {
-            Ok(Err(NotDecided::Refused(refusal))) => no(in_names(&self.node, &refusal)),
-            Ok(decided) => decided.map_err(|error| No(error.to_string())),
-            Err(_) => no("the broker ends"),
+        match receiver.await {
+            Ok(Err(NotDecided::Refused(refusal))) => reject(describe_refusal(&self.node, &refusal)),
+            Ok(decided) => decided.map_err(|error| Rejection(error.to_string())),
+            Err(_) => reject("the broker is shutting down"),
         }
     }
 
     async fn status(&self) -> Value {
-        let Some(remembered) = &self.remembered else {
+        let Some(record) = &self.record else {
             return json!({"cluster": null, "ready": self.settings.is_some()});
         };
         let blockers = self.consensus.feature_level_blockers().await;
@@ -253,7 +262,7 @@ impl Control {
         let standing = self.consensus.standing();
         let connected =
             self.transport.as_ref().map(|transport| transport.connected()).unwrap_or_default();
-        let me = remembered.node();
+        let me = record.node();
         let nodes: Vec<_> = self.node.with_metadata(|metadata| {
             let of = |(id, node): (NodeId, &leveret_cluster::replication::NodeRecord)| {
                 json!({
@@ -272,7 +281,7 @@ impl Control {
             metadata.nodes().map(of).collect()
         });
         json!({
-            "cluster": remembered.cluster().to_string(),
+            "cluster": record.cluster().to_string(),
             "node": me.0,
             "leader": standing.leader.map(|leader| leader.0),
             "feature_level": self.node.feature_level().0,

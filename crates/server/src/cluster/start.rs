@@ -1,6 +1,6 @@
-//! How a broker begins as a node of a cluster, or finds the one that it is to join.
+//! Cluster startup: opens the peer listener, and joins or creates a cluster through the seeds.
 
-use super::folder::{self, FolderError, Remembered};
+use super::membership::{self, MemberRecord, MembershipFileError};
 use super::mutual_tls::MutualTls;
 use crate::clock::Clock;
 use crate::config::{ClusterRole, ClusterTls, Config};
@@ -17,149 +17,150 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How long a node waits before it asks its seeds again.
-const SEEDS_EVERY: Duration = Duration::from_millis(500);
+/// The pause between rounds of contacting the seeds.
+const SEED_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Nodes that may connect before they are accepted; there are few.
+/// The listen backlog for peers. Clusters are small.
 const BACKLOG: u32 = 64;
 
-/// Why a broker does not begin as a node. The text is for the person who starts it.
+/// An error in starting as a cluster node.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// What the data directory remembers cannot be read.
+    /// The membership files cannot be read or written.
     #[error(transparent)]
-    Folder(#[from] FolderError),
-    /// The data directory belongs to a cluster, and the configuration does not say how to reach it.
+    Folder(#[from] MembershipFileError),
+    /// The data directory belongs to a cluster node, but clustering is not configured.
     #[error(
-        "this data directory belongs to node {0} of a cluster; set `cluster.listen` and `cluster.secret` as they were, or start with another directory"
+        "this data directory belongs to node {0} of a cluster; restore `cluster.listen` and `cluster.secret`, or use another directory"
     )]
     NotConfigured(NodeId),
-    /// There is no secret.
+    /// The cluster secret is missing or too short.
     #[error(
-        "`cluster.listen` needs `cluster.secret` or `cluster.secret_file`: the same text on all nodes, at least 8 characters"
+        "`cluster.listen` needs `cluster.secret` or `cluster.secret_file`: at least 8 characters, identical on all nodes"
     )]
     NoSecret,
-    /// The secret cannot be read.
+    /// The secret file cannot be read.
     #[error("cluster.secret_file: {path}: {reason}")]
     SecretFile {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// What the system said.
+        /// The system error.
         reason: String,
     },
-    /// Connections cannot be encrypted.
+    /// The `cluster.tls` files are missing or invalid.
     #[error("cluster.tls: {0}")]
     Tls(#[from] TlsError),
-    /// The listener cannot be opened.
+    /// The peer listener cannot be opened.
     #[error("cluster.listen: {0}")]
     Listen(#[from] ListenError),
 }
 
-/// Characters of a secret, at least.
+/// The minimum length of the secret in characters.
 const SECRET_MIN: usize = 8;
 
-/// What of the configuration concerns the cluster, checked.
+/// The validated cluster configuration.
 #[derive(Clone)]
-pub(crate) struct Settings {
+pub(crate) struct ClusterSettings {
     pub(crate) identity: Identity,
-    /// Where the others reach this node.
+    /// The address at which peers reach this node.
     pub(crate) address: Arc<str>,
     pub(crate) role: NodeRole,
     seeds: Vec<String>,
     nodes_min: usize,
 }
 
-/// The cluster side of a broker that starts.
-pub(crate) struct Started {
-    pub(crate) settings: Settings,
+/// The result of cluster startup: a listening transport and, for a member, its identity.
+pub(crate) struct ClusterEndpoint {
+    pub(crate) settings: ClusterSettings,
     pub(crate) transport: Arc<Transport>,
-    pub(crate) remembered: Option<Remembered>,
+    pub(crate) record: Option<MemberRecord>,
 }
 
-impl Started {
-    /// What the agreement needs to know of this node.
+impl ClusterEndpoint {
+    /// Returns the Raft configuration of this node, or `None` if it is not a member.
     pub(crate) fn member(&self, store: &Arc<RocksStore>) -> Option<Member> {
-        let remembered = self.remembered.as_ref()?;
+        let record = self.record.as_ref()?;
         let disk = Arc::clone(store);
         Some(Member {
             transport: Arc::clone(&self.transport),
             address: Arc::clone(&self.settings.address),
             role: self.settings.role,
-            others: remembered.others(),
+            others: record.peers(),
             store: StoreMark(store.id().0),
             durable: Arc::new(move || disk.durable().0),
         })
     }
 
-    /// What this node is, once it has registered.
+    /// Returns the node id and incarnation, once the node has registered with Raft.
     pub(crate) fn membership(&self, incarnation: Option<Incarnation>) -> Option<Membership> {
-        let node = self.remembered.as_ref()?.node();
+        let node = self.record.as_ref()?.node();
         incarnation.map(|incarnation| Membership { node, incarnation })
     }
 }
 
-/// Opens the listener for other nodes, if there is to be one, and finds the cluster to which this node belongs.
-pub(crate) async fn begin(
+/// Opens the peer listener and determines this node's cluster. Returns `None` if `cluster.listen`
+/// is not set.
+pub(crate) async fn open(
     config: &Config,
     data_dir: &Path,
     clock: &Arc<Clock>,
-) -> Result<Option<Started>, ClusterError> {
-    let is_new = folder::is_new(data_dir);
-    let mut remembered = folder::settle(data_dir)?;
+) -> Result<Option<ClusterEndpoint>, ClusterError> {
+    let is_new = membership::is_new(data_dir);
+    let mut record = membership::apply_pending(data_dir)?;
     if config.cluster.listen.is_empty() {
-        return match remembered {
-            Some(remembered) => Err(ClusterError::NotConfigured(remembered.node())),
+        return match record {
+            Some(record) => Err(ClusterError::NotConfigured(record.node())),
             None => Ok(None),
         };
     }
     let mut settings = settings(config, clock)?;
     let listen = std::slice::from_ref(&config.cluster.listen);
-    // A name with several addresses: the first is where the others find it.
+    // If the name resolves to several addresses, listen on the first.
     let Some(listen) = address::resolve(listen)?.into_iter().next() else { return Ok(None) };
     let socket = listener::bind(listen.address, listen.ipv6_only)?.listen(BACKLOG)?;
     if let Ok(local) = socket.local_addr()
         && settings.address.ends_with(":0")
     {
-        // Port 0 is for tests: the system has chosen.
+        // With port 0, used in tests, advertise the port that the system chose.
         settings.address = local.to_string().into();
     }
-    let seeks = remembered.is_none() && !settings.seeds.is_empty();
-    if seeks && !is_new {
+    let uses_seeds = record.is_none() && !settings.seeds.is_empty();
+    if uses_seeds && !is_new {
         warn!(
-            "this broker has run before and does not look for a cluster by itself: `leveret cluster init` founds one with what \
-             it has, `leveret cluster join` lets it join one"
+            "cluster.seeds is ignored because this broker has run before; use `leveret cluster init` \
+             to create a cluster with its data, or `leveret cluster join` to join one"
         );
     }
-    let socket = if seeks && is_new {
-        // Others that wait as well are told that there is no cluster here yet.
+    let socket = if uses_seeds && is_new {
+        // Listen during discovery, so that other new nodes learn that this one has no cluster yet.
         let waiting = Transport::new(settings.identity.clone());
         let std = socket.into_std().map_err(failed)?;
-        let twin = std.try_clone().map_err(failed)?;
-        waiting.listen(tokio::net::TcpListener::from_std(twin).map_err(failed)?);
-        let found = find(&settings).await;
-        folder::will_join(data_dir, &found)?;
+        let duplicate = std.try_clone().map_err(failed)?;
+        waiting.listen(tokio::net::TcpListener::from_std(duplicate).map_err(failed)?);
+        let found = discover(&settings).await;
+        membership::schedule_join(data_dir, &found)?;
         waiting.end();
-        remembered = folder::settle(data_dir)?;
+        record = membership::apply_pending(data_dir)?;
         tokio::net::TcpListener::from_std(std).map_err(failed)?
     } else {
         socket
     };
-    if let Some(remembered) = &remembered {
-        settings.identity.cluster = remembered.cluster();
-        settings.identity.node = remembered.node();
-        settings.address = Arc::clone(&remembered.address);
-        settings.role = remembered.role();
+    if let Some(record) = &record {
+        settings.identity.cluster = record.cluster();
+        settings.identity.node = record.node();
+        settings.address = Arc::clone(&record.address);
+        settings.role = record.role();
     }
     let transport = Transport::new(settings.identity.clone());
     transport.listen(socket);
-    Ok(Some(Started { settings, transport, remembered }))
+    Ok(Some(ClusterEndpoint { settings, transport, record }))
 }
 
 fn failed(source: std::io::Error) -> ClusterError {
-    ClusterError::Folder(FolderError::of("the cluster's listener", &source))
+    ClusterError::Folder(MembershipFileError::new("the cluster listener", &source))
 }
 
-fn settings(config: &Config, clock: &Arc<Clock>) -> Result<Settings, ClusterError> {
+fn settings(config: &Config, clock: &Arc<Clock>) -> Result<ClusterSettings, ClusterError> {
     let cluster = &config.cluster;
     let secret = if cluster.secret_file.is_empty() {
         cluster.secret.0.clone()
@@ -179,72 +180,76 @@ fn settings(config: &Config, clock: &Arc<Clock>) -> Result<Settings, ClusterErro
         node: NodeId::default(),
         name: config.node_name.as_str().into(),
         secret: secret.as_bytes().into(),
-        wrap: wrap(&cluster.tls)?,
+        wrap: tls_wrapper(&cluster.tls)?,
         clock: Arc::new(move || clock.now()),
         draw: crate::startup::random,
     };
-    let address =
-        if cluster.advertise.is_empty() { reached_at(config) } else { cluster.advertise.clone() };
+    let address = if cluster.advertise.is_empty() {
+        default_advertise(config)
+    } else {
+        cluster.advertise.clone()
+    };
     let role = match cluster.role {
         ClusterRole::Data => NodeRole::Data,
         ClusterRole::Witness => NodeRole::Witness,
     };
     let seeds = cluster.seeds.iter().filter(|seed| **seed != address).cloned().collect();
     let nodes_min = cluster.seed_nodes;
-    Ok(Settings { identity, address: address.into(), role, seeds, nodes_min })
+    Ok(ClusterSettings { identity, address: address.into(), role, seeds, nodes_min })
 }
 
-/// What encrypts connections to other nodes, where that is wanted.
-fn wrap(tls: &ClusterTls) -> Result<Option<Arc<dyn Wrap>>, ClusterError> {
+/// Returns the TLS layer for peer connections if any `cluster.tls` file is set.
+fn tls_wrapper(tls: &ClusterTls) -> Result<Option<Arc<dyn Wrap>>, ClusterError> {
     let wanted = [&tls.certfile, &tls.keyfile, &tls.cacertfile].iter().any(|file| file.is_some());
     Ok(if wanted { Some(Arc::new(MutualTls::new(tls)?)) } else { None })
 }
 
-/// Where others reach a node that says nothing of it: at its listener, or by its host name where that takes all addresses.
-fn reached_at(config: &Config) -> String {
+/// Returns the default for `cluster.advertise`: the listen address, with the host name in place of
+/// a wildcard.
+fn default_advertise(config: &Config) -> String {
     let listen = &config.cluster.listen;
     let (host, port) = listen.rsplit_once(':').unwrap_or((listen, ""));
-    let everywhere = matches!(host, "" | "0.0.0.0" | "[::]" | "*");
-    if !everywhere {
+    let is_wildcard = matches!(host, "" | "0.0.0.0" | "[::]" | "*");
+    if !is_wildcard {
         return listen.clone();
     }
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     format!("{host}:{port}")
 }
 
-impl Settings {
-    /// Asks a node to let this one join.
-    pub(crate) async fn join(&self, seed: &str) -> Result<Remembered, JoinError> {
+impl ClusterSettings {
+    /// Joins the cluster that `seed` belongs to.
+    pub(crate) async fn join(&self, seed: &str) -> Result<MemberRecord, JoinError> {
         let (name, address) = (Arc::clone(&self.identity.name), Arc::clone(&self.address));
-        let wants = Join { name, address, role: self.role };
-        let stranger = Identity {
+        let request = Join { name, address, role: self.role };
+        let non_member = Identity {
             cluster: ClusterId::default(),
             node: NodeId::default(),
             ..self.identity.clone()
         };
-        let (joined, cluster) = join(&stranger, seed, wants).await?;
-        Ok(Remembered::new(cluster, joined.node, &self.address, self.role, &joined.others))
+        let (joined, cluster) = join(&non_member, seed, request).await?;
+        Ok(MemberRecord::new(cluster, joined.node, &self.address, self.role, &joined.others))
     }
 
-    /// A new cluster with this node as its first.
-    pub(crate) fn found(&self) -> Remembered {
+    /// Returns the membership of the first node of a new cluster.
+    pub(crate) fn create_cluster(&self) -> MemberRecord {
         let cluster = ClusterId(u128::from_le_bytes(crate::startup::random()));
-        Remembered::new(cluster, NodeId(1), &self.address, self.role, &[])
+        MemberRecord::new(cluster, NodeId(1), &self.address, self.role, &[])
     }
 }
 
-/// A seed as it is found now.
+/// A resolved seed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Found {
-    /// Where.
+struct ResolvedSeed {
+    /// The seed's `HOST:PORT`.
     address: String,
-    /// Whether that is this node, as far as that shows in the address.
-    own: bool,
+    /// Whether the address belongs to this machine.
+    local: bool,
 }
 
-/// The seeds, each name that has several addresses in their place. A name that is not known stays what it is: to ask it says
-/// what is wrong.
-async fn found(seeds: &[String]) -> Vec<Found> {
+/// Resolves the seeds, expanding each name that has several addresses. An unresolvable name is
+/// kept, so that connecting to it reports the error.
+async fn resolve_seeds(seeds: &[String]) -> Vec<ResolvedSeed> {
     let mut all = Vec::new();
     for seed in seeds {
         let addresses = tokio::net::lookup_host(&**seed).await;
@@ -252,75 +257,75 @@ async fn found(seeds: &[String]) -> Vec<Found> {
         addresses.sort_unstable();
         addresses.dedup();
         match &addresses[..] {
-            [] | [_] => all.push(Found { address: seed.clone(), own: false }),
-            several => all.extend(
-                several
-                    .iter()
-                    .map(|address| Found { address: address.to_string(), own: is_own(*address) }),
-            ),
+            [] | [_] => all.push(ResolvedSeed { address: seed.clone(), local: false }),
+            several => all.extend(several.iter().map(|address| ResolvedSeed {
+                address: address.to_string(),
+                local: is_local(*address),
+            })),
         }
     }
     all
 }
 
-/// Whether an address is one of this machine: what is sent there comes from there.
-fn is_own(address: std::net::SocketAddr) -> bool {
+/// Returns whether an address is local, that is, whether a route to it has it as its source.
+fn is_local(address: std::net::SocketAddr) -> bool {
     let any: std::net::IpAddr = match address {
         std::net::SocketAddr::V4(_) => std::net::Ipv4Addr::UNSPECIFIED.into(),
         std::net::SocketAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
     };
-    // Nothing is sent: the system only chooses the way.
+    // Connecting a UDP socket only selects a route and sends nothing.
     let from = std::net::UdpSocket::bind((any, 0))
         .and_then(|socket| socket.connect(address).and_then(|()| socket.local_addr()));
     from.is_ok_and(|from| from.ip() == address.ip())
 }
 
-/// Whether this node is the one that founds a cluster when no seed has one: the first by its address, of all that are to be
-/// there.
-fn founds(own_address: &str, seeds: &[Found], nodes_min: usize) -> bool {
-    if let Some(own) = seeds.iter().find(|seed| seed.own) {
-        // A name may have few of its addresses at first: two nodes that do not see each other would found two clusters.
-        return seeds.len() >= nodes_min && seeds.iter().all(|seed| own <= seed);
+/// Returns whether this node must create the cluster if no seed has one. The node with the lowest
+/// address does.
+fn should_create_cluster(own_address: &str, seeds: &[ResolvedSeed], nodes_min: usize) -> bool {
+    if let Some(local) = seeds.iter().find(|seed| seed.local) {
+        // DNS may at first return only some nodes. Two nodes that do not see each other would
+        // create two clusters.
+        return seeds.len() >= nodes_min && seeds.iter().all(|seed| local <= seed);
     }
     seeds.iter().all(|seed| *own_address < *seed.address)
 }
 
-/// Joins the cluster of the first seed that has one. The node whose name comes first founds one when all others have said
-/// that there is none.
-async fn find(settings: &Settings) -> Remembered {
-    let mut told = String::new();
+/// Joins the cluster of the first seed that has one. Once all seeds have reported that they have
+/// none, the node with the lowest address creates it.
+async fn discover(settings: &ClusterSettings) -> MemberRecord {
+    let mut last_error = String::new();
     loop {
-        let mut without = 0;
-        let seeds = found(&settings.seeds).await;
-        for Found { address: seed, own } in &seeds {
-            if *own {
-                without += 1;
+        let mut n_without_cluster = 0;
+        let seeds = resolve_seeds(&settings.seeds).await;
+        for ResolvedSeed { address: seed, local } in &seeds {
+            if *local {
+                n_without_cluster += 1;
                 continue;
             }
             match settings.join(seed).await {
-                Ok(remembered) => {
-                    info!(%seed, node = %remembered.node(), "joined the cluster");
-                    return remembered;
+                Ok(record) => {
+                    info!(%seed, node = %record.node(), "joined the cluster");
+                    return record;
                 }
                 Err(JoinError::Greet(GreetError::Refused {
                     refused: Refused::NoCluster { .. },
                     ..
-                })) => without += 1,
+                })) => n_without_cluster += 1,
                 Err(error) => {
                     let reason = error.to_string();
-                    if reason != told {
-                        warn!(%reason, "not joined yet");
-                        told = reason;
+                    if reason != last_error {
+                        warn!(%reason, "cannot join the cluster yet; retrying");
+                        last_error = reason;
                     }
                 }
             }
         }
-        let first = founds(&settings.address, &seeds, settings.nodes_min);
-        if first && without == seeds.len() {
-            info!("no seed belongs to a cluster: this node founds one");
-            return settings.found();
+        let first = should_create_cluster(&settings.address, &seeds, settings.nodes_min);
+        if first && n_without_cluster == seeds.len() {
+            info!("no seed belongs to a cluster; creating a new cluster");
+            return settings.create_cluster();
         }
-        tokio::time::sleep(SEEDS_EVERY).await;
+        tokio::time::sleep(SEED_RETRY_INTERVAL).await;
     }
 }
 
@@ -328,27 +333,27 @@ async fn find(settings: &Settings) -> Remembered {
 mod tests {
     use super::*;
 
-    fn seed(address: &str, own: bool) -> Found {
-        Found { address: address.into(), own }
+    fn seed(address: &str, local: bool) -> ResolvedSeed {
+        ResolvedSeed { address: address.into(), local }
     }
 
     #[test]
-    fn the_first_of_the_seeds_founds_a_cluster_and_waits_until_a_name_has_enough_addresses() {
+    fn lowest_seed_creates_cluster_once_enough_addresses_resolve() {
         let named = [seed("n2:1", false), seed("n3:1", false)];
-        assert!(founds("n1:1", &named, 3));
-        assert!(!founds("n2:5", &named, 3));
+        assert!(should_create_cluster("n1:1", &named, 3));
+        assert!(!should_create_cluster("n2:5", &named, 3));
         let (a, b, c) = ("10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1");
-        let all = |own| [a, b, c].map(|address| seed(address, address == own));
-        assert!(founds("n9:1", &all(a), 3));
-        assert!(!founds("n9:1", &all(b), 3));
-        assert!(!founds("n9:1", &all(a)[..1], 3));
-        assert!(founds("n9:1", &all(a)[..1], 1));
+        let all = |local| [a, b, c].map(|address| seed(address, address == local));
+        assert!(should_create_cluster("n9:1", &all(a), 3));
+        assert!(!should_create_cluster("n9:1", &all(b), 3));
+        assert!(!should_create_cluster("n9:1", &all(a)[..1], 3));
+        assert!(should_create_cluster("n9:1", &all(a)[..1], 1));
     }
 
     #[test]
-    fn this_machine_knows_its_own_addresses() {
-        assert!(is_own("127.0.0.1:5672".parse().unwrap()));
-        // Of a net for documents: nobody has it.
-        assert!(!is_own("192.0.2.7:5672".parse().unwrap()));
+    fn local_addresses_are_recognised() {
+        assert!(is_local("127.0.0.1:5672".parse().unwrap()));
+        // This address is reserved for documentation, so no machine has it.
+        assert!(!is_local("192.0.2.7:5672".parse().unwrap()));
     }
 }

@@ -1,5 +1,5 @@
-//! A node of a cluster that is told to end. Others take over what it leads before its clients go, and nobody waits until it is
-//! taken for dead.
+//! Graceful stop of a cluster node. It hands over queue and Raft leadership and fences itself, so
+//! that its peers do not have to wait for a failure timeout.
 
 use crate::clock::Clock;
 use leveret_cluster::replication::{ClusterCommand, NodeId, NodeState};
@@ -10,29 +10,30 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::warn;
 
-/// How long the other nodes may take to agree on each step. They need some milliseconds; without a majority it comes to nothing.
-const AGREED_WITHIN: Duration = Duration::from_secs(2);
+/// How long each step may take to commit. It needs milliseconds, and never commits without a
+/// majority.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long another node may take to lead the agreement, and how often that is looked at.
-const HANDED_OVER_WITHIN: Duration = Duration::from_secs(4);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How long the Raft leadership transfer may take.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What has to be done for that.
-pub(crate) struct Stopping {
+/// The steps of a graceful stop.
+pub(crate) struct GracefulStop {
     pub(crate) me: Membership,
     pub(crate) node: Arc<Node>,
     pub(crate) consensus: Arc<RaftConsensus>,
     pub(crate) clock: Arc<Clock>,
 }
 
-impl Stopping {
-    /// Mirrors in sync on other nodes lead from now on.
-    pub(crate) async fn hand_over(&self) {
+impl GracefulStop {
+    /// Drains the node: in-sync replicas on other nodes take over the queues that it leads.
+    pub(crate) async fn drain(&self) {
         self.decide(ClusterCommand::Drain { node: self.me.node }).await;
     }
 
-    /// Another node leads the agreement from now on: nobody has to wait until it is noticed that this one does not.
-    pub(crate) async fn hand_over_agreement(&self) {
+    /// Transfers Raft leadership to another voter, which avoids an election timeout.
+    pub(crate) async fn transfer_raft_leadership(&self) {
         let (me, standing) = (self.me.node, self.consensus.standing());
         if standing.leader != Some(me) {
             return;
@@ -46,41 +47,40 @@ impl Stopping {
         self.consensus.transfer(next);
         let handed_over = async {
             while self.consensus.standing().leader.is_none_or(|leader| leader == me) {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(HANDED_OVER_WITHIN, handed_over).await.is_err() {
-            warn!(
-                "no other node leads the agreement yet: the others will choose one by themselves"
-            );
+        if tokio::time::timeout(TRANSFER_TIMEOUT, handed_over).await.is_err() {
+            warn!("Raft leadership transfer timed out; the other nodes will elect a leader");
         }
     }
 
-    /// This node serves nobody any more, and no confirm waits for its copies.
-    pub(crate) async fn gone(&self) {
+    /// Fences this node after it has stopped serving clients, so that confirms do not wait for its
+    /// replicas.
+    pub(crate) async fn fence(&self) {
         let Membership { node, incarnation } = self.me;
         self.decide(ClusterCommand::Fence { node, incarnation, lease_over: true }).await;
     }
 
     async fn decide(&self, command: ClusterCommand) {
         let me = self.me.node;
-        let matters = self.node.with_metadata(|metadata| {
-            let mut others = metadata.nodes().filter(|(id, _)| *id != me);
-            // When all stop at once, each copy is as good as the others at the next start.
-            metadata.is_live(me) && others.any(|(_, other)| other.state == NodeState::Up)
+        let is_needed = self.node.with_metadata(|metadata| {
+            let mut peers = metadata.nodes().filter(|(id, _)| *id != me);
+            // When all nodes stop together, their replicas stay in sync for the next start.
+            metadata.is_live(me) && peers.any(|(_, other)| other.state == NodeState::Up)
         });
-        if !matters {
+        if !is_needed {
             return;
         }
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |decided| {
-            // It may have taken too long.
-            let _ = tell.send(decided);
+            // The receiver may have timed out.
+            let _ = sender.send(decided);
         });
         self.consensus.decide(command, self.clock.now(), done);
-        if !matches!(tokio::time::timeout(AGREED_WITHIN, told).await, Ok(Ok(Ok(_)))) {
+        if !matches!(tokio::time::timeout(COMMIT_TIMEOUT, receiver).await, Ok(Ok(Ok(_)))) {
             warn!(
-                "the other nodes do not answer: they will notice by themselves that this one ends"
+                "cannot announce the shutdown to the cluster; the other nodes will detect it by timeout"
             );
         }
     }

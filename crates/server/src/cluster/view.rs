@@ -1,5 +1,5 @@
-//! The cluster as management shows it, and the questions that nodes ask each other for people: requests of the HTTP API,
-//! over a stream that is opened for one request.
+//! The cluster as seen by the management API, and the forwarding of HTTP requests to peers. Each
+//! forwarded request uses its own stream of the peer transport.
 
 use crate::clock::Clock;
 use crate::net::http;
@@ -24,17 +24,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// How long a node may take for its part of an answer. A person waits for it; what is missing is said.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// How long a peer may take to respond. The caller then reports the peer's part as missing.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Bytes of the largest part: a list of some hundred thousand queues.
-const ANSWER_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// The size limit of a peer's response in bytes, enough for several hundred thousand queues.
+const RESPONSE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// Leaders that are moved at one request, at most: each move makes its clients wait for a moment.
+/// The maximum number of leaders that one rebalance moves. Each move briefly stalls the queue's
+/// clients.
 const MOVES_MAX: usize = 10_000;
 
-/// A node, its agreement, and its connections to others.
-pub(crate) struct View {
+/// Implements [`Cluster`] for the management API.
+pub(crate) struct ClusterView {
     pub(crate) node: Arc<Node>,
     pub(crate) consensus: Arc<RaftConsensus>,
     pub(crate) transport: Option<Arc<Transport>>,
@@ -42,45 +43,57 @@ pub(crate) struct View {
 }
 
 pub(super) fn name_of(node: &Node, id: NodeId) -> Option<Arc<str>> {
-    node.with_metadata(|all| all.node(id).map(|node| Arc::clone(&node.name)))
+    node.with_metadata(|metadata| metadata.node(id).map(|node| Arc::clone(&node.name)))
 }
 
-/// A refusal for people, who know nodes by their names.
-pub(super) fn in_names(node: &Node, refusal: &Refusal) -> String {
+/// Describes a rejected cluster command for operators, with node names instead of ids.
+pub(super) fn describe_refusal(node: &Node, refusal: &Refusal) -> String {
     let name = |id: &NodeId| name_of(node, *id).unwrap_or_else(|| id.to_string().into());
     match refusal {
-        Refusal::NoSuchQueue(_) => "the queue is not durable: it has one copy".to_owned(),
-        Refusal::Outdated(_) => "the queue has changed meanwhile: look, and ask again".to_owned(),
-        Refusal::NoCopy { node, .. } => format!("node '{}' has no copy of it", name(node)),
-        Refusal::HasCopy { node, .. } => format!("node '{}' has a copy of it", name(node)),
+        Refusal::NoSuchQueue(_) => "the queue is not durable and cannot be replicated".to_owned(),
+        Refusal::Outdated(_) => {
+            "the queue changed concurrently; check its state and retry".to_owned()
+        }
+        Refusal::NoCopy { node, .. } => {
+            format!("node '{}' has no replica of the queue", name(node))
+        }
+        Refusal::HasCopy { node, .. } => {
+            format!("node '{}' already has a replica of the queue", name(node))
+        }
         Refusal::LeadsQueue { node, .. } => format!(
-            "node '{}' leads it: `leveret ctl transfer_queue_leader` moves the leader first",
+            "node '{}' leads the queue; move the leader first with `leveret ctl transfer_queue_leader`",
             name(node)
         ),
         Refusal::CannotLead { node, .. } => {
-            format!("node '{}' has no copy of it that is in sync and up", name(node))
+            format!("node '{}' has no in-sync, online replica of the queue", name(node))
         }
-        Refusal::HasLeader(_) => "the queue has a copy in sync that leads, or will".to_owned(),
+        Refusal::HasLeader(_) => {
+            "the queue has an in-sync replica that leads it or is about to".to_owned()
+        }
         Refusal::IsWitness(node) => {
-            format!("node '{}' is a witness: it holds no messages", name(node))
+            format!("node '{}' is a witness and holds no messages", name(node))
         }
         Refusal::NodeIsUp(node) => {
-            format!("node '{}' is up; stop it, or let it leave, before it is forgotten", name(node))
+            format!(
+                "node '{}' is up; stop it first, or run `leveret cluster leave` on it",
+                name(node)
+            )
         }
         Refusal::OnlyCopies { node, n_queues } => format!(
-            "node '{}' has the only copy of {n_queues} queues, which would be lost: let it run until other nodes have copies \
-             in sync, or delete the queues first",
+            "node '{}' has the only replica of {n_queues} queues, which would be lost: run it until \
+             other nodes have in-sync replicas, or delete the queues first",
             name(node)
         ),
         other => other.to_string(),
     }
 }
 
-impl View {
-    /// The command for a change that a person asks for.
+impl ClusterView {
+    /// Converts a requested replica change to a cluster command.
     fn command(&self, change: CopiesChange) -> Result<ClusterCommand, NotChanged> {
         let find = |name: Arc<str>| {
-            let found = self.node.with_metadata(|all| all.node_named(&name).map(|(id, _)| id));
+            let found =
+                self.node.with_metadata(|metadata| metadata.node_named(&name).map(|(id, _)| id));
             let unknown = || NotChanged::Refused(format!("there is no node '{name}'"));
             found.ok_or_else(unknown)
         };
@@ -96,7 +109,8 @@ impl View {
                 ClusterCommand::DropReplica { queue, node: find(node)? }
             }
             CopiesChange::Lead { queue, node } => {
-                let epoch = self.node.with_metadata(|all| all.queue(queue).map(|one| one.epoch));
+                let epoch =
+                    self.node.with_metadata(|metadata| metadata.queue(queue).map(|one| one.epoch));
                 let epoch = epoch.unwrap_or_default();
                 ClusterCommand::Transfer { queue, to: find(node)?, epoch, stopped: false }
             }
@@ -107,30 +121,30 @@ impl View {
     }
 
     async fn decide(&self, command: ClusterCommand) -> Result<(), NotChanged> {
-        let (tell, told) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let done = Box::new(move |decided| {
-            // Whoever asked may have gone.
-            let _ = tell.send(decided);
+            // The request may have been dropped.
+            let _ = sender.send(decided);
         });
         self.consensus.decide(command, self.clock.now(), done);
-        match told.await {
+        match response.await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(NotDecided::Refused(refusal))) => {
-                Err(NotChanged::Refused(in_names(&self.node, &refusal)))
+                Err(NotChanged::Refused(describe_refusal(&self.node, &refusal)))
             }
             Ok(Err(NotDecided::NotAgreed(error))) => Err(error.into()),
             Err(_) => Err(BrokerError::ShuttingDown.into()),
         }
     }
 
-    async fn exchange(&self, node: &str, question: Question) -> Result<Told, String> {
-        let known = self.node.with_metadata(|all| all.node_named(node).map(|(id, _)| id));
-        let id = known.ok_or("it is no node of the cluster")?;
-        let transport = self.transport.as_ref().ok_or("this node is alone")?;
+    async fn forward(&self, node: &str, question: Question) -> Result<Told, String> {
+        let found = self.node.with_metadata(|metadata| metadata.node_named(node).map(|(id, _)| id));
+        let id = found.ok_or("not a member of the cluster")?;
+        let transport = self.transport.as_ref().ok_or("this node is standalone")?;
         let stream = transport.open(id).await.map_err(|error| error.to_string())?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-        // It ends with the sender; what went wrong the request says.
+        // The connection task ends when `sender` is dropped. Its errors surface in the request.
         tokio::spawn(connection);
         let Question { method, path, headers, body } = question;
         let mut request =
@@ -142,18 +156,19 @@ impl View {
             request = request.header(name, value);
         }
         let request = request.body(Body::from(body)).map_err(|error| error.to_string())?;
-        let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
-        let status = answer.status().as_u16();
-        let body = to_bytes(Body::new(answer.into_body()), ANSWER_BYTES_MAX).await;
+        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+        let status = response.status().as_u16();
+        let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
         Ok(Told { status, body: body.map_err(|error| error.to_string())?.into() })
     }
 }
 
-impl Cluster for View {
+impl Cluster for ClusterView {
     fn members(&self) -> Vec<MemberView> {
         let Some(me) = self.node.membership() else { return Vec::new() };
         let standing = self.consensus.standing();
-        let connected = self.transport.as_ref().map(|all| all.connected()).unwrap_or_default();
+        let connected =
+            self.transport.as_ref().map(|transport| transport.connected()).unwrap_or_default();
         let view = |(id, node): (NodeId, &NodeRecord)| MemberView {
             number: id.0,
             name: Arc::clone(&node.name),
@@ -167,7 +182,7 @@ impl Cluster for View {
             leads: node.n_leaders,
             copies: node.n_replicas,
         };
-        self.node.with_metadata(|all| all.nodes().map(view).collect())
+        self.node.with_metadata(|metadata| metadata.nodes().map(view).collect())
     }
 
     fn leader(&self, queue: QueueId) -> LeaderView {
@@ -181,12 +196,12 @@ impl Cluster for View {
     }
 
     fn copies(&self, queue: QueueId) -> Option<CopiesView> {
-        self.node.with_metadata(|all| {
-            let record = all.queue(queue)?;
-            let name = |id: NodeId| all.node(id).map(|node| Arc::clone(&node.name));
-            let copies = record.replicas.iter().filter_map(|copy| {
-                let (in_sync, online) = (copy.is_in_sync(), all.is_live(copy.node));
-                Some(CopyView { node: name(copy.node)?, in_sync, online })
+        self.node.with_metadata(|metadata| {
+            let record = metadata.queue(queue)?;
+            let name = |id: NodeId| metadata.node(id).map(|node| Arc::clone(&node.name));
+            let copies = record.replicas.iter().filter_map(|replica| {
+                let (in_sync, online) = (replica.is_in_sync(), metadata.is_live(replica.node));
+                Some(CopyView { node: name(replica.node)?, in_sync, online })
             });
             Some(CopiesView {
                 leader: record.leader.and_then(|leader| name(leader.node)),
@@ -206,18 +221,18 @@ impl Cluster for View {
         if self.consensus.standing().leader.is_none() {
             return Some("no majority of the cluster's nodes is connected".to_owned());
         }
-        let state = self.node.with_metadata(|all| all.node(me.node).map(|own| own.state));
+        let state = self.node.with_metadata(|metadata| metadata.node(me.node).map(|own| own.state));
         match state {
             Some(NodeState::Up) if self.consensus.lease_until() <= self.clock.now() => {
-                Some("whoever leads the cluster does not hear of this node".to_owned())
+                Some("this node's lease has expired: it cannot reach the Raft leader".to_owned())
             }
             Some(NodeState::Up) if !self.node.has_met_others() => {
-                Some("this node is about to connect with the others".to_owned())
+                Some("this node is still connecting to its peers".to_owned())
             }
             Some(NodeState::Up) => None,
-            Some(NodeState::Draining) => Some("this node is about to stop".to_owned()),
+            Some(NodeState::Draining) => Some("this node is shutting down".to_owned()),
             Some(NodeState::Fenced | NodeState::Stopped) => {
-                Some("the cluster has given this node up, which is about to come back".to_owned())
+                Some("this node was fenced and is rejoining the cluster".to_owned())
             }
             None => Some("this node is no longer in the cluster".to_owned()),
         }
@@ -232,10 +247,10 @@ impl Cluster for View {
 
     fn rebalance(&self) -> BoxFuture<'_, Result<u64, NotChanged>> {
         Box::pin(async {
-            let moves = self.node.with_metadata(|all| all.rebalance(MOVES_MAX));
+            let moves = self.node.with_metadata(|metadata| metadata.rebalance(MOVES_MAX));
             let mut moved = 0;
             for command in moves {
-                // One that has changed meanwhile is left as it is.
+                // Skip a queue that has changed in the meantime.
                 match self.decide(command).await {
                     Ok(()) => moved += 1,
                     Err(NotChanged::Refused(_)) => {}
@@ -257,14 +272,16 @@ impl Cluster for View {
         question: Question,
     ) -> BoxFuture<'a, Result<Told, Unanswered>> {
         Box::pin(async move {
-            let told = tokio::time::timeout(ANSWER_WITHIN, self.exchange(node, question)).await;
-            let told = told.unwrap_or_else(|_| Err("it takes too long".to_owned()));
-            told.map_err(|reason| Unanswered(format!("node '{node}' has not answered: {reason}")))
+            let response =
+                tokio::time::timeout(RESPONSE_TIMEOUT, self.forward(node, question)).await;
+            let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
+            response
+                .map_err(|reason| Unanswered(format!("node '{node}' did not respond: {reason}")))
         })
     }
 }
 
-/// How a node is, as management shows it.
+/// Converts a node state to its form in the management API.
 pub(super) fn state(state: NodeState) -> MemberState {
     match state {
         NodeState::Fenced => MemberState::Down,
@@ -274,13 +291,13 @@ pub(super) fn state(state: NodeState) -> MemberState {
     }
 }
 
-/// Answers what other nodes ask.
-pub(crate) struct Answers {
+/// Serves the HTTP requests that peers forward.
+pub(crate) struct PeerHttpService {
     pub(crate) router: Router,
     pub(crate) closing: watch::Receiver<bool>,
 }
 
-impl Streams for Answers {
+impl Streams for PeerHttpService {
     fn serve(&self, from: NodeId, stream: Stream) {
         let (router, closing) = (self.router.clone(), self.closing.clone());
         tokio::spawn(http::serve(stream, Client::Node(from.0), router, closing));

@@ -28,15 +28,15 @@ const CONTENTS: [&str; 4] = [MESSAGES, META, "cluster.json", "cluster.joining"];
 #[derive(Debug)]
 pub(super) struct Container {
     legacy: PathBuf,
-    /// Where new data goes without RabbitMQ's variables.
+    /// The directory for new data if RabbitMQ's variables are not set.
     usual: PathBuf,
-    /// Where new data goes.
+    /// The directory for new data.
     current: PathBuf,
     mount_points: Vec<PathBuf>,
 }
 
 impl Container {
-    /// `None` outside the container image.
+    /// Returns `None` outside the container image.
     pub(super) fn of(environment: &[(String, String)]) -> Option<Self> {
         let path = |name| variable(environment, name).map(PathBuf::from);
         let volume = path(VOLUME)?;
@@ -46,10 +46,11 @@ impl Container {
         Some(Self { legacy: volume.join(LEGACY), usual, current, mount_points: mount_points() })
     }
 
-    /// The data directory, given the one that leveret's own settings name.
+    /// Chooses the data directory. `explicit` is the one named by leveret's own settings.
     ///
     /// # Errors
-    /// When two directories hold data, or one cannot be inspected: a guess could start a broker without its messages.
+    /// Fails if two directories hold data or one cannot be inspected, because a guess could start a
+    /// broker without its messages.
     pub(super) fn data_dir(
         &self,
         explicit: Option<PathBuf>,
@@ -97,7 +98,7 @@ impl Container {
         Ok(chosen.clone())
     }
 
-    /// Whether the operator has asked for the current directory, with a variable or a mount.
+    /// Returns whether the operator has selected the current directory with a variable or a mount.
     fn current_is_provided(&self) -> bool {
         self.current != self.usual || self.usual.ancestors().take(2).any(|at| self.is_mounted(at))
     }
@@ -107,10 +108,11 @@ impl Container {
     }
 }
 
-/// The directories in which a broker with this environment and no flags keeps its data: one, unless it would refuse to start
-/// because two hold data, and none if nothing names one. The caller has already handled `LEVERET_DATA_DIR`.
+/// Returns the data directories that a broker with this environment and no flags may use: normally
+/// one, two if both hold data and the broker would refuse to start, and none if no setting names
+/// one. The caller has already handled `LEVERET_DATA_DIR`.
 pub(crate) fn candidates(environment: &[(String, String)]) -> Vec<PathBuf> {
-    // A command may lack the right to read the file; the broker reports any error in it.
+    // The command may not be allowed to read the file. The broker reports any errors in it.
     let file = variable(environment, "LEVERET_CONFIG").and_then(|file| {
         let table: toml::Table = toml::from_str(&std::fs::read_to_string(file).ok()?).ok()?;
         table.get("data_dir")?.as_str().map(PathBuf::from)
@@ -124,7 +126,8 @@ pub(crate) fn candidates(environment: &[(String, String)]) -> Vec<PathBuf> {
     }
 }
 
-/// A warning for a new data directory in or beside RabbitMQ's data, which leveret cannot read.
+/// Returns a warning if a new data directory is in or beside RabbitMQ's data, which leveret cannot
+/// read.
 pub(super) fn rabbitmq_data_near(data_dir: &Path) -> Option<String> {
     if has_data(data_dir).unwrap_or(true) {
         return None;
@@ -136,7 +139,7 @@ pub(super) fn rabbitmq_data_near(data_dir: &Path) -> Option<String> {
     let mut directories = std::iter::once(data_dir.to_owned()).chain(nodes.map(|node| node.path()));
     let found = directories.find(|directory| directory.join("msg_stores").is_dir())?;
     Some(format!(
-        "{} holds data of RabbitMQ, which leveret neither reads nor changes; `leveret migrate` moves definitions and messages \
+        "{} holds RabbitMQ data, which leveret neither reads nor changes; `leveret migrate` moves definitions and messages \
          from a running RabbitMQ",
         found.display()
     ))
@@ -150,7 +153,7 @@ fn has_data(directory: &Path) -> Result<bool, ConfigError> {
             Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => break,
             Err(error) => {
                 return Err(unusable(format!(
-                    "cannot tell whether {} holds data: {error}; correct that, or choose a directory with LEVERET_DATA_DIR",
+                    "cannot determine whether {} holds data: {error}; correct that, or choose a directory with LEVERET_DATA_DIR",
                     directory.display()
                 )));
             }
@@ -163,13 +166,14 @@ fn unusable(reason: String) -> ConfigError {
     ConfigError::Unusable { key: "data_dir", reason }
 }
 
-/// The value of a variable; an empty one counts as absent.
+/// Returns the value of a variable. An empty value counts as unset.
 fn variable<'a>(environment: &'a [(String, String)], name: &str) -> Option<&'a str> {
     let (_, value) = environment.iter().find(|(key, value)| key == name && !value.is_empty())?;
     Some(value)
 }
 
-/// Device numbers cannot tell these: Docker's volumes usually share one file system.
+/// Lists the mount points. Comparing device numbers would not find them, because Docker volumes
+/// usually share one file system.
 fn mount_points() -> Vec<PathBuf> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from).collect()

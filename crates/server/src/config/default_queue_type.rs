@@ -1,29 +1,29 @@
-//! What queues are where nobody says it.
+//! The values of `default_queue_type`.
 
 use leveret_engine::QueueKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What queues are where nobody says it. RabbitMQ's names of its modules are understood as well.
+/// The type of queues declared without `x-queue-type`. RabbitMQ's module names are also accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DefaultQueueType {
-    /// One copy, or as many as an ha-mode policy says.
+    /// One replica, or as many as an `ha-mode` policy specifies.
     #[default]
     #[serde(alias = "rabbit_classic_queue")]
     Classic,
-    /// A majority of replicas holds every message.
+    /// A replicated queue. Every in-sync replica, at least a majority, must fsync before a confirm.
     #[serde(alias = "rabbit_quorum_queue")]
     Quorum,
-    /// A log that consumers read without emptying it.
+    /// An append-only log; consuming does not remove messages.
     #[serde(alias = "rabbit_stream_queue")]
     Stream,
 }
 
 impl DefaultQueueType {
-    /// What a vhost has as its default; `None` is what it has anyway.
+    /// Returns the default queue type for new vhosts, or `None` for the built-in default.
     #[must_use]
-    pub fn of_vhosts(self) -> Option<QueueKind> {
+    pub fn vhost_default(self) -> Option<QueueKind> {
         match self {
             Self::Classic => None,
             Self::Quorum => Some(QueueKind::Quorum),

@@ -1,27 +1,27 @@
-//! The variables of RabbitMQ's environment, which its Docker image and its packages are set up with. Those that leveret
-//! has a meaning for become its own keys; they beat every file, but for the two that RabbitMQ's files beat.
+//! Translates the `RABBITMQ_*` environment variables, used by RabbitMQ's Docker image and packages,
+//! to leveret's keys. They override all files, except for the two listener variables.
 
 use super::load::{ConfigError, parse_variable, put};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
-/// What every such variable begins with.
+/// The prefix of RabbitMQ's variables.
 const PREFIX: &str = "RABBITMQ_";
 
-/// Variables that are a key of leveret's by another name.
-const SAME: [(&str, &str); 3] = [
+/// Variables that map directly to a leveret key.
+const DIRECT: [(&str, &str); 3] = [
     ("DEFAULT_PASS", "auth.default_pass"),
     ("DEFAULT_USER", "auth.default_user"),
     ("DEFAULT_VHOST", "auth.default_vhost"),
 ];
 
-/// Variables whose value is in the file that they name, as secrets are given to containers.
+/// Variables that name a file containing the value, as used for container secrets.
 // rabbitmq: its Docker image, up to 3.8
 const IN_FILES: [(&str, &str); 2] =
     [("DEFAULT_PASS_FILE", "auth.default_pass"), ("DEFAULT_USER_FILE", "auth.default_user")];
 
-/// Variables of the Docker image that stand for keys of `rabbitmq.conf`.
+/// Variables of the Docker image that correspond to `rabbitmq.conf` keys.
 // rabbitmq: its Docker image, up to 3.8
 const KEYS: [(&str, &str); 6] = [
     ("SSL_CACERTFILE", "tls.cacertfile"),
@@ -32,12 +32,12 @@ const KEYS: [(&str, &str); 6] = [
     ("VM_MEMORY_HIGH_WATERMARK", "resources.vm_memory_high_watermark"),
 ];
 
-/// RabbitMQ's variables.
+/// RabbitMQ's variables, without the prefix.
 #[derive(Debug, Default)]
 pub(super) struct Environment(BTreeMap<String, String>);
 
 impl Environment {
-    /// Takes RabbitMQ's variables out of all; empty ones count as absent, as with RabbitMQ.
+    /// Extracts RabbitMQ's variables. Empty values count as unset, as in RabbitMQ.
     pub(super) fn of(all: &[(String, String)]) -> Self {
         let ours = all.iter().filter_map(|(name, value)| {
             let name = name.strip_prefix(PREFIX)?;
@@ -50,7 +50,7 @@ impl Environment {
         self.0.get(name).map(String::as_str)
     }
 
-    /// The `rabbitmq.conf` that is named; its extension may be left out.
+    /// Returns the path of `rabbitmq.conf`. The variable may omit the extension.
     pub(super) fn file(&self) -> Option<PathBuf> {
         let named = PathBuf::from(self.get("CONFIG_FILE")?);
         let conf =
@@ -58,27 +58,27 @@ impl Environment {
         if conf { Some(named) } else { Some(with_extension(&named)) }
     }
 
-    /// The directory of further files, which may be written as a pattern.
+    /// Returns the directory of additional files. The variable may be a `*.conf` pattern.
     pub(super) fn directory(&self) -> Option<PathBuf> {
         let named = self.get("CONFIG_FILES")?;
         Some(PathBuf::from(named.strip_suffix("*.conf").unwrap_or(named)))
     }
 
-    /// The data directory outside the container image, if a variable names it.
+    /// Returns the data directory outside the container image, if a variable names one.
     pub(super) fn data_dir(&self, host: &str) -> Option<PathBuf> {
         let node = self.node_name(host).unwrap_or_else(|| "rabbit".to_owned());
         let below_base = self.get("MNESIA_BASE").map(|base| Path::new(base).join(node));
         self.get("MNESIA_DIR").map(PathBuf::from).or(below_base)
     }
 
-    // rabbitmq: without a host the node is one of this machine
+    // rabbitmq: a node name without a host gets the local host name
     fn node_name(&self, host: &str) -> Option<String> {
         let name = self.get("NODENAME")?;
         Some(if name.contains('@') { name.to_owned() } else { format!("{name}@{host}") })
     }
 
-    /// What files of RabbitMQ may say otherwise.
-    // rabbitmq: RABBITMQ_NODE_PORT and RABBITMQ_NODE_IP_ADDRESS give way to listeners.tcp
+    /// Returns the settings that configuration files override.
+    // rabbitmq: listeners.tcp overrides RABBITMQ_NODE_PORT and RABBITMQ_NODE_IP_ADDRESS
     pub(super) fn below_files(&self) -> Table {
         let mut table = Table::new();
         let (ip, port) = (self.get("NODE_IP_ADDRESS"), self.get("NODE_PORT"));
@@ -91,10 +91,11 @@ impl Environment {
         table
     }
 
-    /// What beats every file. `kind` is a value of the kind that a key has, `host` completes the node's name.
+    /// Returns the settings that override configuration files. `kind` returns an example value of a
+    /// key's type, and `host` completes the node name.
     ///
     /// # Errors
-    /// A value of the wrong kind, or a file that cannot be read.
+    /// Fails if a value has the wrong type or a named file cannot be read.
     pub(super) fn above_files<'a>(
         &self,
         kind: impl Fn(&str) -> Option<&'a Value>,
@@ -112,7 +113,7 @@ impl Environment {
             let line = text.lines().next().unwrap_or_default();
             put(&mut table, path, Value::String(line.to_owned()));
         }
-        for (name, path) in SAME.into_iter().chain(KEYS) {
+        for (name, path) in DIRECT.into_iter().chain(KEYS) {
             let Some(text) = self.get(name) else { continue };
             let value = parse_variable(text, kind(path)).map_err(|reason| bad(name, reason))?;
             put(&mut table, path, value);
@@ -133,7 +134,7 @@ impl Environment {
         Ok(table)
     }
 
-    /// Variables that would matter to RabbitMQ and do not here, each with a reason.
+    /// Returns a warning for each variable that affects RabbitMQ but not leveret.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let mut warn = |name: &str, why: &str| {
@@ -141,14 +142,11 @@ impl Environment {
                 warnings.push(format!("environment variable {PREFIX}{name} has no effect: {why}"));
             }
         };
-        warn("ADVANCED_CONFIG_FILE", "Erlang terms are not read; rabbitmq.conf is");
-        warn(
-            "SERVER_ADDITIONAL_ERL_ARGS",
-            "there is no Erlang here; write keys into rabbitmq.conf",
-        );
-        warn("CONF_ENV_FILE", "set the variables themselves");
-        warn("SSL_DEPTH", "the length of certificate chains is not bounded");
-        warn("USE_LONGNAME", "give the node's whole name with RABBITMQ_NODENAME");
+        warn("ADVANCED_CONFIG_FILE", "Erlang terms are not supported; use rabbitmq.conf");
+        warn("SERVER_ADDITIONAL_ERL_ARGS", "leveret does not run on Erlang; use rabbitmq.conf");
+        warn("CONF_ENV_FILE", "set the variables directly");
+        warn("SSL_DEPTH", "certificate chain length is not limited");
+        warn("USE_LONGNAME", "set the full node name with RABBITMQ_NODENAME");
         warnings
     }
 }
@@ -160,8 +158,8 @@ fn with_extension(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// The level of the whole log in RabbitMQ's list of levels by category, such as `debug,+color`.
+/// Extracts the global level from a `RABBITMQ_LOG` list such as `debug,+color`.
 fn level(list: &str) -> Option<&'static str> {
-    let mut whole = list.split(',').map(str::trim);
-    whole.find_map(|part| super::rabbitmq::level(part).ok())
+    let mut parts = list.split(',').map(str::trim);
+    parts.find_map(|part| super::rabbitmq::level(part).ok())
 }

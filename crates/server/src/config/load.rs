@@ -1,6 +1,8 @@
-//! Puts the configuration together: the defaults, over them RabbitMQ's file, over it leveret's own,
-//! over it the environment (RabbitMQ's variables, then leveret's), over it the flags. A key that does not exist is an error that names the nearest one, because a
-//! setting that silently has no effect is found too late.
+//! Merges the configuration layers. From lowest to highest precedence: defaults, `rabbitmq.conf`,
+//! leveret's TOML file, RabbitMQ's variables, leveret's variables, flags.
+//!
+//! An unknown key in a file is an error that suggests the nearest known key, because a silently
+//! ignored setting is noticed too late.
 
 use super::data_location::{self, Container};
 use super::environment::Environment;
@@ -8,13 +10,13 @@ use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, rabbitmq};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
-/// What every variable of the environment begins with.
+/// The prefix of leveret's environment variables.
 pub const ENVIRONMENT_PREFIX: &str = "LEVERET_";
 
-/// Variables with the prefix that are not keys of the file.
+/// Variables that have the prefix but are not configuration keys.
 const OTHER_VARIABLES: [&str; 2] = ["LEVERET_CONFIG", data_location::VOLUME];
 
-/// What was given on the command line; what is `None` or empty was not.
+/// Settings from command-line flags. `None` or an empty list means that the flag was not given.
 #[derive(Clone, Debug, Default)]
 pub struct Flags {
     /// `data_dir`.
@@ -35,59 +37,59 @@ pub struct Flags {
     pub log_level: Option<String>,
 }
 
-/// Why the configuration cannot be used. The text is for the person who wrote it.
+/// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
+    /// A file cannot be read.
     #[error("cannot read the configuration file {}: {source}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The system error.
         source: std::io::Error,
     },
-    /// The file is not TOML, or a value in it is of the wrong kind.
+    /// The file is not valid TOML, or a value has the wrong type.
     #[error("{}: {source}", path.display())]
     BadFile {
         /// The file.
         path: PathBuf,
-        /// Where and what.
+        /// The parse error, with its position.
         source: Box<toml::de::Error>,
     },
-    /// The file has a key that means nothing.
-    #[error("{}: there is no key `{key}`{}", path.display(), did_you_mean(nearest.as_deref()))]
+    /// The file has an unknown key.
+    #[error("{}: unknown key `{key}`{}", path.display(), did_you_mean(nearest.as_deref()))]
     UnknownKey {
         /// The file.
         path: PathBuf,
-        /// The key with its section.
+        /// The key's dotted path.
         key: String,
-        /// The key that was probably meant.
+        /// The most similar known key.
         nearest: Option<String>,
     },
-    /// A line of a rabbitmq.conf makes no sense.
+    /// A line of `rabbitmq.conf` is invalid.
     #[error("{}:{line}: {reason}", path.display())]
     BadLine {
         /// The file.
         path: PathBuf,
-        /// The line, counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong with it.
+        /// The reason.
         reason: String,
     },
-    /// A variable of the environment has a value of the wrong kind.
+    /// An environment variable has an invalid value.
     #[error("environment variable {name}: {reason}")]
     BadVariable {
         /// The variable.
         name: String,
-        /// What is wrong; never the value, which may be a secret.
+        /// The reason. Must not include the value, which may be a secret.
         reason: String,
     },
-    /// A value is of the right kind and yet cannot be used.
+    /// A value has the right type but is out of range or conflicts with another.
     #[error("{key}: {reason}")]
     Unusable {
         /// The key.
         key: &'static str,
-        /// Why, and what to write.
+        /// The reason and the accepted values.
         reason: String,
     },
 }
@@ -96,21 +98,24 @@ fn did_you_mean(nearest: Option<&str>) -> String {
     nearest.map_or_else(String::new, |key| format!("; did you mean `{key}`?"))
 }
 
-/// The configuration, and variables of the environment that look like ours and mean nothing. The
-/// latter are no error: Kubernetes sets some for every service that is called `leveret`.
+/// The configuration and the warnings from loading it.
+///
+/// An unknown `LEVERET_*` variable is only a warning, because Kubernetes sets several for every
+/// service named `leveret`.
 #[derive(Debug)]
 pub struct Loaded {
-    /// What the layers say together.
+    /// The effective configuration.
     pub config: Config,
-    /// A sentence for each variable that was ignored.
+    /// A message for each ignored or suspicious setting.
     pub warnings: Vec<String>,
 }
 
-/// Puts the layers together. `file` is leveret's own (TOML), or RabbitMQ's if its name ends with `.conf`; `environment`
-/// is every variable of the process, `memory_total` the bytes of memory that shares are taken of.
+/// Loads the configuration. `file` is TOML, or RabbitMQ's format if its name ends in `.conf`.
+/// `environment` holds all variables of the process. `memory_total` is the number of bytes that
+/// relative limits refer to.
 ///
 /// # Errors
-/// The first thing that a person must correct.
+/// Returns the first invalid setting.
 pub fn load(
     file: Option<&Path>,
     environment: impl IntoIterator<Item = (String, String)>,
@@ -122,16 +127,19 @@ pub fn load(
     let rabbitmq = Environment::of(&environment);
     let mut warnings = rabbitmq.warnings();
     let mut table = rabbitmq.below_files();
-    let theirs = file.filter(|path| is_rabbitmqs(path));
-    merge(&mut table, rabbitmqs(theirs, &rabbitmq, &environment, memory_total, &mut warnings)?);
-    if let Some(path) = file.filter(|path| !is_rabbitmqs(path)) {
+    let rabbitmq_file = file.filter(|path| is_rabbitmq_conf(path));
+    merge(
+        &mut table,
+        read_rabbitmq_files(rabbitmq_file, &rabbitmq, &environment, memory_total, &mut warnings)?,
+    );
+    if let Some(path) = file.filter(|path| !is_rabbitmq_conf(path)) {
         merge(&mut table, read_file(path, &known)?);
     }
     let host = host_name();
     let container = Container::of(&environment);
     let mut variables = rabbitmq.above_files(|path| leaf(&known, path), &host)?;
     if container.is_some() {
-        // There RabbitMQ's variables only say where the default is.
+        // In the container image, RabbitMQ's variables only set the default location.
         variables.remove("data_dir");
     }
     merge(&mut table, variables);
@@ -149,12 +157,12 @@ pub fn load(
         config.data_dir = container.data_dir(explicit, &mut warnings)?;
     }
     warnings.extend(data_location::rabbitmq_data_near(&config.data_dir));
-    check(&config)?;
+    validate(&config)?;
     Ok(Loaded { config, warnings })
 }
 
-/// What RabbitMQ's own files say: the one that is given or else named in the environment, and those beside it.
-fn rabbitmqs(
+/// Reads RabbitMQ's files: the given one, or else the one named in the environment, and `conf.d`.
+fn read_rabbitmq_files(
     given: Option<&Path>,
     named: &Environment,
     environment: &[(String, String)],
@@ -168,8 +176,8 @@ fn rabbitmqs(
         if given.is_some() {
             return Err(ConfigError::Unreadable { path: path.clone(), source });
         }
-        // rabbitmq: it starts without the file that its environment names
-        warnings.push(format!("there is no {}: {source}", path.display()));
+        // rabbitmq: starts even if the file named in the environment is missing
+        warnings.push(format!("skipping {}: {source}", path.display()));
     }
     let variable = |name: &str| {
         environment.iter().find(|(variable, _)| variable == name).map(|(_, value)| value.clone())
@@ -178,16 +186,16 @@ fn rabbitmqs(
     let read = rabbitmq::read(file.as_deref(), directory.as_deref(), variable, memory_total)?;
     if !read.without_effect.is_empty() {
         let keys = read.without_effect.join(", ");
-        warnings.push(format!("these keys of RabbitMQ mean nothing here: {keys}"));
+        warnings.push(format!("these RabbitMQ keys have no effect in leveret: {keys}"));
     }
     Ok(read.table)
 }
 
-fn is_rabbitmqs(path: &Path) -> bool {
+fn is_rabbitmq_conf(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == rabbitmq::EXTENSION)
 }
 
-/// Lays one table over another.
+/// Merges `above` into `below` recursively. Values in `above` win.
 fn merge(below: &mut Table, above: Table) {
     for (key, value) in above {
         match (below.get_mut(&key), value) {
@@ -208,12 +216,12 @@ fn read_file(path: &Path, known: &Table) -> Result<Table, ConfigError> {
         let nearest = nearest(&key, &paths(known, ""));
         return Err(ConfigError::UnknownKey { path: path.to_owned(), key, nearest });
     }
-    // From the text, not from the table: the error then shows the line.
+    // Parse the text, not the table, so that a type error shows its line.
     toml::from_str::<Config>(&text).map_err(bad)?;
     Ok(table)
 }
 
-/// Every key with a value of its kind.
+/// Returns every key with an example value of its type.
 pub(crate) fn known_keys() -> Table {
     let example = Config {
         tls: Tls {
@@ -240,7 +248,7 @@ pub(crate) fn known_keys() -> Table {
 fn unknown_key(given: &Table, known: &Table, prefix: &str) -> Option<String> {
     given.iter().find_map(|(key, value)| match (known.get(key), value) {
         (None, _) => Some(format!("{prefix}{key}")),
-        // What is kept for others may have any keys.
+        // A free-form table accepts any key.
         (Some(Value::Table(inner)), Value::Table(_)) if inner.is_empty() => None,
         (Some(Value::Table(inner)), Value::Table(value)) => {
             unknown_key(value, inner, &format!("{prefix}{key}."))
@@ -249,7 +257,7 @@ fn unknown_key(given: &Table, known: &Table, prefix: &str) -> Option<String> {
     })
 }
 
-/// The dotted paths of all leaves.
+/// Returns the dotted paths of all leaves.
 fn paths(known: &Table, prefix: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (key, value) in known {
@@ -261,8 +269,8 @@ fn paths(known: &Table, prefix: &str) -> Vec<String> {
     found
 }
 
-/// The known key that is nearest to what was written, if any is near: the same last part in
-/// another section, or a few letters apart.
+/// Returns the known key that is most similar to `written`: one with the same last segment in
+/// another section, or within a small edit distance.
 pub(super) fn nearest(written: &str, known: &[String]) -> Option<String> {
     let last = |key: &str| key.rsplit('.').next().unwrap_or_default().to_owned();
     let near = |key: &String| {
@@ -273,7 +281,7 @@ pub(super) fn nearest(written: &str, known: &[String]) -> Option<String> {
     (near(best) <= 3.max(written.len() / 3)).then(|| best.clone())
 }
 
-/// Letters to change, add or leave out to get from one text to the other.
+/// Returns the Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -305,15 +313,15 @@ fn overlay_environment(
         }
         let Some(at) = names.iter().position(|known| *known == name) else {
             let hint = did_you_mean(nearest(&name, &names).as_deref());
-            warnings.push(format!("environment variable {name} means nothing{hint}"));
+            warnings.push(format!("ignoring unknown environment variable {name}{hint}"));
             continue;
         };
         let kind = leaf(known, &paths[at]);
         let value = parse_variable(&text, kind)
             .map_err(|reason| ConfigError::BadVariable { name: name.clone(), reason })?;
-        let mut alone = Table::new();
-        put(&mut alone, &paths[at], value.clone());
-        if let Err(error) = alone.try_into::<Config>() {
+        let mut single = Table::new();
+        put(&mut single, &paths[at], value.clone());
+        if let Err(error) = single.try_into::<Config>() {
             return Err(ConfigError::BadVariable { name, reason: error.message().to_owned() });
         }
         put(table, &paths[at], value);
@@ -321,8 +329,8 @@ fn overlay_environment(
     Ok(warnings)
 }
 
-/// Reads a variable as the kind of value that the key has. Numbers that are no numbers stay texts,
-/// because sizes may have a unit; the key's own type judges them.
+/// Parses a variable as the type of `kind`. A numeric key's value that is not a number stays a
+/// string, because sizes may have a unit; deserialisation validates it.
 pub(super) fn parse_variable(text: &str, kind: Option<&Value>) -> Result<Value, String> {
     let texts = |text: &str| {
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
@@ -331,7 +339,7 @@ pub(super) fn parse_variable(text: &str, kind: Option<&Value>) -> Result<Value, 
     Ok(match kind {
         Some(Value::Array(_)) => texts(text),
         Some(Value::Boolean(_)) => {
-            Value::Boolean(text.trim().parse().map_err(|_| "write true or false".to_owned())?)
+            Value::Boolean(text.trim().parse().map_err(|_| "expected true or false".to_owned())?)
         }
         Some(Value::Integer(_) | Value::Float(_)) => {
             let text = text.trim();
@@ -354,7 +362,7 @@ pub(super) fn put(table: &mut Table, path: &str, value: Value) {
     put_at(table, &path.split('.').collect::<Vec<_>>(), value);
 }
 
-/// The same for keys that may have dots in them.
+/// Like [`put`], for path segments that may contain dots.
 pub(super) fn put_at(table: &mut Table, path: &[&str], value: Value) {
     let [section, rest @ ..] = path else { return };
     if rest.is_empty() {
@@ -395,12 +403,13 @@ pub(super) fn host_name() -> String {
     if short.is_empty() { "localhost".to_owned() } else { short.to_owned() }
 }
 
-/// The values of `cluster.node_timeout`. A shorter one could fence a node while its lease is still valid.
+/// The valid range of `cluster.node_timeout`. A shorter timeout could fence a node whose lease is
+/// still valid.
 const NODE_TIMEOUT_MS: std::ops::RangeInclusive<u64> =
     leveret_cluster::replication::FENCE_AFTER_MS..=3_600_000;
 
-/// What no single value shows.
-fn check(config: &Config) -> Result<(), ConfigError> {
+/// Validates ranges and combinations of values.
+fn validate(config: &Config) -> Result<(), ConfigError> {
     let unusable =
         |key, reason: &str| Err(ConfigError::Unusable { key, reason: reason.to_owned() });
     let tls = &config.tls;
@@ -414,33 +423,30 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     if tls_wanted && tls.verify == Verify::VerifyPeer && tls.cacertfile.is_none() {
         return unusable(
             "tls.verify",
-            "verify_peer needs tls.cacertfile, the authorities to trust",
+            "verify_peer needs tls.cacertfile (the trusted CA certificates)",
         );
     }
     if tls.fail_if_no_peer_cert && tls.verify == Verify::VerifyNone {
-        return unusable("tls.fail_if_no_peer_cert", "it has no effect without verify_peer");
+        return unusable("tls.fail_if_no_peer_cert", "requires tls.verify = verify_peer");
     }
     if config.amqp.frame_max < 4096 {
-        return unusable("amqp.frame_max", "the smallest frame size is 4096");
+        return unusable("amqp.frame_max", "must be at least 4096");
     }
     if !NODE_TIMEOUT_MS.contains(&config.cluster.node_timeout) {
-        return unusable("cluster.node_timeout", "write 4000 to 3600000 milliseconds");
+        return unusable("cluster.node_timeout", "must be 4000 to 3600000 milliseconds");
     }
     if config.amqp.channel_max == 0 {
-        return unusable("amqp.channel_max", "write 1 to 65535");
+        return unusable("amqp.channel_max", "must be 1 to 65535");
     }
     if config.amqp.max_message_size.0 > 536_870_912 {
-        return unusable("amqp.max_message_size", "the largest possible value is 536870912");
+        return unusable("amqp.max_message_size", "must be at most 536870912");
     }
     if config.amqp.max_message_size.0 > 134_217_728 && !config.cluster.listen.is_empty() {
-        return unusable(
-            "amqp.max_message_size",
-            "nodes of a cluster send each other messages of 134217728 bytes at most",
-        );
+        return unusable("amqp.max_message_size", "must be at most 134217728 in a cluster");
     }
     const MECHANISMS: [&str; 3] = ["PLAIN", "AMQPLAIN", "EXTERNAL"];
     if config.amqp.auth_mechanisms.iter().any(|name| !MECHANISMS.contains(&name.as_str())) {
-        return unusable("amqp.auth_mechanisms", "write PLAIN, AMQPLAIN or EXTERNAL");
+        return unusable("amqp.auth_mechanisms", "expected PLAIN, AMQPLAIN or EXTERNAL");
     }
     for (key, path) in [
         ("management.path_prefix", &config.management.path_prefix),
@@ -448,17 +454,20 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     ] {
         let usable = path.starts_with('/') && !path.contains(['{', '}', '?', '#', ' ']);
         if !path.is_empty() && !usable {
-            return unusable(key, "write a path such as /broker");
+            return unusable(key, "expected a path such as /broker");
         }
     }
-    if let Some(reason) = config.new_vhosts.complaint() {
+    if let Some(reason) = config.new_vhosts.validation_error() {
         return unusable("new_vhosts", reason);
     }
     if config.resources.monitor_interval == 0 {
-        return unusable("resources.monitor_interval", "write milliseconds, at least 1");
+        return unusable("resources.monitor_interval", "must be at least 1 millisecond");
     }
     if config.node_name.chars().any(|c| c.is_whitespace() || c.is_control()) {
-        return unusable("node_name", "a node name has no spaces");
+        return unusable(
+            "node_name",
+            "a node name must not contain whitespace or control characters",
+        );
     }
     Ok(())
 }

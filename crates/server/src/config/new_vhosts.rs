@@ -1,4 +1,4 @@
-//! What vhosts begin with that are made from now on.
+//! The `[new_vhosts]` section.
 
 use super::{Permissions, Secret, values};
 use leveret_engine::ParameterValue;
@@ -8,91 +8,91 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What vhosts begin with that are made from now on.
+/// Limits, operator policies and users to apply to each newly created vhost.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NewVhosts {
-    /// Limits, such as `[new_vhosts.limits.small]`: `max_connections` and `max_queues` of vhosts whose names match
-    /// `vhost_pattern`. Default none. Of several for a vhost the first counts.
+    /// Named vhost limits, such as `[new_vhosts.limits.small]`, each with `vhost_pattern`,
+    /// `max_connections` and `max_queues`. If several match a vhost, the first by name applies.
     pub limits: BTreeMap<String, NewLimits>,
-    /// Operator policies by name: `vhost_pattern`, `queue_pattern`, `apply_to` and `definition`. Default none. What is left
-    /// out fits everything.
+    /// Operator policies by name, each with `vhost_pattern`, `queue_pattern`, `apply_to` and
+    /// `definition`. An omitted pattern matches everything.
     pub operator_policies: BTreeMap<String, NewPolicy>,
-    /// Users by name: `vhost_pattern`, `password`, `tags` and `permissions`. Default none. Whoever is there already is only given
-    /// the permissions.
+    /// Users by name, each with `vhost_pattern`, `password`, `tags` and `permissions`. An existing
+    /// user only receives the permissions.
     pub users: BTreeMap<String, NewUser>,
 }
 
-/// Limits of new vhosts.
+/// Limits for new vhosts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NewLimits {
-    /// Which vhosts.
+    /// Regular expression that selects the vhosts.
     pub vhost_pattern: String,
-    /// Connections at once.
+    /// Maximum number of concurrent connections.
     pub max_connections: Option<u64>,
-    /// Queues.
+    /// Maximum number of queues.
     pub max_queues: Option<u64>,
 }
 
-/// An operator policy of new vhosts.
+/// An operator policy for new vhosts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NewPolicy {
-    /// Which vhosts.
+    /// Regular expression that selects the vhosts.
     pub vhost_pattern: String,
-    /// The names that the policy is for.
+    /// Regular expression that selects the queues.
     pub queue_pattern: String,
     /// `all`, `queues`, `classic_queues`, `quorum_queues` or `streams`.
     pub apply_to: String,
-    /// The settings by their names in policies.
+    /// The policy definition, by policy key.
     #[schemars(with = "BTreeMap<String, serde_json::Value>")]
     pub definition: BTreeMap<String, ParameterValue>,
 }
 
-/// A user who may use new vhosts.
+/// A user with access to new vhosts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NewUser {
-    /// Which vhosts.
+    /// Regular expression that selects the vhosts.
     pub vhost_pattern: String,
-    /// The password; without one nobody logs in as this user.
+    /// The password. Without one, password logins are disabled for the user.
     pub password: Secret,
-    /// What the user may do in the management API.
+    /// The user's tags, which determine its access to the management API.
     #[serde(deserialize_with = "values::one_or_many")]
     pub tags: Vec<String>,
-    /// What the user may do in the vhost. Default: everything.
+    /// The user's permissions in the vhost. Defaults to full access.
     pub permissions: Permissions,
 }
 
 impl NewVhosts {
-    /// What is wrong with an entry.
-    pub(super) fn complaint(&self) -> Option<&'static str> {
+    /// Returns the reason why an entry is invalid, if any is.
+    pub(super) fn validation_error(&self) -> Option<&'static str> {
         let limits = self.limits.values().map(|limits| &limits.vhost_pattern);
         let policies = self.operator_policies.values();
         let policies = policies.flat_map(|policy| [&policy.vhost_pattern, &policy.queue_pattern]);
         let users = self.users.values().map(|user| &user.vhost_pattern);
         if limits.chain(policies).chain(users).any(|pattern| Pattern::new(pattern).is_err()) {
-            return Some("a pattern is no regular expression");
+            return Some("a pattern is not a valid regular expression");
         }
         let mut policies = self.operator_policies.values();
         policies
             .any(|policy| ApplyTo::parse(&policy.apply_to).is_none())
-            .then_some("apply_to is all, queues, classic_queues, quorum_queues or streams")
+            .then_some("apply_to must be all, queues, classic_queues, quorum_queues or streams")
     }
 }
 
 impl Default for NewLimits {
     fn default() -> Self {
-        Self { vhost_pattern: everything(), max_connections: None, max_queues: None }
+        Self { vhost_pattern: match_all(), max_connections: None, max_queues: None }
     }
 }
 
 impl Default for NewPolicy {
     fn default() -> Self {
         Self {
-            vhost_pattern: everything(),
-            queue_pattern: everything(),
+            vhost_pattern: match_all(),
+            queue_pattern: match_all(),
             apply_to: "all".to_owned(),
             definition: BTreeMap::new(),
         }
@@ -102,7 +102,7 @@ impl Default for NewPolicy {
 impl Default for NewUser {
     fn default() -> Self {
         Self {
-            vhost_pattern: everything(),
+            vhost_pattern: match_all(),
             password: Secret::default(),
             tags: Vec::new(),
             permissions: Permissions::default(),
@@ -110,6 +110,6 @@ impl Default for NewUser {
     }
 }
 
-fn everything() -> String {
+fn match_all() -> String {
     ".*".to_owned()
 }

@@ -1,39 +1,39 @@
-//! Logins with bearer tokens.
+//! The `[auth.oauth2]` section.
 
 use super::values;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// OAuth 2: a client logs in with a signed token (JWT), as AMQP password or as `Authorization: Bearer` of the management
-/// API, and may do what the token's scopes say: `read:VHOST/NAME`, `write:VHOST/NAME`, `configure:VHOST/NAME` and
-/// `tag:TAG` behind the prefix, `*` for anything. Users with passwords go on working beside it.
+/// Settings for logins with OAuth 2 bearer tokens (JWT).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct OAuth2 {
-    /// The name that tokens have for this broker, as their audience and before their scopes. Default empty: no tokens are
-    /// read.
+    /// This broker's name in tokens, used as the audience and the default scope prefix. Empty
+    /// disables OAuth 2.
     pub resource_server_id: String,
-    /// What scopes for this broker begin with. Default empty: `resource_server_id` and a dot.
+    /// Prefix of the scopes that apply to this broker. Defaults to `resource_server_id` followed by
+    /// a dot.
     pub scope_prefix: String,
-    /// File with the keys that tokens are signed with, as a JSON Web Key Set. Default none. It is read at the
-    /// start and again on SIGHUP: a key that is no longer in it counts until then.
+    /// File with the signing keys as a JSON Web Key Set (JWKS). It is read at startup and on
+    /// SIGHUP; a removed key stays trusted until then.
     pub jwks_file: PathBuf,
-    /// Where such a set is asked for, `https://HOST/PATH`. Default nowhere. Asked at the start, then every five minutes.
+    /// URL of the JWKS, `https://HOST/PATH`. It is fetched at startup and every five minutes.
     pub jwks_url: String,
-    /// File with the authorities that the certificate of that server is checked with. Default
-    /// `/etc/ssl/certs/ca-certificates.crt`, which most systems have.
+    /// PEM file with the CA certificates that the JWKS server is verified against.
     pub cacertfile: PathBuf,
-    /// Who must have issued a token, as its `iss` says. Default empty: anybody whose key is in the set. Where neither
-    /// `jwks_file` nor `jwks_url` is set, keys are asked for as `ISSUER/.well-known/openid-configuration` says.
+    /// Required `iss` claim. Empty accepts any issuer whose key is in the JWKS. If neither
+    /// `jwks_file` nor `jwks_url` is set, the keys are discovered through
+    /// `ISSUER/.well-known/openid-configuration`.
     pub issuer: String,
-    /// Whether a token's audience must name `resource_server_id`. Default true. Turn it off where the audience cannot be
-    /// set; any token of the same issuer is taken then.
+    /// Whether the audience must include `resource_server_id`. If disabled, every token from the
+    /// same issuer is accepted.
     pub verify_aud: bool,
-    /// Claims that name the user; the first that a token has counts, then `sub` and `client_id`. Default none.
+    /// Claims that name the user. The first one present is used, with `sub` and `client_id` as
+    /// fallbacks.
     #[serde(deserialize_with = "values::one_or_many")]
     pub preferred_username_claims: Vec<String>,
-    /// Claims with further scopes besides `scope`. Default none.
+    /// Claims that contain scopes in addition to `scope`.
     #[serde(deserialize_with = "values::one_or_many")]
     pub additional_scopes_key: Vec<String>,
 }

@@ -1,27 +1,27 @@
-//! How new passwords are hashed.
+//! The values of `auth.password_hashing`.
 
 use leveret_engine::auth::HashAlgorithm;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How new passwords are hashed. RabbitMQ's names are understood as well.
+/// The hash algorithm for new passwords. RabbitMQ's module names are also accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PasswordHashing {
-    /// Quick; every RabbitMQ reads it.
+    /// Salted SHA-256: fast, and supported by every RabbitMQ.
     #[default]
     #[serde(alias = "rabbit_password_hashing_sha256")]
     Sha256,
-    /// Quick; every RabbitMQ reads it.
+    /// Salted SHA-512: fast, and supported by every RabbitMQ.
     #[serde(alias = "rabbit_password_hashing_sha512")]
     Sha512,
-    /// Slow on purpose: 600,000 rounds.
+    /// PBKDF2 with 600,000 iterations: deliberately slow.
     #[serde(alias = "rabbit_password_hashing_pbkdf2_sha256")]
     Pbkdf2Sha256,
 }
 
 impl PasswordHashing {
-    /// The algorithm.
+    /// Returns the engine's form of the algorithm.
     #[must_use]
     pub fn algorithm(self) -> HashAlgorithm {
         match self {

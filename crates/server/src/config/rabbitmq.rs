@@ -1,6 +1,8 @@
-//! `rabbitmq.conf` as RabbitMQ reads it: the file, then `conf.d/*.conf` by name, where a later line wins. What it says is
-//! turned into leveret's own keys; a key that RabbitMQ does not know is an error with its line, and those that mean
-//! nothing here are named in one warning.
+//! Reads `rabbitmq.conf` and then `conf.d/*.conf` in name order, as RabbitMQ does, and translates
+//! them to leveret's keys. Later lines win.
+//!
+//! A key unknown to RabbitMQ is an error with its line number. Keys without effect in leveret are
+//! listed in one warning.
 
 mod keys;
 mod lines;
@@ -13,22 +15,22 @@ use toml::Table;
 
 pub(super) use keys::level;
 
-/// The directory of further files, beside the file.
+/// The directory of additional files, beside the main file.
 const DIRECTORY: &str = "conf.d";
 
-/// How the names of these files end.
+/// The file extension of RabbitMQ's format.
 pub(super) const EXTENSION: &str = "conf";
 
-/// What a rabbitmq.conf says in leveret's words.
+/// The result of translating `rabbitmq.conf`.
 #[derive(Debug, Default)]
 pub(super) struct Translated {
-    /// Keys and values of leveret's configuration.
+    /// The settings as leveret keys.
     pub(super) table: Table,
-    /// Keys of RabbitMQ that mean nothing here, as they were written.
+    /// The RabbitMQ keys that have no effect in leveret, as written.
     pub(super) without_effect: Vec<String>,
 }
 
-/// Where a setting stands, and its value.
+/// A setting's location and value.
 #[derive(Debug)]
 struct Setting {
     path: PathBuf,
@@ -36,14 +38,15 @@ struct Setting {
     value: String,
 }
 
-/// Settings by the words of their keys.
+/// Settings by key segments.
 type Settings = BTreeMap<Vec<String>, Setting>;
 
-/// Reads a file and those of the directory, or of `conf.d` beside the file when none is given. What does not exist is
-/// left out. `variable` looks into the environment, `memory_total` is what shares of memory are taken of.
+/// Reads `file` and the files in `directory`, which defaults to `conf.d` beside the file. Missing
+/// files are skipped. `variable` looks up environment variables, and `memory_total` is the base of
+/// relative limits.
 ///
 /// # Errors
-/// The first line that a person must correct.
+/// Returns the first invalid line.
 pub(super) fn read(
     file: Option<&Path>,
     directory: Option<&Path>,
@@ -61,7 +64,7 @@ pub(super) fn read(
     translate(&settings, memory_total)
 }
 
-/// The files of a directory, by name; none when there is no directory.
+/// Lists the `.conf` files of a directory in name order. A missing directory has none.
 fn files_of(directory: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: directory.to_owned(), source };
     if !directory.is_dir() {
@@ -86,7 +89,7 @@ fn add(
     let unreadable = |source| ConfigError::Unreadable { path: path.to_owned(), source };
     let bytes = std::fs::metadata(path).map_err(unreadable)?.len();
     if bytes > lines::FILE_BYTES_MAX {
-        let reason = format!("the file has {bytes} bytes, a rabbitmq.conf some thousand");
+        let reason = format!("the file is too large for a rabbitmq.conf ({bytes} bytes)");
         return Err(ConfigError::BadLine { path: path.to_owned(), line: 1, reason });
     }
     let text = std::fs::read_to_string(path).map_err(unreadable)?;
@@ -103,7 +106,7 @@ fn add(
 }
 
 fn translate(settings: &Settings, memory_total: Option<u64>) -> Result<Translated, ConfigError> {
-    let mut meaning = keys::Meaning::new(memory_total);
+    let mut translator = keys::Translator::new(memory_total);
     for (key, setting) in settings {
         let words: Vec<&str> = key.iter().map(String::as_str).collect();
         let bad = |reason| ConfigError::BadLine {
@@ -114,22 +117,22 @@ fn translate(settings: &Settings, memory_total: Option<u64>) -> Result<Translate
         // rabbitmq: config_entry_decoder
         if setting.value.starts_with("encrypted:") {
             let reason = format!(
-                "{}: encrypted values are not read; write the value that `rabbitmqctl decode` shows, or $(VARIABLE)",
+                "{}: encrypted values are not supported; use the output of `rabbitmqctl decode`, or $(VARIABLE)",
                 words.join(".")
             );
             return Err(bad(reason));
         }
-        if !meaning.take(&words, &setting.value).map_err(bad)? {
+        if !translator.add(&words, &setting.value).map_err(bad)? {
             return Err(bad(unknown(&words)));
         }
     }
-    Ok(meaning.done())
+    Ok(translator.finish())
 }
 
-// rabbitmq: cuttlefish's words
+// rabbitmq: cuttlefish's error text
 fn unknown(words: &[&str]) -> String {
     let key = words.join(".");
-    let hint = nearest(&key, &keys::like(words))
+    let hint = nearest(&key, &keys::known_keys_like(words))
         .map_or_else(String::new, |meant| format!("; did you mean `{meant}`?"));
     format!("Conf file attempted to set unknown variable: {key}{hint}")
 }

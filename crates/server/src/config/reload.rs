@@ -1,7 +1,8 @@
-//! SIGHUP: the configuration is read again, what can change while the broker runs is put in force, and the log says
-//! which keys that were and which wait for the next start. A configuration that cannot be used changes nothing.
+//! Configuration changes at runtime, by SIGHUP or through the control socket. Reloadable keys are
+//! applied, and the others are logged as waiting for a restart. An invalid configuration changes
+//! nothing.
 
-use crate::admin::control::Change;
+use crate::admin::control::ConfigChange;
 use crate::config::{Config, ConfigError};
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::logging::{LogControl, LogError};
@@ -13,8 +14,9 @@ use std::sync::Arc;
 use toml::{Table, Value};
 use tracing::{info, warn};
 
-/// The keys that take effect at once, or their sections. What is set for connections holds for those that come.
-const LIVE: [&str; 15] = [
+/// The keys and sections that take effect without a restart. Connection settings apply to new
+/// connections.
+const RELOADABLE: [&str; 15] = [
     "log.level",
     "tls",
     "resources",
@@ -32,7 +34,7 @@ const LIVE: [&str; 15] = [
     "cluster_name",
 ];
 
-/// Why nothing was changed. The text is for the person who wrote the configuration.
+/// The reason why a reload changed nothing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReloadError {
     #[error(transparent)]
@@ -45,41 +47,41 @@ pub(crate) enum ReloadError {
     Log(#[from] LogError),
 }
 
-/// Puts in force what can be; tells the log.
+/// Handles SIGHUP: reads the configuration, applies the reloadable keys and logs the result.
 pub(crate) fn reload(
     server: &mut Server,
     log: &LogControl,
     read: impl FnOnce() -> Result<Config, ConfigError>,
 ) {
     match apply(server, log, read) {
-        Ok(changes) => changes.tell(),
+        Ok(changes) => changes.log(),
         Err(error) => warn!("SIGHUP: {error}; nothing has been changed"),
     }
 }
 
-/// Puts other values in force, until the configuration is read again. All of them must be such that can.
-pub(crate) fn change(server: &mut Server, log: &LogControl, change: Change) {
+/// Applies values from the control socket until the next reload. All of them must be reloadable.
+pub(crate) fn change(server: &mut Server, log: &LogControl, change: ConfigChange) {
     let current = Arc::clone(&server.live.config.borrow());
     let changed = changed(&current, change.values)
         .and_then(|new| apply(server, log, || Ok(new)).map_err(|error| error.to_string()));
     if let Ok(changes) = &changed {
         info!(
             keys = changes.live.join(", "),
-            "changed by `leveret ctl`, until the next start or SIGHUP"
+            "configuration changed by `leveret ctl` until the next restart or SIGHUP"
         );
     }
-    // Whoever asked may be gone.
-    let _unheard = change.answer.send(changed.map(drop));
+    // The request may have been dropped.
+    let _ = change.reply.send(changed.map(drop));
 }
 
-/// A configuration with other values in it.
+/// Returns `current` with `values` applied. Fails if one of them needs a restart.
 fn changed(current: &Config, values: Table) -> Result<Config, String> {
     let mut table = Table::try_from(current).map_err(|error| error.to_string())?;
     merge(&mut table, values);
     let new: Config = table.try_into().map_err(|error| error.to_string())?;
-    match &*Changes::between(current, &new).waiting {
+    match &*Changes::between(current, &new).need_restart {
         [] => Ok(new),
-        keys => Err(format!("not while the broker runs: {}", keys.join(", "))),
+        keys => Err(format!("cannot be changed without a restart: {}", keys.join(", "))),
     }
 }
 
@@ -99,7 +101,7 @@ fn apply(
 ) -> Result<Changes, ReloadError> {
     let new = read()?;
     let changes = Changes::between(&server.live.config.borrow(), &new);
-    // The files are read again whether or not their names are others: a renewed certificate has the old name.
+    // Reread the files even if their paths are unchanged: a renewed certificate keeps its name.
     let certificates = match &server.live.certificates {
         Some(current) => Some((current, tls::acceptor(&new.tls)?)),
         None => None,
@@ -108,7 +110,7 @@ fn apply(
         Some(current) => Some((current, current.read_file()?)),
         None => None,
     };
-    // The first thing that can still fail is the last.
+    // This is the last step that can fail, so it is the first change to be applied.
     log.set_level(&new.log.level)?;
     if let Some((current, renewed)) = certificates {
         current.send_replace(renewed);
@@ -124,11 +126,11 @@ fn apply(
     Ok(changes)
 }
 
-/// The keys whose values are others now.
+/// The keys that differ between two configurations.
 #[derive(Debug, Default, PartialEq)]
 struct Changes {
     live: Vec<String>,
-    waiting: Vec<String>,
+    need_restart: Vec<String>,
 }
 
 impl Changes {
@@ -148,29 +150,32 @@ impl Changes {
                 (Some(Value::Table(old)), Some(Value::Table(new))) => {
                     self.compare(old, new, &format!("{path}."));
                 }
-                _ if is_live(&path) => self.live.push(path),
-                _ => self.waiting.push(path),
+                _ if is_reloadable(&path) => self.live.push(path),
+                _ => self.need_restart.push(path),
             }
         }
     }
 
-    fn tell(&self) {
+    fn log(&self) {
         let list = |keys: &[String]| keys.join(", ");
-        match (self.live.as_slice(), self.waiting.as_slice()) {
+        match (self.live.as_slice(), self.need_restart.as_slice()) {
             ([], []) => info!(
-                "SIGHUP: no key has another value; certificates were read again, and the keys of tokens"
+                "SIGHUP: no setting changed; certificates were read again, as were OAuth 2 signing keys"
             ),
             ([], _) => {}
             (live, _) => info!(keys = list(live), "SIGHUP: changed"),
         }
-        if !self.waiting.is_empty() {
-            warn!(keys = list(&self.waiting), "SIGHUP: these keys take effect at the next start");
+        if !self.need_restart.is_empty() {
+            warn!(
+                keys = list(&self.need_restart),
+                "SIGHUP: these keys take effect at the next start"
+            );
         }
     }
 }
 
-fn is_live(path: &str) -> bool {
-    LIVE.iter().any(|live| {
+fn is_reloadable(path: &str) -> bool {
+    RELOADABLE.iter().any(|live| {
         path.strip_prefix(live).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     })
 }
@@ -181,18 +186,18 @@ mod tests {
     use crate::config::load::known_keys;
 
     #[test]
-    fn values_are_changed_if_the_broker_can_run_with_them() {
+    fn runtime_change_accepts_only_reloadable_keys() {
         let current = Config::default();
         let change = |text: &str| changed(&current, text.parse().unwrap());
         let new = change("log.level = 'debug'\nresources.disk_free_limit = '1GB'").unwrap();
         assert_eq!((&*new.log.level, new.resources.disk_free_limit.0), ("debug", 1_000_000_000));
-        assert_eq!(new.amqp, current.amqp, "the rest is as it was");
+        assert_eq!(new.amqp, current.amqp, "other values are unchanged");
         assert!(change("amqp.listen = ['[::]:1']").unwrap_err().contains("amqp.listen"));
         assert!(change("log.loudness = 3").unwrap_err().contains("loudness"));
     }
 
     #[test]
-    fn what_takes_effect_at_once_is_told_from_what_waits() {
+    fn changes_are_split_into_live_and_restart() {
         let old = Config::default();
         let mut new = old.clone();
         new.log.level = "debug".to_owned();
@@ -206,16 +211,16 @@ mod tests {
             changes.live,
             ["amqp.heartbeat", "log.level", "resources.monitor_interval", "tls.certfile"]
         );
-        assert_eq!(changes.waiting, ["amqp.backlog", "log.format"]);
+        assert_eq!(changes.need_restart, ["amqp.backlog", "log.format"]);
         assert_eq!(Changes::between(&old, &old), Changes::default());
-        // What is no longer set has changed as well.
+        // Unsetting a key is also a change.
         assert_eq!(Changes::between(&new, &old), changes);
     }
 
     #[test]
-    fn the_live_keys_are_keys() {
+    fn reloadable_keys_exist() {
         let known = Value::Table(known_keys());
-        for path in LIVE {
+        for path in RELOADABLE {
             let found = path.split('.').try_fold(&known, |table, key| table.get(key));
             assert!(found.is_some(), "{path}");
         }

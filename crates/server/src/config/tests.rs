@@ -1,11 +1,11 @@
-//! The layers and their order, and the errors that people see.
+//! Tests the precedence of the configuration layers and the error messages.
 
 use super::load::{Loaded, load};
 use super::*;
 use std::io::Write as _;
 use std::path::Path;
 
-/// A file that is gone with the test.
+/// A temporary file that is removed on drop.
 struct TempFile(PathBuf);
 
 impl TempFile {
@@ -18,7 +18,7 @@ impl TempFile {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        let _gone = std::fs::remove_file(&self.0);
+        let _ = std::fs::remove_file(&self.0);
     }
 }
 
@@ -40,7 +40,7 @@ fn of_file(name: &str, text: &str) -> Result<Config, String> {
 }
 
 #[test]
-fn without_anything_the_defaults_hold() {
+fn defaults_apply_without_settings() {
     let config = with(None, &[], &Flags::default()).unwrap().config;
     assert_eq!(config.data_dir, Path::new("./data"));
     assert_eq!(config.amqp.listen, ["*:5672"]);
@@ -50,7 +50,7 @@ fn without_anything_the_defaults_hold() {
 }
 
 #[test]
-fn environment_beats_file_and_flags_beat_both() {
+fn environment_overrides_file_and_flags_override_both() {
     let file = TempFile::new(
         "order",
         "data_dir = '/file'\nnode_name = 'file@h'\n[amqp]\nlisten = '127.0.0.1:1'\nheartbeat = 7\n",
@@ -69,7 +69,7 @@ fn environment_beats_file_and_flags_beat_both() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_and_the_nearest_is_named() {
+fn unknown_key_is_rejected_with_a_suggestion() {
     for (name, text, key, meant) in [
         ("typo", "[amqp]\nlistn = 'x'\n", "amqp.listn", "amqp.listen"),
         ("place", "listen = 'x'\n", "listen", "amqp.listen"),
@@ -82,16 +82,16 @@ fn an_unknown_key_is_refused_and_the_nearest_is_named() {
     ] {
         let error = of_file(name, text).unwrap_err();
         assert!(
-            error.ends_with(&format!("there is no key `{key}`; did you mean `{meant}`?")),
+            error.ends_with(&format!("unknown key `{key}`; did you mean `{meant}`?")),
             "{error}"
         );
     }
     let error = of_file("far", "[zzz]\nq = 1\n").unwrap_err();
-    assert!(error.ends_with("there is no key `zzz`"), "{error}");
+    assert!(error.ends_with("unknown key `zzz`"), "{error}");
 }
 
 #[test]
-fn a_value_of_the_wrong_kind_is_shown_with_its_line() {
+fn type_error_shows_its_line() {
     let error = of_file("kind", "\n[amqp]\nheartbeat = 'often'\n").unwrap_err();
     assert!(error.contains("line 3"), "{error}");
     let error = with(None, &[("LEVERET_AMQP_HEARTBEAT", "often")], &Flags::default()).unwrap_err();
@@ -99,7 +99,7 @@ fn a_value_of_the_wrong_kind_is_shown_with_its_line() {
 }
 
 #[test]
-fn a_variable_that_means_nothing_is_a_warning() {
+fn unknown_variable_is_a_warning() {
     let loaded = with(
         None,
         &[("LEVERET_SERVICE_HOST", "10.0.0.1"), ("LEVERET_AMQP_LISTN", "x"), ("HOME", "/")],
@@ -111,7 +111,7 @@ fn a_variable_that_means_nothing_is_a_warning() {
 }
 
 #[test]
-fn every_key_has_a_variable_of_the_right_kind() {
+fn variables_are_parsed_as_the_type_of_their_key() {
     let config = with(
         None,
         &[
@@ -135,7 +135,7 @@ fn every_key_has_a_variable_of_the_right_kind() {
 }
 
 #[test]
-fn sizes_are_read_as_rabbitmq_reads_them() {
+fn sizes_use_rabbitmq_units() {
     for (text, bytes) in [
         ("0", 0),
         ("512", 512),
@@ -155,7 +155,7 @@ fn sizes_are_read_as_rabbitmq_reads_them() {
 }
 
 #[test]
-fn what_does_not_go_together_is_refused() {
+fn invalid_ranges_and_combinations_are_rejected() {
     for (name, text, word) in [
         ("cert", "[amqp]\ntls_listen = '127.0.0.1:0'\n", "tls.certfile"),
         (
@@ -171,7 +171,7 @@ fn what_does_not_go_together_is_refused() {
         (
             "size",
             "[amqp]\nmax_message_size = 134217729\n[cluster]\nlisten = '127.0.0.1:0'\n",
-            "nodes of a cluster",
+            "in a cluster",
         ),
     ] {
         let error = of_file(name, text).unwrap_err();
@@ -180,7 +180,7 @@ fn what_does_not_go_together_is_refused() {
 }
 
 #[test]
-fn a_password_is_never_shown() {
+fn debug_output_hides_passwords() {
     let config = of_file("secret", "[auth]\ndefault_pass = 'hunter2'\n").unwrap();
     assert_eq!(config.auth.default_pass.0, "hunter2");
     assert!(!format!("{config:?}").contains("hunter2"));

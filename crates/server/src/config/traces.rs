@@ -1,26 +1,24 @@
-//! Where traces are looked at.
+//! The `[traces]` section.
 
 use super::values::Secret;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// Distributed tracing (OpenTelemetry). A message whose publisher sends the header `traceparent` carries it to its consumers in
-/// any case. With a `url` the broker adds spans of its own to such traces: when it took the message and to how many
-/// queues, and when it delivered it from which queue.
+/// Settings for exporting OpenTelemetry spans.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Traces {
-    /// Where spans are posted as OTLP in JSON, such as `http://collector:4318/v1/traces`. Default nowhere. Set it on all
-    /// nodes. It costs a look at each message that is delivered, and some more for those of traces.
+    /// OTLP/HTTP JSON endpoint, such as `http://collector:4318/v1/traces`. Empty disables the
+    /// export. Set it on all nodes. It costs a header check per delivered message, and more for
+    /// traced messages.
     pub url: String,
-    /// A header that the server asks for, as `NAME: VALUE`. Default none.
+    /// Additional HTTP header for the collector, as `NAME: VALUE`.
     pub header: Secret,
-    /// File with the authorities that an `https` server's certificate is checked with. Default
-    /// `/etc/ssl/certs/ca-certificates.crt`, which most systems have.
+    /// PEM file with the CA certificates that an `https` collector is verified against.
     pub cacertfile: PathBuf,
-    /// The part of the traces that get spans, from 0 to 1. Default 1: all that their publishers keep. Lower it where
-    /// these are more than the server should take; beyond 10000 spans a second the rest is left out.
+    /// Fraction of the traces sampled by their publishers that get broker spans, from 0 to 1. Spans
+    /// beyond 10000 per second are dropped.
     pub share: f64,
 }
 

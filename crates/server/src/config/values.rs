@@ -1,5 +1,5 @@
-//! The kinds of values that people write in a configuration: sizes with a unit, a share or an
-//! amount of memory, one address or several, and what must never be printed.
+//! Value types of the configuration: sizes with units, the memory watermark, lists that may be a
+//! single string, and secrets.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -7,11 +7,11 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
-/// An amount of bytes, written as a number or with a unit: `50MB`, `1GiB`, `64kB`.
+/// A size in bytes, written as a number or with a unit: `50MB`, `1GiB`, `64kB`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
-/// Units and their bytes; a bare `k`, `M` or `G` is a power of 1000.
+/// The units and their sizes in bytes. A bare `k`, `M` or `G` is a power of 1000.
 // rabbitmq: information units of rabbitmq.conf
 const UNITS: [(&str, u64); 22] = [
     ("b", 1),
@@ -46,8 +46,7 @@ impl FromStr for ByteSize {
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let (number, unit) = text.split_at(digits);
         let unit = unit.trim().to_ascii_lowercase();
-        let wrong =
-            || format!("`{text}` is not a size: write bytes or a unit, as in 500000, 50MB or 2GiB");
+        let wrong = || format!("`{text}` is not a size such as 500000, 50MB or 2GiB");
         let number: u64 = number.parse().map_err(|_| wrong())?;
         let (_, bytes) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
         number.checked_mul(*bytes).map(Self).ok_or_else(wrong)
@@ -112,18 +111,18 @@ impl de::Visitor<'_> for ByteSizeVisitor {
     }
 }
 
-/// Where the memory alarm stands.
+/// The threshold of the memory alarm.
 // rabbitmq: vm_memory_high_watermark.relative, .absolute
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum MemoryWatermark {
-    /// A share of the memory there is.
+    /// A fraction of the total memory.
     Share(f64),
-    /// An amount of bytes.
+    /// A size in bytes.
     Bytes(u64),
 }
 
 impl MemoryWatermark {
-    /// The bytes it stands for where there are `total` bytes of memory.
+    /// Returns the threshold in bytes, given `total` bytes of memory.
     #[must_use]
     pub fn bytes(self, total: u64) -> u64 {
         match self {
@@ -136,7 +135,9 @@ impl MemoryWatermark {
         if (0.0..=1.0).contains(&value) {
             return Ok(Self::Share(value));
         }
-        Err(format!("{value} is not a share of memory: write 0.0 to 1.0, or an amount as \"4GB\""))
+        Err(format!(
+            "{value} is not a fraction of memory: expected 0.0 to 1.0, or a size such as \"4GB\""
+        ))
     }
 }
 
@@ -182,7 +183,7 @@ impl de::Visitor<'_> for WatermarkVisitor {
     type Value = MemoryWatermark;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a share of memory such as 0.6 or an amount such as \"4GB\"")
+        f.write_str("a fraction of memory such as 0.6 or a size such as \"4GB\"")
     }
 
     fn visit_f64<E: de::Error>(self, v: f64) -> Result<MemoryWatermark, E> {
@@ -202,7 +203,7 @@ impl de::Visitor<'_> for WatermarkVisitor {
     }
 }
 
-/// A text that is not shown in logs or errors.
+/// A string that is masked in `Debug` output, and so in logs and errors.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]
@@ -214,12 +215,12 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Reads a list that may be written as a single text, so that one address needs no brackets.
+/// Deserialises a list of strings that may also be written as a single string.
 pub(super) fn one_or_many<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "a text or a list of texts")]
+    #[serde(untagged, expecting = "a string or a list of strings")]
     enum OneOrMany {
         One(String),
         Many(Vec<String>),

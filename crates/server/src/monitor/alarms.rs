@@ -1,27 +1,28 @@
-//! Decides when the memory or the disk alarm is on. Pure: the readings come in, what changed goes
-//! out; the server's timer looks and tells the node.
+//! Computes the memory and disk alarms from resource readings. This module does no IO: a timer
+//! takes the readings and passes the result to the node.
 
 use crate::config::{Config, MemoryWatermark};
 use crate::monitor::resources::Readings;
 use std::sync::Arc;
 
-/// Bytes that a fast disk takes in a millisecond.
+/// The number of bytes that a fast disk can write per millisecond.
 const FILLED_PER_MS: u64 = 1_000_000;
 
-/// Milliseconds between two looks at least: with very many connections one takes some.
-const LOOK_MIN_MS: u64 = 50;
+/// The minimum interval between checks in milliseconds. With very many connections, a check takes
+/// several.
+const CHECK_INTERVAL_MIN_MS: u64 = 50;
 
-/// Where the alarms stand.
+/// The alarm thresholds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Thresholds {
-    /// Bytes of memory beyond which the memory alarm is on; 0 is always.
+    /// Memory use in bytes above which the memory alarm is active. 0 means always.
     pub memory: u64,
-    /// Free bytes of disk below which the disk alarm is on.
+    /// Free disk space in bytes below which the disk alarm is active.
     pub disk: u64,
 }
 
 impl Thresholds {
-    /// The thresholds of a configuration where there are `memory_total` bytes of memory.
+    /// Computes the thresholds from the configuration and the total memory in bytes.
     #[must_use]
     pub fn new(config: &Config, memory_total: Option<u64>) -> Self {
         let resources = &config.resources;
@@ -32,34 +33,34 @@ impl Thresholds {
         let memory = match (resources.vm_memory_high_watermark, total) {
             (MemoryWatermark::Bytes(bytes), _) => bytes,
             (share, Some(total)) => share.bytes(total),
-            // A share of nobody knows what: no alarm rather than one for ever.
+            // The total is unknown. Prefer no alarm to a permanent one.
             (MemoryWatermark::Share(_), None) => u64::MAX,
         };
         Self { memory, disk: resources.disk_free_limit.0 }
     }
 
-    /// When the next look is due, in milliseconds: before a fast disk can have filled what is free above its limit, and after
-    /// `interval` at the latest.
-    // rabbitmq: the disk monitor looks more often the less is free
+    /// Returns the delay until the next check in milliseconds: short enough that a fast disk cannot
+    /// use up the space above its limit, and at most `interval`.
+    // rabbitmq: the disk monitor checks more often as free space shrinks
     #[must_use]
-    pub fn next_look(self, readings: &Readings, interval: u64) -> u64 {
+    pub fn next_check_ms(self, readings: &Readings, interval: u64) -> u64 {
         let room = readings.disk_free.and_then(|free| free.checked_sub(self.disk));
         let full_in = room.map_or(u64::MAX, |room| room / FILLED_PER_MS);
-        full_in.max(LOOK_MIN_MS).min(interval)
+        full_in.max(CHECK_INTERVAL_MIN_MS).min(interval)
     }
 }
 
-/// Which alarms are on.
+/// The state of the alarms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
-    /// Memory is beyond its watermark.
+    /// Memory use is above the watermark.
     pub memory: bool,
     /// Free disk space is below its limit.
     pub disk: bool,
 }
 
 impl Alarms {
-    /// What the readings say.
+    /// Compares the readings with the thresholds.
     // rabbitmq: vm_memory_high_watermark, disk_free_limit
     #[must_use]
     pub fn of(readings: &Readings, thresholds: Thresholds) -> Self {
@@ -69,7 +70,7 @@ impl Alarms {
         }
     }
 
-    /// What blocked clients are told; `None` when nobody is blocked.
+    /// Returns the reason to send to blocked clients, or `None` if no alarm is active.
     // rabbitmq: reason of connection.blocked
     #[must_use]
     pub fn reason(self) -> Option<Arc<str>> {
@@ -93,42 +94,46 @@ mod tests {
     }
 
     #[test]
-    fn memory_alarm_stands_at_the_share_of_the_total() {
+    fn memory_alarm_triggers_above_the_watermark() {
         let mut config = Config::default();
         assert_eq!(of(600, None, &config), Alarms { memory: false, disk: false });
         assert_eq!(of(601, None, &config), Alarms { memory: true, disk: false });
         config.resources.vm_memory_high_watermark = MemoryWatermark::Bytes(50);
         assert!(of(51, None, &config).memory);
         config.resources.vm_memory_high_watermark = MemoryWatermark::Share(0.0);
-        assert!(of(1, None, &config).memory, "0 holds publishers back always");
+        assert!(of(1, None, &config).memory, "0 always blocks publishers");
         config.resources.vm_memory_high_watermark = MemoryWatermark::Share(0.5);
         config.resources.total_memory_available_override_value.0 = 100;
         assert!(of(51, None, &config).memory);
     }
 
     #[test]
-    fn disk_alarm_stands_below_the_limit() {
+    fn disk_alarm_triggers_below_the_limit() {
         let config = Config::default();
         assert!(of(0, Some(49_999_999), &config).disk);
         assert!(!of(0, Some(50_000_000), &config).disk);
     }
 
     #[test]
-    fn a_disk_that_is_nearly_full_is_looked_at_more_often() {
+    fn nearly_full_disk_is_checked_more_often() {
         let thresholds = Thresholds { memory: 0, disk: 50_000_000 };
         let next = |disk_free, interval| {
             let readings = Readings { memory_used: 0, disk_free, descriptors_used: 0 };
-            thresholds.next_look(&readings, interval)
+            thresholds.next_check_ms(&readings, interval)
         };
         assert_eq!(next(Some(10_000_000_000), 1000), 1000);
         assert_eq!(next(Some(250_000_000), 1000), 200);
         assert_eq!(next(Some(50_000_001), 1000), 50);
-        assert_eq!(next(Some(50_000_001), 5), 5, "never less often than it is set");
-        assert_eq!((next(Some(0), 1000), next(None, 1000)), (1000, 1000), "nothing to be missed");
+        assert_eq!(next(Some(50_000_001), 5), 5, "the configured interval is the maximum");
+        assert_eq!(
+            (next(Some(0), 1000), next(None, 1000)),
+            (1000, 1000),
+            "no threshold can be crossed"
+        );
     }
 
     #[test]
-    fn clients_are_told_what_is_low() {
+    fn reason_names_the_low_resources() {
         let reason = |memory, disk| Alarms { memory, disk }.reason();
         assert_eq!(reason(false, false), None);
         assert_eq!(reason(true, false).as_deref(), Some("low on memory"));
@@ -136,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_memory_is_no_alarm() {
+    fn unknown_total_memory_disables_the_alarm() {
         let thresholds = Thresholds::new(&Config::default(), None);
         assert_eq!(thresholds.memory, u64::MAX);
     }

@@ -1,35 +1,35 @@
-//! What the process uses of the machine: memory, descriptors, disk. Read from `/proc`, the
-//! control group and the file system; what a system does not tell is `None` or 0.
+//! Reads the process's memory, file descriptor and disk usage from `/proc`, cgroups and the file
+//! system. An unavailable value is `None` or 0.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::path::Path;
 
-/// Descriptors below which a broker is warned about at the start: RabbitMQ's advice for production.
+/// The file descriptor limit below which startup logs a warning; RabbitMQ's advice for production.
 pub const DESCRIPTORS_WANTED: u64 = 65_536;
 
-/// Descriptors that are kept for files and peers when connections are counted against the limit:
-/// RocksDB holds some hundred open files.
+/// File descriptors reserved for files and peers rather than clients. RocksDB keeps several hundred
+/// files open.
 pub const DESCRIPTORS_RESERVED: u64 = 512;
 
-/// Connections of one HTTP listener, at most. Dashboards and scrapers use a handful; each costs a task.
+/// The maximum number of connections per HTTP listener. Dashboards and scrapers use only a few, and
+/// each costs a task.
 const HTTP_CONNECTIONS_MAX: u64 = 1000;
 
-/// Listeners of management and metrics, each plain and with TLS.
+/// The number of HTTP listener kinds: management and metrics, each plain and with TLS.
 const HTTP_LISTENERS: u64 = 4;
 
-/// A look at what the process uses.
+/// A snapshot of the process's resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Readings {
-    /// Bytes of memory that the process occupies.
+    /// Resident memory in bytes.
     pub memory_used: u64,
-    /// Free bytes on the disk of the data directory, `None` when the system does not say.
+    /// Free bytes on the data directory's disk, or `None` if unknown.
     pub disk_free: Option<u64>,
-    /// Open descriptors.
+    /// The number of open file descriptors.
     pub descriptors_used: u64,
 }
 
-/// Looks at memory, disk and descriptors. Costs some microseconds, and more with many thousand
-/// descriptors.
+/// Reads the current usage. Takes microseconds, or longer with many thousands of descriptors.
 #[must_use]
 pub fn read(data_dir: &Path) -> Readings {
     Readings {
@@ -46,7 +46,7 @@ fn resident_bytes() -> Option<u64> {
 }
 
 fn descriptors_used() -> Option<u64> {
-    // One of the entries is the directory that is being read.
+    // One entry is the descriptor of the directory being read.
     Some((std::fs::read_dir("/proc/self/fd").ok()?.count() as u64).saturating_sub(1))
 }
 
@@ -55,11 +55,12 @@ pub(crate) fn disk_free(path: &Path) -> Option<u64> {
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Bytes of memory that the process may use: the machine's, or less where a control group says so.
+/// Returns the memory available to the process in bytes: the machine's memory or a lower cgroup
+/// limit.
 #[must_use]
 pub fn memory_total() -> Option<u64> {
     let machine = std::fs::read_to_string("/proc/meminfo").ok().as_deref().and_then(meminfo_total);
-    match (machine, group_limit()) {
+    match (machine, cgroup_limit()) {
         (Some(machine), Some(group)) => Some(machine.min(group)),
         (machine, group) => machine.or(group),
     }
@@ -70,20 +71,20 @@ fn meminfo_total(text: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The smallest limit of the control groups that the process is in.
-fn group_limit() -> Option<u64> {
+/// Returns the lowest memory limit among the process's cgroups.
+fn cgroup_limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-    group_files(&groups)
+    cgroup_limit_files(&groups)
         .iter()
         .filter_map(|file| std::fs::read_to_string(file).ok())
-        // Version 2 writes `max` for none, version 1 a number near 2^63; neither is less than
-        // the machine's memory.
+        // For no limit, cgroup v2 has `max` and v1 a number near 2^63. Neither is below the
+        // machine's memory.
         .filter_map(|text| text.trim().parse::<u64>().ok())
         .min()
 }
 
-/// The files that may hold a memory limit: of each group on the way up, in both versions.
-fn group_files(groups: &str) -> Vec<String> {
+/// Returns the memory limit files of each cgroup and its ancestors, for cgroup v1 and v2.
+fn cgroup_limit_files(groups: &str) -> Vec<String> {
     let mut files = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':');
@@ -107,14 +108,13 @@ fn group_files(groups: &str) -> Vec<String> {
     files
 }
 
-/// The descriptors that the process may open; unlimited is `u64::MAX`.
+/// Returns the file descriptor limit, or `u64::MAX` if there is none.
 #[must_use]
 pub fn descriptor_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Raises the limit of descriptors as far as the system lets an ordinary process, and returns what
-/// holds then.
+/// Raises the soft file descriptor limit to the hard limit and returns the resulting limit.
 pub fn raise_descriptor_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
@@ -126,25 +126,26 @@ pub fn raise_descriptor_limit() -> u64 {
     descriptor_limit()
 }
 
-/// How many sockets of AMQP clients fit into a limit of descriptors, beside files and what HTTP may take.
+/// Returns the number of AMQP sockets that fit in a descriptor limit, leaving room for files and
+/// HTTP.
 #[must_use]
 pub fn sockets_max(descriptor_limit: u64) -> u64 {
     let others = DESCRIPTORS_RESERVED + HTTP_LISTENERS * http_sockets_max(descriptor_limit);
     descriptor_limit.saturating_sub(others).max(descriptor_limit / 2)
 }
 
-/// The same for each HTTP listener.
+/// Returns the number of sockets that each HTTP listener may use.
 #[must_use]
 pub fn http_sockets_max(descriptor_limit: u64) -> u64 {
     HTTP_CONNECTIONS_MAX.min(descriptor_limit / 32)
 }
 
-/// What to tell a person whose limit of descriptors is low; `None` when it is not.
+/// Returns a warning with instructions if the descriptor limit is low.
 #[must_use]
 pub fn descriptor_warning(limit: u64) -> Option<String> {
     (limit < DESCRIPTORS_WANTED).then(|| {
         format!(
-            "only {limit} files may be open, which is about {} connections; raise it with \
+            "the open file limit is {limit}, enough for about {} connections; raise it with \
              `ulimit -n {DESCRIPTORS_WANTED}` in the shell, `LimitNOFILE={DESCRIPTORS_WANTED}` in \
              systemd or `--ulimit nofile={DESCRIPTORS_WANTED}` in Docker",
             sockets_max(limit)
@@ -157,12 +158,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_sees_its_own_memory_descriptors_and_disk() {
+    fn readings_reflect_this_process() {
         let before = read(Path::new("/"));
         assert!(before.memory_used > 100_000, "{before:?}");
         assert!(before.disk_free.is_some(), "{before:?}");
         let files: Vec<_> = (0..50).map(|_| std::fs::File::open("/dev/null").unwrap()).collect();
-        // Other tests open and close a few at the same time.
+        // Other tests open and close a few descriptors concurrently.
         let after = read(Path::new("/")).descriptors_used;
         assert!(after >= before.descriptors_used + 30, "{before:?} {after}");
         drop(files);
@@ -170,16 +171,16 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_read_as_linux_writes_it() {
+    fn meminfo_is_parsed() {
         let text = "MemTotal:       24589628 kB\nMemFree:  1 kB\n";
         assert_eq!(meminfo_total(text), Some(24_589_628 * 1024));
         assert_eq!(meminfo_total("nothing"), None);
     }
 
     #[test]
-    fn limits_of_all_groups_on_the_way_up_are_looked_at() {
+    fn ancestor_cgroups_are_included() {
         assert_eq!(
-            group_files("0::/a/b\n"),
+            cgroup_limit_files("0::/a/b\n"),
             [
                 "/sys/fs/cgroup/a/b/memory.max",
                 "/sys/fs/cgroup/a/memory.max",
@@ -187,20 +188,20 @@ mod tests {
             ]
         );
         assert_eq!(
-            group_files("3:cpu:/x\n7:memory,hugetlb:/\n"),
+            cgroup_limit_files("3:cpu:/x\n7:memory,hugetlb:/\n"),
             ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]
         );
     }
 
     #[test]
-    fn a_low_limit_is_told_with_the_command_that_raises_it() {
+    fn low_descriptor_limit_warns_with_instructions() {
         assert_eq!(descriptor_warning(DESCRIPTORS_WANTED), None);
         let text = descriptor_warning(1024).unwrap();
         assert!(text.contains("1024") && text.contains("ulimit -n 65536"), "{text}");
         assert_eq!(sockets_max(100_000), 95_488);
         for limit in [1024, 3000, 20_000] {
             let all = sockets_max(limit) + HTTP_LISTENERS * http_sockets_max(limit);
-            assert!(limit - all >= 384, "{limit}: files have room whoever connects");
+            assert!(limit - all >= 384, "{limit}: descriptors must remain for files");
         }
         assert!(raise_descriptor_limit() >= 256);
     }

@@ -1,4 +1,4 @@
-//! What happens by itself: queues whose time has come, and the look at memory and disk.
+//! Periodic tasks: the node's deadlines, rate sampling, and the memory and disk checks.
 
 use crate::admin::process_view::ProcessView;
 use crate::clock::Clock;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
-/// Calls the node whenever something in it is due. Runs until it is dropped.
+/// Ticks the node whenever one of its deadlines is due. Runs until it is dropped.
 pub(crate) async fn deadlines(node: Arc<Node>, clock: Arc<Clock>) {
     let mut sleep = pin!(tokio::time::sleep(Duration::ZERO));
     std::future::poll_fn::<(), _>(|context| {
@@ -24,7 +24,7 @@ pub(crate) async fn deadlines(node: Arc<Node>, clock: Arc<Clock>) {
             let now = clock.now();
             if at <= now {
                 node.tick(now);
-                // Other tasks of this thread have their turn before the next one.
+                // Yield to other tasks before the next tick.
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -37,21 +37,21 @@ pub(crate) async fn deadlines(node: Arc<Node>, clock: Arc<Clock>) {
     .await;
 }
 
-/// Adds to the samples from which management makes rates. Runs until it is dropped.
+/// Collects the samples from which the management API computes rates. Runs until it is dropped.
 pub(crate) async fn samples(state: leveret_management::State, clock: Arc<Clock>) {
     let mut interval = tokio::time::interval(leveret_management::ROUND_EVERY);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        // With many queues it takes some milliseconds, which no connection is to wait for. Not on a thread of its own:
-        // a round must be over when this task is, since it holds what is closed next.
+        // With many queues this takes milliseconds and must not stall connections. `spawn_blocking`
+        // would let a round outlive this task while it holds state that shutdown closes next.
         tokio::task::block_in_place(|| {
             state.samples.take(&*state.registry, &*state.node, clock.now())
         });
     }
 }
 
-/// Looks at memory, disk and descriptors and raises or clears the alarms. Runs until it is dropped.
+/// Checks memory, disk and descriptors, and raises or clears the alarms. Runs until it is dropped.
 pub(crate) async fn alarms(
     node: Arc<Node>,
     view: Arc<ProcessView>,
@@ -60,33 +60,34 @@ pub(crate) async fn alarms(
     let mut before = Alarms::default();
     loop {
         let thresholds = view.thresholds();
-        let alarms = look(&node, &view, thresholds);
-        tell(before, alarms, &view, thresholds);
+        let alarms = check_alarms(&node, &view, thresholds);
+        log_changes(before, alarms, &view, thresholds);
         before = alarms;
         let interval = config.borrow_and_update().resources.monitor_interval;
-        let due = Duration::from_millis(thresholds.next_look(&view.readings(), interval));
-        // Other thresholds hold at once.
-        let _due = tokio::time::timeout(due, config.changed()).await;
+        let due = Duration::from_millis(thresholds.next_check_ms(&view.readings(), interval));
+        // A configuration change triggers a check immediately.
+        let _ = tokio::time::timeout(due, config.changed()).await;
     }
 }
 
-/// One look; the node is told what is on.
-pub(crate) fn look(node: &Node, view: &ProcessView, thresholds: Thresholds) -> Alarms {
+/// Takes one set of readings and passes the alarm state to the node.
+pub(crate) fn check_alarms(node: &Node, view: &ProcessView, thresholds: Thresholds) -> Alarms {
     let mut readings = resources::read(view.data_dir());
-    let beside = |free| reserve::free_beside(view.data_dir(), free, thresholds.disk);
-    readings.disk_free = readings.disk_free.map(beside);
+    let excluding_reserve =
+        |free| reserve::free_excluding_reserve(view.data_dir(), free, thresholds.disk);
+    readings.disk_free = readings.disk_free.map(excluding_reserve);
     let alarms = Alarms::of(&readings, thresholds);
-    view.note(readings, alarms);
+    view.record(readings, alarms);
     node.set_alarm(alarms.reason());
     alarms
 }
 
-fn tell(before: Alarms, now: Alarms, view: &ProcessView, thresholds: Thresholds) {
+fn log_changes(before: Alarms, now: Alarms, view: &ProcessView, thresholds: Thresholds) {
     let readings = view.readings();
     if now.memory != before.memory {
         let (used, limit) = (readings.memory_used, thresholds.memory);
         if now.memory {
-            warn!(used, limit, "memory alarm on: clients that publish are not read");
+            warn!(used, limit, "memory alarm on: publishers are blocked");
         } else {
             info!(used, limit, "memory alarm off");
         }
@@ -94,7 +95,7 @@ fn tell(before: Alarms, now: Alarms, view: &ProcessView, thresholds: Thresholds)
     if now.disk != before.disk {
         let (free, limit) = (readings.disk_free.unwrap_or(0), thresholds.disk);
         if now.disk {
-            warn!(free, limit, "disk alarm on: clients that publish are not read");
+            warn!(free, limit, "disk alarm on: publishers are blocked");
         } else {
             info!(free, limit, "disk alarm off");
         }

@@ -1,5 +1,6 @@
-//! The broker's part of distributed traces: what happened to their messages, posted every second as OTLP in JSON. What is
-//! not taken is left out, since a trace with a gap is better than a broker that keeps what nobody takes.
+//! Exports the broker's spans of distributed traces every second as OTLP/HTTP JSON. Spans that the
+//! collector does not accept are dropped, because a gap in a trace is better than unbounded
+//! buffering.
 // opentelemetry: OTLP/HTTP; semantic conventions for RabbitMQ
 
 use crate::config::Traces;
@@ -15,34 +16,34 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
-/// How often spans are posted.
-const EVERY: Duration = Duration::from_secs(1);
+/// The export interval.
+const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long one post may take.
-const POST_TIME_MAX: Duration = Duration::from_secs(10);
+/// The timeout of one export request.
+const POST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Spans in one post, as OpenTelemetry's own exporters send them; about 300 KB.
+/// The maximum number of spans per request, as in OpenTelemetry's own exporters; about 300 kB.
 const POST_SPANS_MAX: usize = 512;
 
-/// Bytes that are read of an answer; what is in it is not looked at.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// The size limit of a response in bytes. Its body is ignored.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// Neither end of a message's way. As producer or consumer the broker would hide the edge between both in drawings of
-/// services.
+/// The span kind `INTERNAL`. With `PRODUCER` or `CONSUMER`, service graphs would hide the edge
+/// between the publishing and consuming services.
 const SPAN_KIND_INTERNAL: u8 = 1;
 
-/// Why spans cannot be posted at all.
+/// An invalid `[traces]` configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TracesError {
-    /// The address.
+    /// `traces.url` is invalid.
     #[error("traces.url: {0}")]
     Url(#[from] AddressError),
-    /// The header.
-    #[error("traces.header: it is NAME: VALUE")]
+    /// `traces.header` is invalid.
+    #[error("traces.header: expected NAME: VALUE")]
     Header,
 }
 
-/// Where spans are posted.
+/// A client for the trace collector.
 pub(crate) struct Exporter {
     address: Address,
     header: Option<(HeaderName, HeaderValue)>,
@@ -50,12 +51,12 @@ pub(crate) struct Exporter {
 }
 
 impl Exporter {
-    /// `None` if none is configured.
-    pub(crate) fn of(config: &Traces) -> Result<Option<Self>, TracesError> {
+    /// Returns `None` if `traces.url` is not set.
+    pub(crate) fn new(config: &Traces) -> Result<Option<Self>, TracesError> {
         if config.url.is_empty() {
             return Ok(None);
         }
-        let address = Address::of(&config.url, &config.cacertfile, "traces.cacertfile")?;
+        let address = Address::parse(&config.url, &config.cacertfile, "traces.cacertfile")?;
         let header = Some(&*config.header.0).filter(|text| !text.is_empty()).map(header);
         Ok(Some(Self {
             address,
@@ -70,10 +71,10 @@ impl Exporter {
         if let Some((name, value)) = &self.header {
             request = request.header(name, value);
         }
-        let sent = self.address.send(request, body(spans, node).to_string(), ANSWER_BYTES_MAX);
-        let answer = tokio::time::timeout(POST_TIME_MAX, sent).await;
-        let (status, _) = answer.map_err(|_| "it takes too long")??;
-        if status.is_success() { Ok(()) } else { Err(format!("it answered {status}")) }
+        let sent = self.address.send(request, body(spans, node).to_string(), RESPONSE_BYTES_MAX);
+        let response = tokio::time::timeout(POST_TIMEOUT, sent).await;
+        let (status, _) = response.map_err(|_| "timed out")??;
+        if status.is_success() { Ok(()) } else { Err(format!("HTTP status {status}")) }
     }
 }
 
@@ -85,33 +86,35 @@ fn header(text: &str) -> Result<(HeaderName, HeaderValue), TracesError> {
     Ok((name, value))
 }
 
-/// Posts what happens to messages of traces. Runs until it is dropped.
+/// Enables span collection on the node and exports the spans. Runs until it is dropped.
 pub(crate) async fn run(exporter: Exporter, node: Arc<Node>, name: String) {
     node.follow_traces(exporter.share);
-    let mut interval = tokio::time::interval(EVERY);
+    let mut interval = tokio::time::interval(EXPORT_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut works = true;
+    let mut is_healthy = true;
     loop {
         interval.tick().await;
         let Spans { spans, dropped } = node.take_spans();
         if dropped > 0 {
-            warn!(dropped, "more spans than are kept (traces.share)");
+            warn!(dropped, "span buffer overflowed; lower traces.sample_ratio");
         }
-        for some in spans.chunks(POST_SPANS_MAX) {
-            let posted = exporter.post(some, &name).await;
+        for batch in spans.chunks(POST_SPANS_MAX) {
+            let posted = exporter.post(batch, &name).await;
             match &posted {
-                Ok(()) if !works => info!(url = %exporter.address.uri, "spans are taken again"),
-                Err(reason) if works => {
-                    warn!(url = %exporter.address.uri, %reason, "spans are not taken and left out");
+                Ok(()) if !is_healthy => {
+                    info!(url = %exporter.address.uri, "span export recovered")
+                }
+                Err(reason) if is_healthy => {
+                    warn!(url = %exporter.address.uri, %reason, "span export failed; dropping spans");
                 }
                 _ => {}
             }
-            works = posted.is_ok();
+            is_healthy = posted.is_ok();
         }
     }
 }
 
-/// An `ExportTraceServiceRequest`.
+/// Builds an `ExportTraceServiceRequest`.
 fn body(spans: &[Span], node: &str) -> Value {
     let version = env!("CARGO_PKG_VERSION");
     let resource = [
@@ -120,14 +123,14 @@ fn body(spans: &[Span], node: &str) -> Value {
         text("service.instance.id", node),
     ];
     let spans: Vec<Value> =
-        spans.iter().map(|span| show(span, u64::from_ne_bytes(random()))).collect();
+        spans.iter().map(|span| span_json(span, u64::from_ne_bytes(random()))).collect();
     json!({"resourceSpans": [{
         "resource": {"attributes": resource},
         "scopeSpans": [{"scope": {"name": "leveret", "version": version}, "spans": spans}],
     }]})
 }
 
-fn show(span: &Span, id: u64) -> Value {
+fn span_json(span: &Span, id: u64) -> Value {
     let mut attributes = vec![
         text("messaging.system", "rabbitmq"),
         text("messaging.rabbitmq.destination.routing_key", &span.routing_key),
@@ -148,7 +151,7 @@ fn show(span: &Span, id: u64) -> Value {
     };
     attributes.push(text("messaging.operation.name", operation));
     attributes.push(text("messaging.destination.name", destination));
-    // The clock has milliseconds: a span is the one in which it happened.
+    // The clock has millisecond resolution, so a span covers the millisecond of its event.
     let nanoseconds = |ms: u64| format!("{ms}000000");
     json!({
         "traceId": format!("{:032x}", span.context.trace),
@@ -166,7 +169,7 @@ fn text(key: &str, value: &str) -> Value {
     json!({"key": key, "value": {"stringValue": value}})
 }
 
-/// Numbers of 64 bits are texts in protobuf's JSON.
+/// Builds an integer attribute. Protobuf's JSON mapping encodes 64-bit integers as strings.
 fn number(key: &str, value: usize) -> Value {
     json!({"key": key, "value": {"intValue": value.to_string()}})
 }
@@ -176,10 +179,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_cannot_work_are_named() {
+    fn invalid_settings_are_rejected() {
         let set = |url: &str, header: &str| {
             let header = crate::config::Secret(header.to_owned());
-            Exporter::of(&Traces { url: url.to_owned(), header, ..Traces::default() })
+            Exporter::new(&Traces { url: url.to_owned(), header, ..Traces::default() })
         };
         assert!(set("", "").is_ok_and(|none| none.is_none()));
         let exporter = set("http://127.0.0.1:4318/v1/traces", "api-key: a b").ok().flatten();

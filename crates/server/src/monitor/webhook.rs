@@ -1,5 +1,5 @@
-//! What operators are to know of the cluster, posted to where they look: one JSON object for each thing that happened, in
-//! their order, tried again until it is taken, here or by another node, or too old.
+//! Posts cluster events to the webhook in order, one JSON object each. An event is retried until it
+//! is accepted, another node has delivered it, or the retries run out.
 
 use crate::config::Webhook;
 use crate::net::http_client::{Address, AddressError};
@@ -12,37 +12,37 @@ use std::task::Poll;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How long one try may take.
-const TRY_MAX: Duration = Duration::from_secs(10);
+/// The timeout of one attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Waits between tries: doubled from the first to the last.
+/// The pause between attempts, which doubles from the minimum to the maximum.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Tries of one notice, about an hour long: what is older helps nobody.
-const TRIES_MAX: u32 = 64;
+/// The number of attempts per event, about an hour in total. An older event is of no use.
+const ATTEMPTS_MAX: u32 = 64;
 
-/// Bytes that are read of an answer; what is in it is not looked at.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// The size limit of a response in bytes. Its body is ignored.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// Why notices cannot be posted at all.
+/// An invalid `[events.webhook]` configuration.
 #[derive(Debug, thiserror::Error)]
-#[error("notices.webhook.url: {0}")]
+#[error("events.webhook.url: {0}")]
 pub struct WebhookError(#[from] AddressError);
 
-/// Where notices are posted.
-pub(crate) struct Hook {
+/// A client for the event webhook.
+pub(crate) struct WebhookClient {
     address: Address,
     secret: String,
 }
 
-impl Hook {
-    /// `None` if none is configured.
-    pub(crate) fn of(config: &Webhook) -> Result<Option<Self>, WebhookError> {
+impl WebhookClient {
+    /// Returns `None` if `events.webhook.url` is not set.
+    pub(crate) fn new(config: &Webhook) -> Result<Option<Self>, WebhookError> {
         if config.url.is_empty() {
             return Ok(None);
         }
-        let address = Address::of(&config.url, &config.cacertfile, "notices.webhook.cacertfile")?;
+        let address = Address::parse(&config.url, &config.cacertfile, "events.webhook.cacertfile")?;
         Ok(Some(Self { address, secret: config.secret.0.clone() }))
     }
 
@@ -53,39 +53,39 @@ impl Hook {
         if !self.secret.is_empty() {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.secret));
         }
-        let sent = self.address.send(request, body.to_string(), ANSWER_BYTES_MAX).await;
+        let sent = self.address.send(request, body.to_string(), RESPONSE_BYTES_MAX).await;
         let (status, _) = sent?;
-        if status.is_success() { Ok(()) } else { Err(format!("it answered {status}")) }
+        if status.is_success() { Ok(()) } else { Err(format!("HTTP status {status}")) }
     }
 
-    /// Posts until it is taken, for as long as no other node has told it.
+    /// Posts an event with retries, unless another node has delivered it.
     async fn deliver(&self, notice: &Untold, node: &Node) {
         let body = body(notice);
         let mut pause = PAUSE_MIN;
-        for attempt in 1..=TRIES_MAX {
+        for attempt in 1..=ATTEMPTS_MAX {
             if !node.is_untold(notice) {
                 return;
             }
-            let posted = tokio::time::timeout(TRY_MAX, self.post(&body)).await;
-            let Err(reason) = posted.unwrap_or_else(|_| Err("it takes too long".to_owned())) else {
+            let posted = tokio::time::timeout(ATTEMPT_TIMEOUT, self.post(&body)).await;
+            let Err(reason) = posted.unwrap_or_else(|_| Err("timed out".to_owned())) else {
                 if attempt > 1 {
-                    info!(url = %self.address.uri, "notices are taken again");
+                    info!(url = %self.address.uri, "event webhook recovered");
                 }
                 return node.notified(notice);
             };
             if attempt == 1 {
-                warn!(url = %self.address.uri, %reason, "a notice is not taken; it is posted again");
+                warn!(url = %self.address.uri, %reason, "event webhook failed; retrying");
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
-        warn!(url = %self.address.uri, notice = %body, "a notice was never taken");
+        warn!(url = %self.address.uri, notice = %body, "event webhook kept failing; dropping the event");
         node.notified(notice);
     }
 }
 
-/// Posts what happens. Runs until it is dropped.
-pub(crate) async fn run(hook: Hook, node: Arc<Node>) {
+/// Posts the node's events. Runs until it is dropped.
+pub(crate) async fn run(webhook: WebhookClient, node: Arc<Node>) {
     loop {
         let taken = poll_fn(|context| {
             let taken = node.take_notices(context.waker());
@@ -93,23 +93,23 @@ pub(crate) async fn run(hook: Hook, node: Arc<Node>) {
         });
         let Taken { notices, dropped } = taken.await;
         if dropped > 0 {
-            warn!(dropped, "more has happened than could be posted");
+            warn!(dropped, "event buffer overflowed; some events are not posted to the webhook");
         }
         for notice in notices {
-            hook.deliver(&notice, &node).await;
+            webhook.deliver(&notice, &node).await;
         }
     }
 }
 
-fn body(untold: &Untold) -> Value {
-    let notice = &untold.notice;
+fn body(pending: &Untold) -> Value {
+    let notice = &pending.notice;
     let (vhost, queue) = notice.queue.as_ref().map(|(vhost, name)| (&**vhost, &**name)).unzip();
     json!({
         "event": notice.event.name(),
         "node": &*notice.node,
         "vhost": vhost,
         "queue": queue,
-        "timestamp": untold.at().0,
+        "timestamp": pending.at().0,
         "detail": notice.detail,
     })
 }

@@ -1,10 +1,12 @@
-//! Drives one [`Session`] over one socket. Hot path.
+//! Drives one client session over one socket. This is on the hot path.
 //!
-//! Only this task reads and writes its socket. One poll reads what is there, hands it to the session, lets the session take its
-//! share of every ready queue, and writes what came out, until the socket or the session has no more; then it waits for whichever
-//! comes first: bytes, room, a waker from the node, a deadline.
+//! Only this task reads and writes the socket. Each poll reads the available bytes, passes them to
+//! the session, lets the session take deliveries from ready queues, and writes its output. When
+//! neither side makes progress, the task waits for input, write space, a wakeup from the node or a
+//! deadline.
 //!
-//! An idle connection holds no buffer: reads go through one buffer per thread, and only an incomplete frame is kept.
+//! An idle connection holds no buffer: reads use a thread-local buffer, and only unprocessed input
+//! is kept.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -28,42 +30,45 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, error, info, warn};
 
 use crate::clock::Clock;
-use crate::net::tls::TlsFacts;
+use crate::net::tls::TlsInfo;
 
-/// Bytes read at once, at most. As much as a busy loopback socket has ready; a larger read would only leave the
-/// processor's second-level cache.
+/// The maximum bytes per read. A busy loopback socket has about this much ready, and a larger read
+/// would not fit in the L2 cache.
 const READ_SIZE: usize = 256 * 1024;
 
-/// The least room for a read behind an incomplete frame; with less, the thread's buffer grows (frames larger than [`READ_SIZE`]).
+/// The minimum space for a read after an incomplete frame. The thread's buffer grows if there is
+/// less, which happens with frames larger than [`READ_SIZE`].
 const READ_ROOM: usize = 16 * 1024;
 
-/// Rounds of read, work and write in one poll, before other tasks of the thread have their turn.
+/// The rounds of read, process and write per poll before the task yields.
 const ROUNDS: usize = 4;
 
-/// A client that acknowledges this many messages at once is busy, and about to acknowledge more.
+/// A client that acknowledges this many messages in one read is busy and likely to send more.
 const BUSY_ACKS: u64 = 128;
 
-/// How often the socket of a busy client is looked at before its task waits to be woken: some 30 µs. That is less than it
-/// takes some machines to put a thread to sleep and to wake it, and less than a microsecond for each of those messages.
-const LOOKS: usize = 20;
+/// How often a busy client's socket is polled before the task sleeps: about 30 µs in total. That is
+/// less than a sleep and wakeup on some machines, and under 1 µs per acknowledged message.
+const SPIN_READS: usize = 20;
 
-/// For how long, in milliseconds, if others keep the processor between two looks: other clients wait for this thread.
-const LOOKS_MS: u64 = 1;
+/// The time limit for that polling in milliseconds, in case the thread is preempted. Other
+/// connections are waiting for this thread.
+const SPIN_MS_MAX: u64 = 1;
 
-/// How long a client that was told to go may take to read that, in milliseconds. RabbitMQ's silent close is as long.
+/// How long a closed connection may take to read its remaining output, in milliseconds. This equals
+/// RabbitMQ's silent close delay.
 const LINGER_MS: u64 = 3000;
 
-/// Slices handed to one vectored write.
+/// The maximum number of slices per vectored write.
 const SLICES: usize = 64;
 
 thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A socket the broker can serve.
+/// A byte stream that carries a client connection.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    /// Reads what has come since the runtime found nothing; `None` if there still is nothing, or nobody but the runtime can
-    /// tell.
+    /// Attempts a non-blocking read that bypasses the runtime's readiness state. Returns `None` if
+    /// there is no data or the transport does not support it.
     fn look(&self, _room: &mut [u8]) -> Option<usize> {
         None
     }
@@ -71,71 +76,72 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
 
 impl Transport for TcpStream {
     fn look(&self, room: &mut [u8]) -> Option<usize> {
-        // Not through the runtime, which remembers that the socket was empty. What comes after an error is the end.
+        // The runtime has cached that the socket is empty. Errors are ignored here; the next read
+        // sees the end of the stream.
         (&*SockRef::from(self)).read(room).ok()
     }
 }
 
 impl Transport for TlsStream<TcpStream> {}
 
-/// The two ends of an accepted stream.
+/// The endpoints of an accepted stream.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The client's end.
+    /// The client's address.
     pub remote: SocketAddr,
-    /// The broker's end.
+    /// The broker's address.
     pub local: SocketAddr,
-    /// What TLS has settled; `None` on a plain stream.
-    pub tls: Option<TlsFacts>,
+    /// The TLS session details, or `None` for a plain stream.
+    pub tls: Option<TlsInfo>,
 }
 
-/// What all connections of the process share.
+/// State shared by all connections.
 pub struct Context {
     /// The broker.
     pub node: Arc<Node>,
-    /// The clock of the process.
+    /// The process clock.
     pub clock: Arc<Clock>,
 }
 
-/// Serves one client until its connection is over.
+/// Serves an AMQP 0-9-1 client until its connection ends.
 pub async fn serve<S: Transport>(stream: S, peer: Peer, context: Arc<Context>) {
     let clock = Arc::clone(&context.clock);
-    let (who, endpoints) = peer.describe();
-    let session = context.node.connect(who, endpoints, clock.now());
+    let (client, endpoints) = peer.describe();
+    let session = context.node.connect(client, endpoints, clock.now());
     let mut task = Task {
         stream,
         session,
         clock,
-        kept: Vec::new(),
-        unread: false,
+        pending: Vec::new(),
+        has_pending_frames: false,
         timer: None,
         armed: None,
         lingers_until: None,
-        announced: false,
+        logged_open: false,
         busy: false,
     };
     let end = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| task.poll(&peer, cx))) {
         Ok(poll) => poll,
-        // Our own defect. It costs this connection and nobody else's.
+        // A panic closes only this connection.
         Err(_) => Poll::Ready(End::Panicked),
     })
     .await;
     let now = task.clock.now();
     if catch_unwind(AssertUnwindSafe(|| task.session.disconnect(now))).is_err() {
-        error!(client = %peer.remote, "a connection that failed could not give back all it held");
+        error!(client = %peer.remote, "panic while releasing the resources of a connection");
     }
     log_end(&peer, &task.session, &end);
 }
 
-/// Why the socket was let go.
+/// The reason why the task ended.
 enum End {
-    /// Everything that was to be said has been written.
+    /// The session closed, and its output was written or timed out.
     Closed,
-    /// The client went away.
-    Gone,
-    /// Reading or writing failed.
+    /// The client closed the socket.
+    Eof,
+    /// A read or write failed.
     Io(io::Error),
-    /// The connection's work panicked.
+    /// The session panicked.
     Panicked,
 }
 
@@ -143,17 +149,18 @@ struct Task<S> {
     stream: S,
     session: Session,
     clock: Arc<Clock>,
-    /// Bytes that the session has not used yet: an incomplete frame, or frames it would not take now.
-    kept: Vec<u8>,
-    /// Whether `kept` may hold whole frames.
-    unread: bool,
+    /// Input that the session has not consumed: an incomplete frame, or frames held back by
+    /// backpressure.
+    pending: Vec<u8>,
+    /// Whether `pending` may contain complete frames.
+    has_pending_frames: bool,
     timer: Option<Pin<Box<Sleep>>>,
     armed: Option<Timestamp>,
-    /// Once the session is closed: until when its last words may still be written.
+    /// The deadline for writing the remaining output once the session is closed.
     lingers_until: Option<Timestamp>,
-    /// Whether the log knows that the connection is open.
-    announced: bool,
-    /// Whether the client has just acknowledged many messages.
+    /// Whether the "connection open" line has been logged.
+    logged_open: bool,
+    /// Whether the last read acknowledged at least [`BUSY_ACKS`] messages.
     busy: bool,
 }
 
@@ -161,7 +168,7 @@ impl<S: Transport> Task<S> {
     fn poll(&mut self, peer: &Peer, cx: &mut task::Context<'_>) -> Poll<End> {
         for _ in 0..ROUNDS {
             let now = self.clock.now();
-            let was_read = self.session.wants_read(now);
+            let wanted_read = self.session.wants_read(now);
             let mut progress = match self.receive(cx, now) {
                 Ok(progress) => progress,
                 Err(end) => return Poll::Ready(end),
@@ -171,19 +178,20 @@ impl<S: Transport> Task<S> {
                 Ok(wrote) => progress |= wrote,
                 Err(error) => return Poll::Ready(End::Io(error)),
             }
-            if !self.announced && self.session.is_open() {
-                self.announced = true;
+            if !self.logged_open && self.session.is_open() {
+                self.logged_open = true;
                 log_open(peer, &self.session);
             }
-            if self.session.is_closed() && (self.session.output().is_empty() || self.lingered(now))
+            if self.session.is_closed()
+                && (self.session.output().is_empty() || self.linger_expired(now))
             {
-                // A peer that is gone already does not matter here.
+                // The shutdown fails if the peer is already gone, which is harmless.
                 let _ = ready!(Pin::new(&mut self.stream).poll_shutdown(cx));
                 return Poll::Ready(End::Closed);
             }
-            // The rest of the node may have lifted what kept the client from being read, without a word to say to it.
-            progress |= !was_read && self.session.wants_read(now);
-            if !progress && !self.session.has_work() && !self.due(cx) {
+            // The node may have lifted backpressure without producing any output.
+            progress |= !wanted_read && self.session.wants_read(now);
+            if !progress && !self.session.has_work() && !self.poll_deadline(cx) {
                 return Poll::Pending;
             }
         }
@@ -191,21 +199,22 @@ impl<S: Transport> Task<S> {
         Poll::Pending
     }
 
-    /// Whether a closed connection has had its time to take what was written.
-    fn lingered(&mut self, now: Timestamp) -> bool {
+    /// Returns whether a closed connection's linger time has expired. The first call starts it.
+    fn linger_expired(&mut self, now: Timestamp) -> bool {
         now >= *self.lingers_until.get_or_insert_with(|| now.plus(LINGER_MS))
     }
 
-    /// Reads once and hands over. Whether there was anything.
+    /// Passes buffered input or one read to the session. Returns whether it made progress.
     fn receive(&mut self, cx: &mut task::Context<'_>, now: Timestamp) -> Result<bool, End> {
         if !self.session.wants_read(now) {
             return Ok(false);
         }
-        if self.unread {
-            let used = self.session.receive(&self.kept, now);
-            self.kept.drain(..used);
-            self.unread = !self.kept.is_empty() && (used > 0 || !self.session.wants_read(now));
-            if used > 0 || self.unread {
+        if self.has_pending_frames {
+            let used = self.session.receive(&self.pending, now);
+            self.pending.drain(..used);
+            self.has_pending_frames =
+                !self.pending.is_empty() && (used > 0 || !self.session.wants_read(now));
+            if used > 0 || self.has_pending_frames {
                 return Ok(used > 0);
             }
         }
@@ -218,57 +227,57 @@ impl<S: Transport> Task<S> {
         cx: &mut task::Context<'_>,
         now: Timestamp,
     ) -> Result<bool, End> {
-        let kept = self.kept.len();
-        if buffer.len() < READ_SIZE.max(kept + READ_ROOM) {
-            buffer.resize(READ_SIZE.max(2 * kept + READ_ROOM), 0);
+        let pending = self.pending.len();
+        if buffer.len() < READ_SIZE.max(pending + READ_ROOM) {
+            buffer.resize(READ_SIZE.max(2 * pending + READ_ROOM), 0);
         }
-        let (head, room) = buffer.split_at_mut(kept);
-        head.copy_from_slice(&self.kept);
+        let (head, room) = buffer.split_at_mut(pending);
+        head.copy_from_slice(&self.pending);
         let mut read = ReadBuf::new(room);
         let n = match Pin::new(&mut self.stream).poll_read(cx, &mut read) {
             Poll::Ready(Ok(())) => read.filled().len(),
             Poll::Ready(Err(error)) => return Err(End::Io(error)),
-            Poll::Pending => match self.look_out(room, now) {
+            Poll::Pending => match self.spin_read(room, now) {
                 Some(n) => n,
                 None => return Ok(false),
             },
         };
         if n == 0 {
-            return Err(End::Gone);
+            return Err(End::Eof);
         }
-        let input = buffer.get(..kept + n).unwrap_or_default();
+        let input = buffer.get(..pending + n).unwrap_or_default();
         let acked = self.session.acked();
         let used = self.session.receive(input, now);
         self.busy = self.session.acked() - acked >= BUSY_ACKS;
-        self.kept.clear();
-        self.kept.extend_from_slice(input.get(used..).unwrap_or_default());
-        if self.kept.is_empty() {
-            self.kept = Vec::new();
+        self.pending.clear();
+        self.pending.extend_from_slice(input.get(used..).unwrap_or_default());
+        if self.pending.is_empty() {
+            self.pending = Vec::new();
         }
-        // The session may have stopped in the middle although it wants to be read again by now.
-        self.unread = !self.kept.is_empty();
+        // The session may have stopped midway even though it accepts input again.
+        self.has_pending_frames = !self.pending.is_empty();
         Ok(true)
     }
 
-    /// Waits awake for what a busy client sends next: if the task slept each time that it is a little quicker than the client,
-    /// the two would soon work in turn.
-    fn look_out(&mut self, room: &mut [u8], now: Timestamp) -> Option<usize> {
+    /// Briefly spins for a busy client's next input. If the task slept whenever it was slightly
+    /// ahead of the client, the two would soon alternate instead of running in parallel.
+    fn spin_read(&mut self, room: &mut [u8], now: Timestamp) -> Option<usize> {
         if !self.busy || self.session.has_work() {
             return None;
         }
         self.busy = false;
-        for _ in 0..LOOKS {
-            let came = self.stream.look(room);
-            if came.is_some() || self.clock.now().since(now) > LOOKS_MS {
-                return came;
+        for _ in 0..SPIN_READS {
+            let read = self.stream.look(room);
+            if read.is_some() || self.clock.now().since(now) > SPIN_MS_MAX {
+                return read;
             }
-            // The client may need this very processor.
+            // The client may be waiting for this core.
             thread::yield_now();
         }
         None
     }
 
-    /// Writes what the socket takes. Whether it took anything.
+    /// Writes as much output as the socket accepts. Returns whether anything was written.
     fn write(&mut self, cx: &mut task::Context<'_>) -> io::Result<bool> {
         let mut wrote = false;
         loop {
@@ -289,8 +298,8 @@ impl<S: Transport> Task<S> {
         }
     }
 
-    /// Arms the timer for the session's deadline; whether it has passed already.
-    fn due(&mut self, cx: &mut task::Context<'_>) -> bool {
+    /// Arms the timer for the next deadline. Returns whether the deadline has passed.
+    fn poll_deadline(&mut self, cx: &mut task::Context<'_>) -> bool {
         let deadlines = self.session.next_deadline().into_iter().chain(self.lingers_until);
         let Some(deadline) = deadlines.min() else { return false };
         let at = self.clock.instant(deadline);
@@ -308,34 +317,36 @@ impl<S: Transport> Task<S> {
 }
 
 impl Peer {
-    /// The same, as the protocol and as management see it.
+    /// Converts the endpoints to the forms used by the protocol and the management API.
     fn describe(&self) -> (leveret_protocol::Peer, Endpoints) {
         let login = self.tls.as_ref().and_then(|tls| tls.login.as_deref());
-        let who = leveret_protocol::Peer {
+        let peer = leveret_protocol::Peer {
             address: Arc::from(self.remote.to_string()),
             loopback: self.remote.ip().is_loopback(),
             certificate_name: login.map(Arc::from),
             known: None,
         };
         let tls = self.tls.as_ref().map(|tls| Arc::new(tls.view()));
-        (who, Endpoints { local: Arc::from(self.local.to_string()), tls })
+        (peer, Endpoints { local: Arc::from(self.local.to_string()), tls })
     }
 }
 
-impl TlsFacts {
+impl TlsInfo {
     fn view(&self) -> TlsView {
         let certificate = self.certificate.as_ref();
         TlsView {
             protocol: Arc::from(self.protocol.unwrap_or_default()),
             cipher: Arc::from(self.cipher.as_deref().unwrap_or_default()),
-            peer_cert_subject: certificate.map(|own| Arc::from(own.subject.as_str())),
-            peer_cert_issuer: certificate.map(|own| Arc::from(own.issuer.as_str())),
-            peer_cert_validity: certificate.map(|own| Arc::from(own.validity.as_str())),
+            peer_cert_subject: certificate
+                .map(|certificate| Arc::from(certificate.subject.as_str())),
+            peer_cert_issuer: certificate.map(|certificate| Arc::from(certificate.issuer.as_str())),
+            peer_cert_validity: certificate
+                .map(|certificate| Arc::from(certificate.validity.as_str())),
         }
     }
 }
 
-/// One line that says who has come.
+/// Logs that the connection is open.
 fn log_open(peer: &Peer, session: &Session) {
     let client = session.info();
     info!(
@@ -347,17 +358,19 @@ fn log_open(peer: &Peer, session: &Session) {
     );
 }
 
-/// One line that says how a connection ended. Health checks of load balancers leave none.
+/// Logs how the connection ended. Load balancer health checks are logged only at debug level.
 fn log_end(peer: &Peer, session: &Session, end: &End) {
     let client = peer.remote;
     match (end, session.end()) {
-        (End::Panicked, _) => error!(%client, "connection closed by a defect of the broker"),
-        (_, ConnectionEnd::HealthCheck) => debug!(%client, "closed without a byte"),
+        (End::Panicked, _) => error!(%client, "connection closed after an internal error (panic)"),
+        (_, ConnectionEnd::HealthCheck) => {
+            debug!(%client, "connection closed without sending data")
+        }
         (_, ConnectionEnd::WrongProtocol) => {
             warn!(%client, "closed: the client does not speak AMQP 0-9-1");
         }
         (_, ConnectionEnd::HandshakeTimeout) => {
-            warn!(%client, "closed: the AMQP handshake was not finished in time");
+            warn!(%client, "closed: the AMQP handshake timed out");
         }
         (_, ConnectionEnd::LoginRefused { user, reason }) => {
             warn!(%client, user, reason, "login refused");
@@ -373,7 +386,7 @@ fn log_end(peer: &Peer, session: &Session, end: &End) {
             warn!(%client, "closed: missed heartbeats from client, timeout: {seconds}s");
         }
         (End::Io(cause), _) => warn!(%client, %cause, "connection lost"),
-        (End::Closed | End::Gone, _) => {
+        (End::Closed | End::Eof, _) => {
             warn!(%client, "client closed the socket without connection.close")
         }
     }

@@ -1,8 +1,8 @@
-//! Serves a router over HTTP/1, plain or TLS, with a bound on connections and on the time a client
-//! may take to send its request line. Knows nothing of what the router answers.
+//! Serves a router over HTTP/1, with or without TLS. Limits the number of connections and the time
+//! to send request headers.
 
 use crate::monitor::resources;
-use crate::net::listener::accept::Places;
+use crate::net::listener::accept::ConnectionSlots;
 use crate::net::tls::Certificates;
 use axum::Router;
 use hyper::body::Incoming;
@@ -17,57 +17,58 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
-/// How long a client may take to send the head of a request, and how long a connection may idle: with silent
-/// connections somebody can keep others out for so long.
-const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
+/// The timeout for request headers, which is also the idle timeout. It bounds how long silent
+/// connections can occupy all slots.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client may take for the TLS handshake.
-const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+/// The TLS handshake timeout.
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the loop rests when the system has no descriptor left.
-const EXHAUSTED_REST: Duration = Duration::from_millis(200);
+/// The pause after a failed accept, such as when file descriptors are exhausted.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Accepts until the task is dropped; what is in flight ends after `closing` says so.
+/// Accepts connections until the task is dropped. Once `closing` is set, connections close after
+/// their in-flight request.
 pub async fn run(
     listener: TcpListener,
     tls: Option<Certificates>,
     router: Router,
     closing: watch::Receiver<bool>,
 ) {
-    let places = Places::new(resources::http_sockets_max(resources::descriptor_limit()));
-    let mut told_full = None;
+    let slots = ConnectionSlots::new(resources::http_sockets_max(resources::descriptor_limit()));
+    let mut last_full_warning = None;
     loop {
-        let Some(place) = places.take(&listener, &mut told_full).await else { return };
+        let Some(slot) = slots.acquire(&listener, &mut last_full_warning).await else { return };
         let (stream, remote) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                debug!(%error, "accept");
-                tokio::time::sleep(EXHAUSTED_REST).await;
+                debug!(%error, "accept failed");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         let tls = tls.as_ref().map(|tls| tls.borrow().rustls.clone());
         let (router, closing) = (router.clone(), closing.clone());
         tokio::spawn(async move {
-            let _place = place;
+            let _slot = slot;
             let client = Client::Network(remote);
             let Some(tls) = tls else { return serve(stream, client, router, closing).await };
-            match tokio::time::timeout(TLS_HANDSHAKE_MAX, tls.accept(stream)).await {
+            match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
                 Ok(Ok(stream)) => serve(stream, client, router, closing).await,
                 Ok(Err(error)) => warn!(client = %remote, %error, "TLS handshake failed"),
-                Err(_) => warn!(client = %remote, "TLS handshake took too long"),
+                Err(_) => warn!(client = %remote, "TLS handshake timed out"),
             }
         });
     }
 }
 
-async fn told_to_close(closing: &mut watch::Receiver<bool>) {
-    // An error says that the sender is gone, which is the end as well.
-    let _told = closing.wait_for(|closing| *closing).await;
+async fn wait_for_closing(closing: &mut watch::Receiver<bool>) {
+    // An error means that the sender was dropped, which also means shutdown.
+    let _ = closing.wait_for(|closing| *closing).await;
 }
 
-/// Serves one client until it has no more requests, or `closing` says so. What was asked for is carried out, also if the client
-/// hangs up meanwhile.
+/// Serves one connection until the client is done or `closing` is set. A received request is
+/// completed even if the client disconnects.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
     client: Client,
@@ -81,19 +82,20 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIME_MAX)
-        // Without it a request is dropped when the client has closed before the answer, even before anybody saw the request.
+        .header_read_timeout(HEADER_TIMEOUT)
+        // Otherwise hyper drops a request, possibly unhandled, when the client closes before the
+        // response.
         .half_close(true)
         .serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let served = tokio::select! {
         served = connection.as_mut() => served,
-        () = told_to_close(&mut closing) => {
+        () = wait_for_closing(&mut closing) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
     if let Err(error) = served {
-        debug!(%client, %error, "HTTP connection");
+        debug!(%client, %error, "HTTP connection failed");
     }
 }

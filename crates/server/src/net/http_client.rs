@@ -1,4 +1,5 @@
-//! HTTP requests that the broker makes of its own: to a webhook, to a server with signing keys. One connection for each.
+//! A minimal HTTP client for the broker's outgoing requests: the webhook, the trace collector and
+//! JWKS servers. Each request uses a new connection.
 
 use crate::net::tls::{self, TlsError};
 use axum::body::{Body, Bytes, to_bytes};
@@ -11,18 +12,18 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// Why an address cannot be asked at all.
+/// An unusable URL configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
-    /// It cannot be used.
-    #[error("it is http://HOST:PORT/PATH or https://HOST:PORT/PATH, not '{0}'")]
+    /// The URL is invalid.
+    #[error("expected http://HOST:PORT/PATH or https://HOST:PORT/PATH, found '{0}'")]
     Url(String),
-    /// The authorities cannot be read.
+    /// The CA file cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
 }
 
-/// Whom to ask, and for what.
+/// A parsed URL with its TLS connector.
 pub(crate) struct Address {
     pub(crate) uri: Uri,
     host: String,
@@ -31,9 +32,9 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Reads an address. `authorities` is the file that the certificate of an `https` server is checked with, `key` the
-    /// configuration's name for it.
-    pub(crate) fn of(
+    /// Parses a URL. `authorities` is the CA file for `https`, and `key` names its setting in
+    /// errors.
+    pub(crate) fn parse(
         url: &str,
         authorities: &Path,
         key: &'static str,
@@ -51,7 +52,8 @@ impl Address {
         Ok(Self { uri, host, port, tls })
     }
 
-    /// Sends a request and reads the answer, of which more than `bytes_max` is an error. The caller bounds the time.
+    /// Sends a request and reads the response. A body larger than `bytes_max` is an error. The
+    /// caller must apply a timeout.
     pub(crate) async fn send(
         &self,
         request: request::Builder,
@@ -76,15 +78,15 @@ impl Address {
     ) -> Result<(StatusCode, Bytes), String> {
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
-        // It ends with the sender; what went wrong the request says.
+        // The connection task ends when `sender` is dropped. Its errors surface in the request.
         tokio::spawn(connection);
         let path = self.uri.path_and_query().map_or("/", |path| path.as_str());
         let host = self.uri.authority().map_or("", |authority| authority.as_str());
         let request: Request<Body> =
             request.uri(path).header(header::HOST, host).body(Body::from(body)).map_err(text)?;
-        let answer = sender.send_request(request).await.map_err(text)?;
-        let status = answer.status();
-        let read = to_bytes(Body::new(answer.into_body()), bytes_max).await.map_err(text)?;
+        let response = sender.send_request(request).await.map_err(text)?;
+        let status = response.status();
+        let read = to_bytes(Body::new(response.into_body()), bytes_max).await.map_err(text)?;
         Ok((status, read))
     }
 }

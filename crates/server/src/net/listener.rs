@@ -1,5 +1,5 @@
-//! AMQP listeners: addresses, sockets, accept loops. Hands every accepted stream to the connection
-//! task and never reads a byte of AMQP itself.
+//! Listening sockets: address parsing, binding and the AMQP accept loop. Accepted streams go to the
+//! connection task.
 
 pub mod accept;
 pub mod address;
@@ -11,25 +11,25 @@ use socket2::{Domain, Protocol, Socket, Type};
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
-/// Why a listener cannot be opened.
+/// An error in opening a listener.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// The text is not an address.
+    /// The address is invalid.
     #[error(
-        "`{text}` is not an address to listen on: write HOST:PORT, as in 0.0.0.0:5672, [::]:5672 or localhost:5672{hint}"
+        "`{text}` is not an address to listen on: expected HOST:PORT, such as 0.0.0.0:5672, [::]:5672 or localhost:5672{hint}"
     )]
     BadAddress {
-        /// What was written.
+        /// The address as written.
         text: String,
-        /// What the system said of the host name, with a separator.
+        /// The resolver's error with a leading separator, or an empty string.
         hint: String,
     },
-    /// The system refuses the address.
+    /// Binding or listening failed.
     #[error("cannot listen on {address}: {source}{}", advice(source))]
     Refused {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The system error.
         source: std::io::Error,
     },
 }
@@ -37,29 +37,29 @@ pub enum ListenError {
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => {
-            "; another program, perhaps RabbitMQ or another leveret, has this port: stop it or \
+            "; another program, perhaps RabbitMQ or another leveret, uses this port: stop it or \
              choose another port"
         }
-        std::io::ErrorKind::PermissionDenied => "; ports below 1024 need a privilege",
+        std::io::ErrorKind::PermissionDenied => "; ports below 1024 require privileges",
         std::io::ErrorKind::AddrNotAvailable => "; no interface of this machine has this address",
         _ => "",
     }
 }
 
-/// A socket that has its address and takes nobody yet.
+/// A socket that is bound but not yet listening.
 pub struct Bound {
     socket: Socket,
     address: SocketAddr,
 }
 
-/// Takes an address. An IPv6 wildcard takes IPv4 as well unless `ipv6_only`.
+/// Binds a socket. An IPv6 wildcard also accepts IPv4 unless `ipv6_only` is set.
 ///
 /// # Errors
-/// When the system refuses.
+/// Fails if the address cannot be bound.
 pub fn bind(address: SocketAddr, ipv6_only: bool) -> Result<Bound, ListenError> {
     let refused = |source| ListenError::Refused { address, source };
     let socket = bound(address, ipv6_only).map_err(refused)?;
-    // The port may have been left to the system.
+    // With port 0, the system chooses the port.
     let given = socket.local_addr().ok().and_then(|address| address.as_socket());
     Ok(Bound { socket, address: given.unwrap_or(address) })
 }
@@ -69,7 +69,7 @@ fn bound(address: SocketAddr, ipv6_only: bool) -> std::io::Result<Socket> {
     if address.is_ipv6() {
         socket.set_only_v6(ipv6_only)?;
     }
-    // A restarted broker gets its port back although connections of the old one linger.
+    // Lets a restarted broker bind while old connections are in `TIME_WAIT`.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
@@ -77,16 +77,16 @@ fn bound(address: SocketAddr, ipv6_only: bool) -> std::io::Result<Socket> {
 }
 
 impl Bound {
-    /// Where it is.
+    /// Returns the bound address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Takes clients from now on; `backlog` of them wait in the kernel.
+    /// Starts listening with the given backlog.
     ///
     /// # Errors
-    /// When the system refuses: another program may have been quicker.
+    /// Fails if, for example, another process has started listening on the address since the bind.
     pub fn listen(self, backlog: u32) -> Result<TcpListener, ListenError> {
         let Self { socket, address } = self;
         let listening = socket

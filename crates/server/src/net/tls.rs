@@ -1,6 +1,6 @@
-//! TLS: the server's configuration from PEM files, and what a client's certificate says of it.
-//! Certificates are read at the start and on SIGHUP; a file that cannot be used is an error then, not at the
-//! first client.
+//! Server-side TLS: builds the acceptor from PEM files and extracts session details. Certificates
+//! are loaded at startup and on SIGHUP, so a bad file is reported then and not at the first
+//! connection.
 
 mod certificate;
 
@@ -21,37 +21,37 @@ pub use certificate::PeerCertificate;
 pub use leveret_client::tls::TlsError;
 pub(crate) use leveret_client::tls::{certificates, connector, private_key};
 
-/// What a TLS connection tells about itself, for management and for EXTERNAL.
+/// The details of a TLS session, for the management API and SASL EXTERNAL.
 #[derive(Clone, Debug, Default)]
-pub struct TlsFacts {
-    /// `tlsv1.3` or `tlsv1.2`, as RabbitMQ writes it.
+pub struct TlsInfo {
+    /// `tlsv1.3` or `tlsv1.2`, in RabbitMQ's spelling.
     pub protocol: Option<&'static str>,
     /// The cipher suite, such as `TLS13_AES_256_GCM_SHA384`.
     pub cipher: Option<String>,
     /// The client's verified certificate.
     pub certificate: Option<PeerCertificate>,
-    /// The user name that the certificate stands for in EXTERNAL.
+    /// The user name for SASL EXTERNAL, taken from the certificate.
     pub login: Option<String>,
 }
 
-/// What TLS listeners accept with.
+/// The TLS configuration of the listeners.
 #[derive(Clone)]
 pub struct Acceptor {
-    /// Shakes hands.
+    /// Performs the handshake.
     pub rustls: TlsAcceptor,
-    /// Which part of a certificate names the user.
+    /// The part of a client certificate that names the user.
     pub login_from: CertLoginFrom,
-    /// The certificates that it shows, and the authorities that it trusts.
+    /// The server's certificate chain and trusted CAs, for the management API.
     pub shown: Vec<CertificateView>,
 }
 
-/// What they accept the next client with; a reload changes it.
+/// The current [`Acceptor`]. A reload replaces it for new connections.
 pub type Certificates = watch::Receiver<Acceptor>;
 
-/// Makes what TLS listeners accept with.
+/// Builds the acceptor from the configured files.
 ///
 /// # Errors
-/// When a file is missing or not what it should be.
+/// Fails if a file is missing or invalid.
 pub fn acceptor(tls: &Tls) -> Result<Acceptor, TlsError> {
     let certfile = tls.certfile.as_deref().ok_or(TlsError::Unset("tls.certfile"))?;
     let keyfile = tls.keyfile.as_deref().ok_or(TlsError::Unset("tls.keyfile"))?;
@@ -72,11 +72,11 @@ pub fn acceptor(tls: &Tls) -> Result<Acceptor, TlsError> {
     Ok(Acceptor { rustls, login_from: tls.cert_login_from, shown })
 }
 
-/// What management shows of certificates.
+/// Returns the file name and expiry of each certificate.
 fn views(file: &Path, chain: &[CertificateDer<'_>]) -> Vec<CertificateView> {
-    let ends = chain.iter().filter_map(|certificate| certificate::not_after(certificate));
+    let expiries = chain.iter().filter_map(|certificate| certificate::not_after(certificate));
     let file: Arc<str> = file.display().to_string().into();
-    ends.map(|not_after| CertificateView { file: Arc::clone(&file), not_after }).collect()
+    expiries.map(|not_after| CertificateView { file: Arc::clone(&file), not_after }).collect()
 }
 
 fn verifier(
@@ -94,9 +94,9 @@ fn verifier(
     verifier.build().map_err(|error| TlsError::Verifier(error.to_string()))
 }
 
-/// Reads what a finished handshake has settled.
+/// Extracts the details of a completed handshake.
 #[must_use]
-pub fn facts(session: &ServerConnection, login_from: CertLoginFrom) -> TlsFacts {
+pub fn session_info(session: &ServerConnection, login_from: CertLoginFrom) -> TlsInfo {
     use tokio_rustls::rustls::ProtocolVersion;
     let protocol = session.protocol_version().and_then(|version| match version {
         ProtocolVersion::TLSv1_3 => Some("tlsv1.3"),
@@ -108,6 +108,9 @@ pub fn facts(session: &ServerConnection, login_from: CertLoginFrom) -> TlsFacts 
         .peer_certificates()
         .and_then(|chain| chain.first())
         .and_then(|certificate| PeerCertificate::read(certificate.as_ref()));
-    let login = certificate.as_ref().and_then(|own| own.login(login_from)).map(str::to_owned);
-    TlsFacts { protocol, cipher, certificate, login }
+    let login = certificate
+        .as_ref()
+        .and_then(|certificate| certificate.login(login_from))
+        .map(str::to_owned);
+    TlsInfo { protocol, cipher, certificate, login }
 }

@@ -1,4 +1,4 @@
-//! Tokens that are signed here, with keys that are made here.
+//! Tests token validation with generated keys and tokens.
 
 use super::*;
 use base64::Engine as _;
@@ -21,7 +21,7 @@ impl Issuer {
     }
 
     fn jwk(&self) -> Value {
-        // 4, then both coordinates.
+        // An uncompressed point: the byte 4, then both coordinates.
         let (x, y) = self.key.der_bytes()[1..].split_at(32);
         let [x, y] = [x, y].map(|half| URL_SAFE_NO_PAD.encode(half));
         json!({"kty": "EC", "crv": "P-256", "kid": self.id, "use": "sig", "alg": "ES256", "x": x, "y": y})
@@ -37,12 +37,12 @@ impl Issuer {
 fn keys(issuer: &Issuer, change: impl FnOnce(&mut OAuth2)) -> Keys {
     let mut config = OAuth2 {
         resource_server_id: "rabbitmq".to_owned(),
-        // Nobody asks it here.
+        // The tests never fetch this URL.
         jwks_url: "http://127.0.0.1:1/".to_owned(),
         ..OAuth2::default()
     };
     change(&mut config);
-    let keys = Keys::of(&config).unwrap().unwrap();
+    let keys = Keys::new(&config).unwrap().unwrap();
     let set = json!({"keys": [{"kty": "new"}, issuer.jwk()]});
     keys.trust(read(set.to_string().as_bytes()).unwrap());
     keys
@@ -62,19 +62,19 @@ fn with(key: &str, value: Value) -> Value {
 }
 
 #[test]
-fn a_token_says_who_it_is_and_what_is_allowed() {
+fn token_yields_user_and_permissions() {
     let issuer = Issuer::new("k1");
     let keys = keys(&issuer, |_| {});
     let user = keys.user(&issuer.sign(&claims()), NOW).unwrap();
     assert_eq!((&*user.name, user.has_tag("monitoring")), ("anna", true));
     let grant = user.grant.as_ref().unwrap();
     assert!(grant.allows(Permission::Read, "/", "orders"));
-    assert!(!grant.allows(Permission::Write, "/", "orders"), "the scope is another's");
+    assert!(!grant.allows(Permission::Write, "/", "orders"), "the scope has another prefix");
     assert_eq!(user.expires_at(), Some(Timestamp(1_000_060_000)));
 }
 
 #[test]
-fn refused_tokens() {
+fn invalid_tokens_are_rejected() {
     let (issuer, other) = (Issuer::new("k1"), Issuer::new("k1"));
     let keys = keys(&issuer, |config| config.issuer = "https://issuer".to_owned());
     let refused = |token: &str| keys.user(token, NOW).unwrap_err();
@@ -93,7 +93,7 @@ fn refused_tokens() {
     assert_eq!(refused(&other.sign(&claims())), TokenError::Signature);
     assert_eq!(refused(&Issuer::new("k2").sign(&claims())), TokenError::UnknownKey);
     assert_eq!(refused("eyJhbGciOiJub25lIn0.e30."), TokenError::Malformed, "not signed at all");
-    // Signed with the public key as if it were a secret.
+    // Algorithm confusion: the public key is used as an HMAC secret.
     let header = Header { kid: Some("k1".to_owned()), ..Header::new(Algorithm::HS256) };
     let public = issuer.key.der_bytes().to_vec();
     let confused = encode(&header, &claims(), &EncodingKey::from_secret(&public)).unwrap();
@@ -120,20 +120,20 @@ fn settings_choose_the_claims() {
 }
 
 #[test]
-fn nothing_is_read_until_it_is_set_up_and_then_there_are_keys() {
-    assert!(Keys::of(&OAuth2::default()).unwrap().is_none());
+fn oauth2_is_off_by_default_and_requires_keys() {
+    assert!(Keys::new(&OAuth2::default()).unwrap().is_none());
     let named = OAuth2 { resource_server_id: "r".to_owned(), ..OAuth2::default() };
-    assert!(matches!(Keys::of(&named), Err(KeysError::Unset)));
+    assert!(matches!(Keys::new(&named), Err(KeysError::Unset)));
     let missing = OAuth2 { jwks_file: "/nowhere/keys.json".into(), ..named.clone() };
-    assert!(matches!(Keys::of(&missing), Err(KeysError::Unreadable { .. })));
+    assert!(matches!(Keys::new(&missing), Err(KeysError::Unreadable { .. })));
     let url = OAuth2 { jwks_url: "ftp://x".to_owned(), ..named };
-    assert!(matches!(Keys::of(&url), Err(KeysError::Address(_))));
+    assert!(matches!(Keys::new(&url), Err(KeysError::Address(_))));
     assert!(read(br#"{"keys":[]}"#).is_err() && read(b"[]").is_err());
 }
 
 #[test]
-fn rsa_signatures_count() {
-    // OpenSSL has signed them; the private key is gone.
+fn rsa_signatures_are_verified() {
+    // OpenSSL signed these tokens, and the private key was discarded.
     let signed: Value = serde_json::from_str(include_str!("tests/rsa.json")).unwrap();
     let keys = keys(&Issuer::new("k1"), |_| {});
     keys.trust(read(json!({"keys": [signed["key"]]}).to_string().as_bytes()).unwrap());
@@ -150,7 +150,7 @@ fn rsa_signatures_count() {
 }
 
 #[test]
-fn a_key_that_is_gone_from_the_file_counts_until_the_file_is_read_again() {
+fn removed_key_is_trusted_until_reload() {
     let (old, new) = (Issuer::new("old"), Issuer::new("new"));
     let path = std::env::temp_dir().join(format!("leveret-{}-keys.json", std::process::id()));
     let write = |issuer: &Issuer| {
@@ -162,7 +162,7 @@ fn a_key_that_is_gone_from_the_file_counts_until_the_file_is_read_again() {
         jwks_file: path.clone(),
         ..OAuth2::default()
     };
-    let keys = Keys::of(&config).unwrap().unwrap();
+    let keys = Keys::new(&config).unwrap().unwrap();
     write(&new);
     let read = keys.read_file().unwrap();
     assert!(keys.user(&old.sign(&claims()), NOW).is_ok(), "nothing has changed yet");
@@ -170,5 +170,5 @@ fn a_key_that_is_gone_from_the_file_counts_until_the_file_is_read_again() {
     assert_eq!(keys.user(&old.sign(&claims()), NOW).unwrap_err(), TokenError::UnknownKey);
     assert!(keys.user(&new.sign(&claims()), NOW).is_ok());
     std::fs::remove_file(&path).unwrap();
-    assert!(keys.read_file().is_err(), "a file that is gone is a mistake, not an end of trust");
+    assert!(keys.read_file().is_err(), "a missing file is an error, not an empty key set");
 }

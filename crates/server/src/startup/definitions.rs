@@ -1,7 +1,6 @@
-//! Definitions at the start: reads the files that the configuration names and hands them to management's import, before
-//! the first client can come in.
+//! Imports the configured definitions files at startup, before any client can connect.
 
-use super::kept::{FOLDER, topology_config};
+use super::metadata::{FOLDER, topology_config};
 use crate::config::{Config, Definitions};
 use leveret_engine::command::{UserSpec, VhostSpec};
 use leveret_engine::{BrokerError, Command, Timestamp, Topology};
@@ -13,14 +12,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tracing::info;
 
-/// The global parameter that keeps the hash of what was taken in.
+/// The global parameter that stores the hash of the imported files.
 // rabbitmq: definitions.skip_if_unchanged
 const HASH: &str = "imported_definition_hash_value";
 
-/// The largest file, in bytes: some million queues.
+/// The maximum file size in bytes, enough for several million queues.
 const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// Why definitions are not taken in. The text is for the person who starts the broker.
+/// An error in importing definitions.
 #[derive(Debug, thiserror::Error)]
 pub enum DefinitionsError {
     /// A file cannot be read.
@@ -28,41 +27,41 @@ pub enum DefinitionsError {
     Unreadable {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system error.
         source: io::Error,
     },
-    /// What is in it is refused.
+    /// The file's contents were rejected.
     #[error("definitions in {}: {reason}", path.display())]
     Refused {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The reason.
         reason: String,
     },
-    /// That they were taken in cannot be kept.
-    #[error("the hash of the definitions cannot be kept: {0}")]
+    /// The hash of the imported files cannot be stored.
+    #[error("cannot store the hash of the definitions: {0}")]
     Hash(BrokerError),
 }
 
-/// Takes in every file that is named.
+/// Imports all configured files.
 ///
 /// # Errors
-/// The first file that cannot be read or is refused.
+/// Names the first file that cannot be read or is rejected.
 pub(super) async fn load(state: &State, config: &Definitions) -> Result<(), DefinitionsError> {
     if config.load.is_empty() {
         return Ok(());
     }
-    let files = read_named(config)?;
+    let files = read_configured(config)?;
     let hash = hash(&files);
-    if config.skip_if_unchanged && known_hash(state).as_deref() == Some(&hash) {
-        info!("definitions are as they were at the last start");
+    if config.skip_if_unchanged && stored_hash(state).as_deref() == Some(&hash) {
+        info!("definitions are unchanged since the last start; skipping the import");
         return Ok(());
     }
     for (path, bytes) in &files {
         leveret_management::import_definitions(state, bytes)
             .await
             .map_err(|reason| DefinitionsError::Refused { path: path.clone(), reason })?;
-        info!(file = %path.display(), "definitions taken in");
+        info!(file = %path.display(), "definitions imported");
     }
     if config.skip_if_unchanged {
         let command =
@@ -72,18 +71,18 @@ pub(super) async fn load(state: &State, config: &Definitions) -> Result<(), Defi
     Ok(())
 }
 
-/// Whether a new broker can take in every file that is named, and which they are. One that has data already is taken to have
-/// the vhosts and users that a file speaks of.
+/// Imports the configured files into an empty in-memory topology and returns their paths. If the
+/// data directory has data, the vhosts and users that a file refers to are assumed to exist.
 ///
 /// # Errors
-/// The first file that cannot be read or would be refused.
+/// Names the first file that cannot be read or would be rejected.
 pub(crate) fn check(config: &Config) -> Result<Vec<PathBuf>, DefinitionsError> {
     let mut topology = Topology::new(topology_config(config, 0));
     let mut paths = Vec::new();
     let has_data = config.data_dir.join(FOLDER).is_dir();
-    for (path, bytes) in read_named(&config.definitions)? {
+    for (path, bytes) in read_configured(&config.definitions)? {
         if has_data {
-            suppose(&mut topology, &bytes);
+            assume_referenced_objects(&mut topology, &bytes);
         }
         topology = leveret_management::rehearse_definitions(topology, &bytes)
             .map_err(|reason| DefinitionsError::Refused { path: path.clone(), reason })?;
@@ -92,8 +91,8 @@ pub(crate) fn check(config: &Config) -> Result<Vec<PathBuf>, DefinitionsError> {
     Ok(paths)
 }
 
-/// Makes the vhosts and users that a document speaks of.
-fn suppose(topology: &mut Topology, document: &[u8]) {
+/// Creates the vhosts and users that a document refers to.
+fn assume_referenced_objects(topology: &mut Topology, document: &[u8]) {
     let document: Value = serde_json::from_slice(document).unwrap_or_default();
     let sections = document.as_object().into_iter().flat_map(|sections| sections.values());
     for entry in sections.filter_map(Value::as_array).flatten() {
@@ -104,13 +103,13 @@ fn suppose(topology: &mut Topology, document: &[u8]) {
             Command::PutUser(UserSpec { name: name.into(), password: None, tags: Vec::new() })
         });
         for command in vhost.into_iter().chain(user) {
-            // What does not fit is refused once more where it is used.
-            let _refused = topology.apply(&command, Timestamp(0));
+            // An invalid name is reported later, by the import that uses it.
+            let _ = topology.apply(&command, Timestamp(0));
         }
     }
 }
 
-fn read_named(config: &Definitions) -> Result<Vec<File>, DefinitionsError> {
+fn read_configured(config: &Definitions) -> Result<Vec<File>, DefinitionsError> {
     let mut files = Vec::new();
     for named in &config.load {
         files.extend(read_all(Path::new(named))?);
@@ -118,19 +117,19 @@ fn read_named(config: &Definitions) -> Result<Vec<File>, DefinitionsError> {
     Ok(files)
 }
 
-fn known_hash(state: &State) -> Option<String> {
-    let mut known = None;
+fn stored_hash(state: &State) -> Option<String> {
+    let mut stored = None;
     state.registry.with_topology(&mut |topology| {
         let value = topology.global_parameter(HASH);
-        known = value.and_then(|value| value.as_str()).map(str::to_owned);
+        stored = value.and_then(|value| value.as_str()).map(str::to_owned);
     });
-    known
+    stored
 }
 
-/// Where it is and what is in it.
+/// A file's path and contents.
 type File = (PathBuf, Vec<u8>);
 
-/// The file, or every `*.json` of the directory by name.
+/// Reads a file, or the `*.json` files of a directory in name order.
 fn read_all(path: &Path) -> Result<Vec<File>, DefinitionsError> {
     let unreadable =
         |path: &Path, source| DefinitionsError::Unreadable { path: path.into(), source };
@@ -151,7 +150,7 @@ fn read_all(path: &Path) -> Result<Vec<File>, DefinitionsError> {
 fn read(path: &Path) -> io::Result<File> {
     let bytes = std::fs::metadata(path)?.len();
     if bytes > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("{bytes} bytes are too many")));
+        return Err(io::Error::other(format!("the file is too large ({bytes} bytes)")));
     }
     Ok((path.to_owned(), std::fs::read(path)?))
 }
@@ -163,7 +162,7 @@ fn hash(files: &[File]) -> String {
         hash.update(bytes);
     }
     hash.finalize().iter().fold(String::new(), |mut text, byte| {
-        let _infallible = write!(text, "{byte:02x}");
+        let _ = write!(text, "{byte:02x}");
         text
     })
 }

@@ -1,8 +1,7 @@
-//! The message store of the data directory: opened and read before the first client can come in, closed when what came
-//! is on disk.
+//! Opens the message store and recovers the queues from it, before any client can connect.
 
+use super::StartError;
 use super::delivered;
-use super::start::StartError;
 use crate::clock::Clock;
 use crate::storage::Storage;
 use crate::storage::data_dir::DataDir;
@@ -12,30 +11,30 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::info;
 
-/// The directory of it in the data directory.
+/// The message store's directory within the data directory.
 pub(crate) const FOLDER: &str = "messages";
 
-/// A recovery that takes longer is worth a line in the log although nothing came of it.
+/// A recovery that takes longer than this is logged even if it found no messages.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// Opens the store.
+/// Opens the message store.
 ///
 /// # Errors
-/// When it cannot be used; the text names what to do.
+/// Fails if the store is unusable. The message says what to do.
 pub(super) fn open(data_dir: &DataDir) -> Result<Arc<RocksStore>, StartError> {
-    let id = StoreId(u128::from_le_bytes(super::start::random()));
+    let id = StoreId(u128::from_le_bytes(super::random()));
     let store = RocksStore::open(&data_dir.path().join(FOLDER), &options(id))?;
-    // The store's folder may be new, and `cluster.json` may just have been renamed.
+    // The store's directory may be new, and `cluster.json` may just have been renamed.
     data_dir.sync()?;
     Ok(Arc::new(store))
 }
 
-/// Refuses messages whose queues nothing here knows: they would be removed like those of deleted queues. In a cluster the other
-/// nodes know the queues.
+/// Refuses to start a standalone broker that has messages but no metadata, because recovery would
+/// treat them as messages of deleted queues. A cluster node gets the metadata from its peers.
 ///
 /// # Errors
-/// `NoQueues`, and when the store cannot be read.
-pub(super) fn have_queues(data_dir: &DataDir, store: &RocksStore) -> Result<(), StartError> {
+/// Returns `NoQueues` in that case, or an error if the store cannot be read.
+pub(super) fn require_metadata(data_dir: &DataDir, store: &RocksStore) -> Result<(), StartError> {
     let meta = std::fs::read_dir(data_dir.path().join(super::META));
     if meta.is_ok_and(|mut files| files.next().is_some()) {
         return Ok(());
@@ -45,27 +44,28 @@ pub(super) fn have_queues(data_dir: &DataDir, store: &RocksStore) -> Result<(), 
     if any { Err(StartError::NoQueues(data_dir.path().to_owned())) } else { Ok(()) }
 }
 
-/// Fills the queues of `node` with what is in the store, and keeps what comes from now on.
+/// Recovers the node's queues from the store and starts the storage threads.
 ///
 /// # Errors
-/// When it cannot be read; the text names what to do.
+/// Fails if the store cannot be read. The message says what to do.
 pub(super) fn start(
     data_dir: &DataDir,
     store: &Arc<RocksStore>,
     node: &Arc<Node>,
     clock: &Arc<Clock>,
 ) -> Result<Storage, StartError> {
-    let begun = clock.now();
+    let started = clock.now();
     if let Some(bytes) = failpoint::setting("window") {
         node.set_window(bytes);
     }
     let delivered = delivered::take(data_dir.path(), store.sync()?);
-    let recovered = node.recover(&**store, delivered, begun)?;
-    tell(&recovered, Duration::from_millis(clock.now().since(begun)));
+    let recovered = node.recover(&**store, delivered, started)?;
+    log_recovery(&recovered, Duration::from_millis(clock.now().since(started)));
     Storage::start(node, Arc::clone(store), data_dir.path(), clock).map_err(StartError::Threads)
 }
 
-/// The defaults; tests have small buffers, so that what takes hours otherwise happens in a second.
+/// Returns the store options. Tests shrink the buffers with a failpoint, to trigger in a second the
+/// flushes that otherwise take hours.
 fn options(id: StoreId) -> RocksOptions {
     let mut options = RocksOptions::new(id);
     if let Some(bytes) = failpoint::setting("buffers") {
@@ -77,13 +77,13 @@ fn options(id: StoreId) -> RocksOptions {
     options
 }
 
-fn tell(recovered: &Recovered, took: Duration) {
+fn log_recovery(recovered: &Recovered, took: Duration) {
     let Recovered { queues, messages, records, forgotten, .. } = recovered;
     if *messages > 0 || took > SLOW {
         let took = format!("{} ms", took.as_millis());
-        info!(queues, messages, records, took, "messages are back");
+        info!(queues, messages, records, took, "recovered messages");
     }
     if *forgotten > 0 {
-        info!(queues = forgotten, "what was left of deleted queues is removed");
+        info!(queues = forgotten, "removed leftover data of deleted queues");
     }
 }

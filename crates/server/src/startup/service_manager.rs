@@ -1,24 +1,24 @@
-//! Tells systemd how the broker is, where systemd started it: `systemctl start` then returns when clients can connect.
-//! The protocol is that of sd_notify: a datagram to the socket that `NOTIFY_SOCKET` names.
+//! Notifies systemd with the `sd_notify` protocol, a datagram to `NOTIFY_SOCKET`. `systemctl start`
+//! then returns once clients can connect.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use tracing::warn;
 
-/// What a service manager is told.
+/// A state to report to the service manager.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Phase {
     /// Clients can connect.
     Ready,
-    /// The end has begun.
+    /// Shutdown has begun.
     Stopping,
 }
 
-/// Tells it, if there is one.
-pub(crate) fn tell(phase: Phase) {
+/// Notifies the service manager, if there is one.
+pub(crate) fn notify(phase: Phase) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = send(Path::new(&socket), phase) {
-        warn!(%error, "the service manager could not be told");
+        warn!(%error, "cannot notify the service manager");
     }
 }
 
@@ -35,14 +35,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_manager_hears_when_clients_can_connect() {
+    fn service_manager_receives_ready() {
         let path = std::env::temp_dir().join(format!("leveret-notify-{}", std::process::id()));
         let manager = UnixDatagram::bind(&path).unwrap();
         send(&path, Phase::Ready).unwrap();
-        let mut heard = [0; 32];
-        let length = manager.recv(&mut heard).unwrap();
+        let mut received = [0; 32];
+        let length = manager.recv(&mut received).unwrap();
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(&heard[..length], b"READY=1");
-        assert!(send(&path, Phase::Stopping).is_err(), "nobody is there any more");
+        assert_eq!(&received[..length], b"READY=1");
+        assert!(send(&path, Phase::Stopping).is_err(), "the socket has been removed");
     }
 }

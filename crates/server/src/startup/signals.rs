@@ -1,22 +1,22 @@
-//! The signals of the process: SIGTERM and Ctrl-C ask for a graceful end, a second one for an
-//! end at once, SIGHUP for the configuration to be read again.
+//! Signal handling. SIGTERM and SIGINT start a graceful shutdown, and a second one exits
+//! immediately. SIGHUP reloads the configuration.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::warn;
 
-/// What the process ends with when it was told twice: as a shell reports an interrupted command.
+/// The exit code after a second signal, as a shell reports an interrupted command.
 pub const INTERRUPTED: u8 = 130;
 
-/// What a signal asks for.
+/// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
-    /// A graceful end, by the signal of this name.
+pub enum SignalAction {
+    /// Shut down gracefully. Holds the signal's name.
     End(&'static str),
-    /// The configuration to be read again.
+    /// Reload the configuration.
     Reload,
 }
 
-/// The signals that are listened to. From its making on, none of them ends the process by itself.
+/// The signal handlers. Once they are installed, these signals do not terminate the process.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
@@ -25,10 +25,10 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Starts listening. Must be called within a tokio runtime.
+    /// Installs the handlers. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// When the system refuses a handler.
+    /// Fails if a handler cannot be registered.
     pub fn new() -> std::io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -37,26 +37,26 @@ impl Signals {
         })
     }
 
-    /// Waits for a request to end, and returns its name.
-    pub async fn end_requested(&mut self) -> &'static str {
+    /// Waits for SIGTERM or SIGINT and returns its name.
+    pub async fn shutdown_requested(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }
     }
 
-    /// Waits for whatever comes first.
-    pub async fn next(&mut self) -> Asked {
+    /// Waits for the next signal.
+    pub async fn next(&mut self) -> SignalAction {
         tokio::select! {
-            _ = self.terminate.recv() => Asked::End("SIGTERM"),
-            _ = self.interrupt.recv() => Asked::End("SIGINT"),
-            _ = self.hangup.recv() => Asked::Reload,
+            _ = self.terminate.recv() => SignalAction::End("SIGTERM"),
+            _ = self.interrupt.recv() => SignalAction::End("SIGINT"),
+            _ = self.hangup.recv() => SignalAction::Reload,
         }
     }
 
-    /// Waits for a second request to end while the first is being carried out.
-    pub async fn end_demanded(&mut self) {
-        let name = self.end_requested().await;
-        warn!("{name} again: ending at once");
+    /// Waits for a second shutdown signal during a graceful shutdown.
+    pub async fn exit_requested(&mut self) {
+        let name = self.shutdown_requested().await;
+        warn!("second {name}: exiting immediately");
     }
 }

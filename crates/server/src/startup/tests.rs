@@ -1,4 +1,4 @@
-//! Whole brokers on free ports of loopback, spoken to over sockets.
+//! Tests in-process brokers over loopback sockets.
 
 use super::*;
 use crate::config::Config;
@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A directory that is gone with the test.
+/// A temporary directory that is removed on drop.
 struct Dir(PathBuf);
 
 impl Dir {
@@ -19,7 +19,7 @@ impl Dir {
 
 impl Drop for Dir {
     fn drop(&mut self) {
-        let _gone = std::fs::remove_dir_all(&self.0);
+        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -33,14 +33,14 @@ fn config(dir: &Dir) -> Config {
     config
 }
 
-/// Sends a request and returns everything that comes back.
-async fn ask(address: SocketAddr, request: &str) -> String {
+/// Sends a raw HTTP request and returns the whole response.
+async fn http_request(address: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    let read = stream.read_to_string(&mut answer);
-    tokio::time::timeout(PATIENCE, read).await.unwrap().unwrap();
-    answer
+    let mut response = String::new();
+    let read = stream.read_to_string(&mut response);
+    tokio::time::timeout(TIMEOUT, read).await.unwrap().unwrap();
+    response
 }
 
 fn get(path: &str) -> String {
@@ -49,34 +49,34 @@ fn get(path: &str) -> String {
     )
 }
 
-/// Connects and reads until the broker has said its first frame.
-async fn greet(address: SocketAddr) -> TcpStream {
+/// Sends the AMQP protocol header and reads the start of the broker's first frame.
+async fn start_handshake(address: SocketAddr) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"AMQP\x00\x00\x09\x01").await.unwrap();
     let mut head = [0; 7];
     let read = stream.read_exact(&mut head);
-    tokio::time::timeout(PATIENCE, read).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, read).await.unwrap().unwrap();
     assert_eq!(head[0], 1, "connection.start is a method frame");
     stream
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_answers_on_all_its_ports_and_ends() {
+async fn broker_serves_all_listeners_and_shuts_down() {
     let dir = Dir::new("ports");
     let server = Server::start(config(&dir)).await.unwrap();
-    let facts = server.facts();
-    let address = |protocol| facts.address(protocol).unwrap();
-    let client = greet(address(Protocol::Amqp)).await;
-    let overview = ask(address(Protocol::Http), &get("/api/overview")).await;
+    let info = server.info();
+    let address = |protocol| info.address(protocol).unwrap();
+    let client = start_handshake(address(Protocol::Amqp)).await;
+    let overview = http_request(address(Protocol::Http), &get("/api/overview")).await;
     assert!(overview.starts_with("HTTP/1.1 200 OK\r\n"), "{overview}");
     assert!(overview.contains("\"node\":\"rabbit@test\""), "{overview}");
-    let metrics = ask(address(Protocol::Prometheus), &get("/metrics")).await;
+    let metrics = http_request(address(Protocol::Prometheus), &get("/metrics")).await;
     assert!(metrics.contains("\nrabbitmq_connections 1\n"), "{metrics}");
     drop(client);
     assert_eq!(server.shutdown().await, 0);
     assert!(TcpStream::connect(address(Protocol::Amqp)).await.is_err());
     assert!(TcpStream::connect(address(Protocol::Http)).await.is_err());
-    // The directory is free again.
+    // The directory lock has been released.
     Server::start(config(&dir)).await.unwrap().shutdown().await;
 }
 
@@ -90,7 +90,7 @@ async fn a_second_broker_on_the_same_directory_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_is_named_with_its_key() {
+async fn startup_error_names_the_key() {
     let dir = Dir::new("wrong");
     let mut bad = config(&dir);
     bad.management.listen = vec!["nonsense".to_owned()];
@@ -103,34 +103,34 @@ async fn what_is_wrong_is_named_with_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_ipv6_listener_takes_clients() {
+async fn ipv6_wildcard_accepts_both_families() {
     let dir = Dir::new("ipv6");
     if tokio::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_err() {
-        // A machine without IPv6 cannot show this.
+        // Skip the test on a machine without IPv6.
         return;
     }
     let mut both = config(&dir);
     both.amqp.listen = vec!["[::]:0".to_owned()];
     let server = Server::start(both).await.unwrap();
-    let port = server.facts().address(Protocol::Amqp).unwrap().port();
+    let port = server.info().address(Protocol::Amqp).unwrap().port();
     for address in [
         SocketAddr::from((Ipv6Addr::LOCALHOST, port)),
         SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
     ] {
-        greet(address).await;
+        start_handshake(address).await;
     }
     server.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_alarm_that_is_on_at_the_start_is_shown() {
+async fn alarm_is_active_from_startup() {
     let dir = Dir::new("alarm");
     let mut config = config(&dir);
     config.resources.disk_free_limit.0 = u64::MAX;
     let server = Server::start(config).await.unwrap();
-    let http = server.facts().address(Protocol::Http).unwrap();
-    let answer = ask(http, &get("/api/health/checks/alarms")).await;
-    assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
-    assert!(answer.contains("\"resource\":\"disk\""), "{answer}");
+    let http = server.info().address(Protocol::Http).unwrap();
+    let response = http_request(http, &get("/api/health/checks/alarms")).await;
+    assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
+    assert!(response.contains("\"resource\":\"disk\""), "{response}");
     server.shutdown().await;
 }

@@ -1,9 +1,9 @@
-//! Backups: a copy of a data directory that is made while the broker runs, and a data directory from such a copy.
+//! Online backup and offline restore.
 //!
-//! A backup is a directory with the two stores of a data directory, `messages` and `meta`. Messages are copied first:
-//! a queue that is declared in between is then there and empty, and one that is deleted in between leaves messages
-//! that the restored broker removes as those of a deleted queue. The other way round a queue's messages would come
-//! back without their queue.
+//! A backup is a directory with the two stores, `messages` and `meta`. Messages are copied first. A
+//! queue declared between the two copies is restored empty, and the messages of a queue deleted
+//! between them are removed at startup. In the opposite order, messages could be restored without
+//! their queue.
 
 use crate::startup::{MESSAGES, META};
 use crate::storage::data_dir::DataDir;
@@ -15,17 +15,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a running broker makes backups from.
+/// The stores of a running broker.
 #[derive(Clone)]
-pub(crate) struct Sources {
+pub(crate) struct BackupSources {
     pub(crate) messages: Arc<RocksStore>,
     pub(crate) meta: Arc<RocksMeta>,
 }
 
-/// Why there is no backup. Nothing is left of it then.
+/// A failed backup. No partial backup is left behind.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
-    #[error("{} exists; a backup goes into a directory of its own", .0.display())]
+    #[error("{} exists; a backup needs a new directory", .0.display())]
     Exists(PathBuf),
     #[error("{} is not an absolute path", .0.display())]
     Relative(PathBuf),
@@ -35,12 +35,12 @@ pub(crate) enum BackupError {
     Meta(#[from] MetaError),
 }
 
-impl Sources {
-    /// Makes the backup `target`, which must not exist, and returns its bytes. Files that do not change any more
-    /// are linked, not copied, where the file system can.
+impl BackupSources {
+    /// Creates a backup at `target` and returns the size of its messages in bytes. Immutable files
+    /// are hard-linked if the file system allows it.
     ///
     /// # Errors
-    /// When there is something at `target` or the disk refuses.
+    /// Fails if `target` exists or is relative, or on an IO error.
     pub(crate) fn backup(&self, target: &Path) -> Result<u64, BackupError> {
         if !target.is_absolute() {
             return Err(BackupError::Relative(target.to_owned()));
@@ -56,38 +56,38 @@ impl Sources {
     }
 }
 
-/// Makes the data directory `target` from a backup, and checks everything in it. It must not hold a broker's
-/// data yet.
+/// Creates the data directory `target` from a backup and verifies its contents.
 ///
 /// # Errors
-/// When `from` is no backup, `target` is in use or holds data, or the disk refuses. Nothing is left at `target` then.
+/// Fails if `from` is not a backup, if `target` is in use or already holds data, or on an IO error.
+/// No restored store is left in `target` then.
 pub(crate) fn restore_to(from: &Path, target: &Path, id: StoreId) -> anyhow::Result<CheckReport> {
     if !from.join(MESSAGES).is_dir() || !from.join(META).is_dir() {
-        anyhow::bail!("{} is not a backup; name one that `leveret backup` made", from.display());
+        anyhow::bail!("{} is not a backup created by `leveret backup`", from.display());
     }
-    let dir = DataDir::take(target)?;
+    let dir = DataDir::lock(target)?;
     let (messages, meta) = (dir.path().join(MESSAGES), dir.path().join(META));
-    if let Some(there) = [&messages, &meta].into_iter().find(|part| part.exists()) {
+    if let Some(existing) = [&messages, &meta].into_iter().find(|part| part.exists()) {
         anyhow::bail!(
-            "{} is there already; restore into a new directory, then start the broker with it",
-            there.display()
+            "{} already exists; restore into a new directory, then start the broker with it",
+            existing.display()
         );
     }
     let restored = restore(&from.join(MESSAGES), &messages, id)
-        .context("the messages cannot be restored")
+        .context("cannot restore the messages")
         .and_then(|report| {
-            // Metadata last: without it a directory is no broker's, and no broker starts with it.
+            // Restore the metadata last: a broker refuses to start with messages but no metadata.
             let copied = || -> anyhow::Result<()> {
                 let draft = Draft::of(&meta)?;
                 draft.copy_from(&from.join(META))?;
                 RocksMeta::check(draft.path())?;
                 Ok(draft.finish()?)
             };
-            copied().context("the metadata cannot be restored")?;
+            copied().context("cannot restore the metadata")?;
             Ok(report)
         });
     restored.inspect_err(|_| {
-        // That they could not be removed is less than the error that is told.
-        let _gone = fs::remove_dir_all(&messages);
+        // The restore error matters more than a failed cleanup.
+        let _ = fs::remove_dir_all(&messages);
     })
 }

@@ -1,25 +1,25 @@
-//! The data directory: made when it is not there, and held by one process at a time.
+//! Creates the data directory and locks it against other processes.
 
 use crate::storage::reserve;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
-/// The file whose lock says that the directory is in use.
+/// The file that is locked while the directory is in use.
 const LOCK_FILE: &str = "leveret.lock";
 
-/// A directory that no other process uses as long as this value lives.
+/// A data directory that is locked for as long as this value lives.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    /// The system releases the lock with the file, also after a crash.
+    /// The kernel releases the lock when the file is closed, even after a crash.
     _lock: File,
 }
 
-/// Why the directory cannot be used.
+/// An error in opening the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process holds it.
+    /// Another process holds the lock.
     #[error(
         "the data directory {} is in use by another leveret{}; stop it, or choose another \
          directory with --data-dir",
@@ -29,15 +29,15 @@ pub enum DataDirError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// The process that holds it, if it wrote its number.
+        /// The PID of that process, if it has written one.
         pid: Option<String>,
     },
-    /// The system refuses.
+    /// A file system operation failed.
     #[error("cannot use the data directory {}: {source}{}", path.display(), advice(source))]
     Io {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system error.
         source: std::io::Error,
     },
 }
@@ -45,7 +45,7 @@ pub enum DataDirError {
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => {
-            "; choose another with --data-dir, or give this account the right to write there"
+            "; choose another with --data-dir, or give this account write access"
         }
         _ => "",
     }
@@ -56,11 +56,11 @@ fn holder(pid: Option<&str>) -> String {
 }
 
 impl DataDir {
-    /// Makes the directory if it is not there, and takes it.
+    /// Creates the directory if necessary, and locks it.
     ///
     /// # Errors
-    /// When another process holds it or the system refuses.
-    pub fn take(path: &Path) -> Result<Self, DataDirError> {
+    /// Fails if another process holds the lock, or on an IO error.
+    pub fn lock(path: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
         std::fs::create_dir_all(path).map_err(io)?;
         let path = path.canonicalize().map_err(io)?;
@@ -75,7 +75,7 @@ impl DataDir {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let mut pid = String::new();
-                // The number is a help for the reader, not needed.
+                // The PID only improves the error message.
                 let read = lock.read_to_string(&mut pid).is_ok();
                 let pid = pid.trim().to_owned();
                 return Err(DataDirError::InUse {
@@ -94,21 +94,23 @@ impl DataDir {
         Ok(Self { path, _lock: lock })
     }
 
-    /// Makes the names in the directory durable, including those that an earlier process created or renamed without an fsync.
+    /// Fsyncs the directory, which also covers entries that an earlier process created or renamed
+    /// without an fsync.
     pub(crate) fn sync(&self) -> Result<(), DataDirError> {
         let synced = File::open(&self.path).and_then(|directory| directory.sync_all());
         synced.map_err(|source| DataDirError::Io { path: self.path.clone(), source })
     }
 
-    /// The directory, absolute.
+    /// Returns the absolute path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// Writes a file, all of it or nothing, also after a power cut.
-pub(crate) fn write_whole(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+/// Writes a file atomically and durably: after a power loss it has either the old or the new
+/// contents.
+pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let draft = path.with_extension("draft");
     let mut file = File::create(&draft)?;
     file.write_all(bytes)?;
@@ -122,23 +124,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_held_by_one_and_free_again_afterwards() {
+    fn lock_is_exclusive_and_released_on_drop() {
         let dir = std::env::temp_dir().join(format!("leveret-dir-{}", std::process::id()));
         let inner = dir.join("made/at/once");
-        let held = DataDir::take(&inner).unwrap();
+        let held = DataDir::lock(&inner).unwrap();
         assert!(held.path().is_absolute());
-        let refused = DataDir::take(&inner).unwrap_err().to_string();
+        let refused = DataDir::lock(&inner).unwrap_err().to_string();
         assert!(refused.contains(&format!("(process {})", std::process::id())), "{refused}");
         drop(held);
-        drop(DataDir::take(&inner).unwrap());
+        drop(DataDir::lock(&inner).unwrap());
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
-    fn a_file_in_its_place_is_an_error_that_names_it() {
+    fn file_in_place_of_directory_is_an_error() {
         let file = std::env::temp_dir().join(format!("leveret-file-{}", std::process::id()));
         std::fs::write(&file, "x").unwrap();
-        let error = DataDir::take(&file).unwrap_err().to_string();
+        let error = DataDir::lock(&file).unwrap_err().to_string();
         assert!(error.contains(&file.display().to_string()), "{error}");
         std::fs::remove_file(&file).unwrap();
     }

@@ -1,4 +1,5 @@
-//! Room on the disk that nothing uses, so that a broker can start where none is left: its consumers then make more.
+//! A preallocated file that is deleted when the broker starts on a full disk, so that it can run
+//! and consumers can free more space.
 
 use crate::monitor::resources;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -6,14 +7,15 @@ use std::fs::File;
 use std::path::Path;
 use tracing::{debug, warn};
 
-/// The file in the data directory that takes the room.
+/// The file's name in the data directory.
 const FILE: &str = "reserve";
 
-/// Its bytes. A start writes some MiB, and after a crash perhaps a memory table of the message store, 32 MiB; consumers need one
-/// more file of the commit log, 16 MiB, before what they leave is given back.
+/// The file's size. Startup writes a few MiB, and after a crash up to one 32 MiB memtable.
+/// Consumers need one more 16 MiB commit log segment before their space is reclaimed.
 const BYTES: u64 = 64 << 20;
 
-/// Gives the reserve up if there is less room than it has. To be called before a start writes anything.
+/// Deletes the reserve if the free space is less than its size. Must be called before startup
+/// writes anything.
 pub(crate) fn release(data_dir: &Path) {
     release_at(data_dir, resources::disk_free(data_dir));
 }
@@ -23,27 +25,28 @@ fn release_at(data_dir: &Path, free: Option<u64>) {
     if is_short && std::fs::remove_file(data_dir.join(FILE)).is_ok() {
         warn!(
             free,
-            "the disk is full: this start gets what was kept for it, and clients that publish are not read until there is room"
+            "the disk is full: released the reserve file in order to start; publishers are blocked until space is freed"
         );
     }
 }
 
-/// What of `free` bytes is not for the reserve. It is made as soon as it leaves `limit` bytes.
-pub(crate) fn free_beside(data_dir: &Path, free: u64, limit: u64) -> u64 {
+/// Returns `free` minus the space that a missing reserve would need. Creates the reserve once that
+/// leaves at least `limit` bytes.
+pub(crate) fn free_excluding_reserve(data_dir: &Path, free: u64, limit: u64) -> u64 {
     let file = data_dir.join(FILE);
     if file.metadata().is_ok_and(|found| found.len() == BYTES) {
         return free;
     }
     let left = free.saturating_sub(BYTES);
     if left >= limit
-        && let Err(error) = make(&file)
+        && let Err(error) = allocate(&file)
     {
-        debug!(%error, "no room on the disk can be kept for a start when it is full");
+        debug!(%error, "cannot allocate the reserve file");
     }
     left
 }
 
-fn make(file: &Path) -> std::io::Result<()> {
+fn allocate(file: &Path) -> std::io::Result<()> {
     let file = File::create(file)?;
     Ok(fallocate(file, FallocateFlags::empty(), 0, BYTES)?)
 }
@@ -53,22 +56,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reserve_is_made_where_there_is_room_and_given_up_where_there_is_none() {
+    fn reserve_is_created_with_space_and_released_without() {
         let dir = std::env::temp_dir().join(format!("leveret-reserve-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
-        let is_there = || dir.join(FILE).exists();
+        let exists = || dir.join(FILE).exists();
         let limit = 50_000_000;
-        assert_eq!(free_beside(&dir, limit, limit), 0, "an alarm until there is room for both");
-        assert_eq!(free_beside(&dir, BYTES + limit - 1, limit), limit - 1);
-        assert!(!is_there());
-        assert_eq!(free_beside(&dir, BYTES + limit, limit), limit);
-        assert!(is_there());
-        assert_eq!(free_beside(&dir, limit, limit), limit, "it is not made twice");
+        assert_eq!(
+            free_excluding_reserve(&dir, limit, limit),
+            0,
+            "the alarm stays until the limit and the reserve both fit"
+        );
+        assert_eq!(free_excluding_reserve(&dir, BYTES + limit - 1, limit), limit - 1);
+        assert!(!exists());
+        assert_eq!(free_excluding_reserve(&dir, BYTES + limit, limit), limit);
+        assert!(exists());
+        assert_eq!(
+            free_excluding_reserve(&dir, limit, limit),
+            limit,
+            "an existing reserve is not subtracted again"
+        );
         release_at(&dir, None);
         release_at(&dir, Some(BYTES));
-        assert!(is_there());
+        assert!(exists());
         release_at(&dir, Some(0));
-        assert!(!is_there());
+        assert!(!exists());
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

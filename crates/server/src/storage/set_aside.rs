@@ -1,5 +1,6 @@
-//! The folder `set-aside` of the data directory: the messages of copies whose history was given up, a file for each copy and
-//! a line of JSON for each message. The broker only writes them; reading and removing them is for people.
+//! Quarantines the messages of discarded replicas in the `set-aside` directory: one file per
+//! replica, one JSON line per message. The broker only writes these files. Operators republish or
+//! delete them.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -9,44 +10,45 @@ use leveret_management::message_json;
 use leveret_node::OldCopy;
 use tracing::warn;
 
-/// Characters of a queue's name in that of its file, at most: file systems take 255 bytes.
+/// The maximum number of characters of the queue name in a file name. File systems allow 255 bytes.
 const NAME_CHARS_MAX: usize = 100;
 
-/// Why a copy is not in a safe place.
+/// An error in writing a quarantine file.
 #[derive(Debug, thiserror::Error)]
-#[error("the messages of a copy that is given up cannot be written to {file}: {source}")]
-pub(super) struct NotSetAside {
+#[error("cannot write the messages of a discarded replica to {file}: {source}")]
+pub(super) struct QuarantineError {
     file: PathBuf,
     source: io::Error,
 }
 
-/// Writes the messages of a copy to a file, and waits until that is on disk. After a crash the same file is written again.
-pub(super) fn save(data_dir: &Path, copy: OldCopy<'_>) -> Result<(), NotSetAside> {
-    let (vhost, queue) = copy.names();
+/// Writes a replica's messages to a file and fsyncs it. After a crash, the same file is rewritten.
+pub(super) fn save(data_dir: &Path, replica: OldCopy<'_>) -> Result<(), QuarantineError> {
+    let (vhost, queue) = replica.names();
     let plain = |c: char| if c.is_ascii_alphanumeric() || "-.".contains(c) { c } else { '_' };
     let name: String = queue.chars().map(plain).take(NAME_CHARS_MAX).collect();
     let folder = data_dir.join("set-aside");
-    let file = folder.join(format!("{}-{name}.jsonl", copy.slot));
+    let file = folder.join(format!("{}-{name}.jsonl", replica.slot));
     let write = || {
         fs::create_dir_all(&folder)?;
-        let messages = write_lines(&File::create(&file)?, copy)?;
+        let messages = write_lines(&File::create(&file)?, replica)?;
         File::open(&folder)?.sync_all()?;
         File::open(data_dir)?.sync_all()?;
         Ok(messages)
     };
-    let messages = write().map_err(|source| NotSetAside { file: file.clone(), source })?;
+    let messages = write().map_err(|source| QuarantineError { file: file.clone(), source })?;
     warn!(
         %vhost, %queue, messages, file = %file.display(),
-        "a mirror that lacked messages has taken this queue over, or the metadata does not know the queue, so what was here is set aside: \
-         `leveret ctl publish_file QUEUE FILE` publishes it again, also what was consumed since"
+        "local messages were set aside because an out-of-sync replica took over the queue or the \
+         metadata does not know it; `leveret ctl publish_file QUEUE FILE` republishes them, \
+         including any consumed since"
     );
     Ok(())
 }
 
-/// Says how many lines there are.
-fn write_lines(file: &File, copy: OldCopy<'_>) -> io::Result<u64> {
+/// Writes one line per message and returns their number.
+fn write_lines(file: &File, replica: OldCopy<'_>) -> io::Result<u64> {
     let (mut out, mut n) = (BufWriter::new(file), 0);
-    for message in copy {
+    for message in replica {
         writeln!(out, "{}", message_json(&message.map_err(io::Error::other)?))?;
         n += 1;
     }

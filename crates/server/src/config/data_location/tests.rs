@@ -1,10 +1,10 @@
-//! The data directory that the broker and the commands choose for each state of a volume.
+//! Tests which data directory the broker and the commands choose for each state of a volume.
 
 use super::*;
 use crate::config::Flags;
 use crate::config::load::{Loaded, load};
 
-/// A temporary directory in the place of the image's volume.
+/// A temporary directory that stands in for the image's volume.
 struct Volume(PathBuf);
 
 impl Volume {
@@ -17,7 +17,7 @@ impl Volume {
         Self(path)
     }
 
-    /// The image's environment with further variables, whose values are paths in the volume.
+    /// Returns the image's environment plus variables whose values are paths in the volume.
     fn environment(&self, paths: &[(&str, &str)]) -> Vec<(String, String)> {
         let all = [(VOLUME, "")].into_iter().chain(paths.iter().copied());
         let mut all: Vec<_> = all
@@ -74,7 +74,7 @@ fn data_in_both_directories_stops_the_start_until_one_is_chosen() {
     assert_eq!(candidates(&volume.environment(&[])).len(), 2);
     let chosen = volume.load(&[("LEVERET_DATA_DIR", "data")]).unwrap();
     assert_eq!((chosen.config.data_dir, chosen.warnings), (volume.0.join("data"), Vec::new()));
-    // Two names of one directory are no conflict.
+    // Two paths to the same directory do not conflict.
     volume.expect(&[("RABBITMQ_MNESIA_DIR", "data")], "data");
 }
 

@@ -1,13 +1,13 @@
-//! What each key of `rabbitmq.conf` is called in leveret's own configuration. Which of RabbitMQ's keys mean nothing here
-//! is in `without_effect.txt`.
+//! Maps each `rabbitmq.conf` key to leveret's configuration. `without_effect.txt` lists the keys
+//! that are accepted and ignored.
 
 use super::{Translated, new_vhosts};
 use crate::config::Config;
 use crate::config::load::{leaf, parse_variable, put};
 use toml::{Table, Value};
 
-/// Keys with the same meaning, and what leveret calls them.
-const SAME: [(&str, &str); 46] = [
+/// RabbitMQ keys that map directly to a leveret key.
+const DIRECT: [(&str, &str); 46] = [
     ("auth_oauth2.https.cacertfile", "auth.oauth2.cacertfile"),
     ("auth_oauth2.issuer", "auth.oauth2.issuer"),
     ("auth_oauth2.jwks_uri", "auth.oauth2.jwks_url"),
@@ -56,8 +56,8 @@ const SAME: [(&str, &str); 46] = [
     ("vm_memory_high_watermark.absolute", "resources.vm_memory_high_watermark"),
 ];
 
-/// Keys with a meaning that takes more than another name; `$` is any word.
-const SHAPED: [&str; 62] = [
+/// RabbitMQ keys that need a conversion. `$` matches any segment.
+const CONVERTED: [&str; 62] = [
     "auth_backends.$",
     "auth_mechanisms.$",
     "auth_oauth2.additional_scopes_key",
@@ -122,15 +122,16 @@ const SHAPED: [&str; 62] = [
     "vm_memory_high_watermark.relative",
 ];
 
-/// RabbitMQ's keys that mean nothing here. `$` is any word, `*` at the end any number of them.
+/// RabbitMQ keys without effect. `$` matches any segment, and a final `*` any number of segments.
 const WITHOUT_EFFECT: &str = include_str!("without_effect.txt");
 
 fn without_effect() -> impl Iterator<Item = &'static str> {
     WITHOUT_EFFECT.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Every key there is, for a hint about one that there is not: what may be any word is the word of that key.
-pub(super) fn like(words: &[&str]) -> Vec<String> {
+/// Returns all known keys as candidates for a spelling hint, with each `$` replaced by the
+/// corresponding segment of `words`.
+pub(super) fn known_keys_like(words: &[&str]) -> Vec<String> {
     let filled = |pattern: &str| {
         let parts = pattern.split('.').enumerate();
         let parts = parts.map(|(at, part)| match (part, words.get(at)) {
@@ -139,11 +140,11 @@ pub(super) fn like(words: &[&str]) -> Vec<String> {
         });
         parts.collect::<Vec<_>>().join(".")
     };
-    let same = SAME.iter().map(|(key, _)| *key);
-    same.chain(SHAPED).chain(without_effect()).map(filled).collect()
+    let same = DIRECT.iter().map(|(key, _)| *key);
+    same.chain(CONVERTED).chain(without_effect()).map(filled).collect()
 }
 
-fn fits(pattern: &str, words: &[&str]) -> bool {
+fn matches_pattern(pattern: &str, words: &[&str]) -> bool {
     let mut words = words.iter();
     for wanted in pattern.split('.') {
         match (wanted, words.next()) {
@@ -156,14 +157,14 @@ fn fits(pattern: &str, words: &[&str]) -> bool {
     words.next().is_none()
 }
 
-/// One listener in the making, whose address and port are keys of their own.
+/// A listener whose IP address and port are set by separate keys.
 #[derive(Debug, Default)]
-struct Place {
+struct ListenerParts {
     ip: Option<String>,
     port: Option<String>,
 }
 
-impl Place {
+impl ListenerParts {
     fn is_given(&self) -> bool {
         self.ip.is_some() || self.port.is_some()
     }
@@ -179,57 +180,58 @@ impl Place {
     }
 }
 
-/// What the settings mean so far.
+/// Translates settings one at a time.
 #[derive(Debug)]
-pub(super) struct Meaning {
+pub(super) struct Translator {
     memory_total: Option<u64>,
     known: Table,
     translated: Translated,
-    management: Place,
-    management_tls: Place,
-    /// `management.listener.ssl`: the one listener of old files speaks TLS.
+    management: ListenerParts,
+    management_tls: ListenerParts,
+    /// `management.listener.ssl`: the single listener of the legacy format uses TLS.
     old_management_tls: bool,
-    prometheus: Place,
-    prometheus_tls: Place,
+    prometheus: ListenerParts,
+    prometheus_tls: ListenerParts,
     console_level: bool,
 }
 
-impl Meaning {
+impl Translator {
     pub(super) fn new(memory_total: Option<u64>) -> Self {
         Self {
             memory_total,
             known: crate::config::load::known_keys(),
             translated: Translated::default(),
-            management: Place::default(),
-            management_tls: Place::default(),
+            management: ListenerParts::default(),
+            management_tls: ListenerParts::default(),
             old_management_tls: false,
-            prometheus: Place::default(),
-            prometheus_tls: Place::default(),
+            prometheus: ListenerParts::default(),
+            prometheus_tls: ListenerParts::default(),
             console_level: false,
         }
     }
 
-    /// Takes a setting; settings come in the order of their keys. `false` says that RabbitMQ has no such key.
+    /// Adds a setting. Settings must arrive in key order. Returns `false` if RabbitMQ has no such
+    /// key.
     ///
     /// # Errors
-    /// What is wrong with the value.
-    pub(super) fn take(&mut self, words: &[&str], value: &str) -> Result<bool, String> {
-        let whole = words.join(".");
-        if let Some((_, path)) = SAME.iter().find(|(key, _)| *key == whole) {
+    /// Returns the reason why the value is invalid.
+    pub(super) fn add(&mut self, words: &[&str], value: &str) -> Result<bool, String> {
+        let key_path = words.join(".");
+        if let Some((_, path)) = DIRECT.iter().find(|(key, _)| *key == key_path) {
             self.set(path, value)?;
-        } else if SHAPED.iter().any(|pattern| fits(pattern, words)) {
-            self.shape(words, value)?;
+        } else if CONVERTED.iter().any(|pattern| matches_pattern(pattern, words)) {
+            self.convert(words, value)?;
         } else if words.first() == Some(&"cluster_formation") {
             self.cluster_formation(words.get(1..).unwrap_or_default().join("."), value);
-        } else if without_effect().any(|pattern| fits(pattern, words)) {
-            self.ignore(whole);
+        } else if without_effect().any(|pattern| matches_pattern(pattern, words)) {
+            self.ignore(key_path);
         } else {
             return Ok(false);
         }
         Ok(true)
     }
 
-    /// Keeps what is for whoever forms the cluster, by its own name.
+    /// Stores a `cluster_formation` setting unchanged.
     fn cluster_formation(&mut self, key: String, value: &str) {
         let table = &mut self.translated.table;
         let kept = table.entry("cluster_formation").or_insert_with(|| Value::Table(Table::new()));
@@ -242,10 +244,10 @@ impl Meaning {
         self.translated.without_effect.push(key);
     }
 
-    /// Sets a key of leveret, of whatever kind it is.
+    /// Sets a leveret key, parsing the value as the key's type.
     fn set(&mut self, path: &str, value: &str) -> Result<(), String> {
         let kind = leaf(&self.known, path);
-        // rabbitmq: a limit that is none; leveret writes 0 for it
+        // rabbitmq: words for no limit, which is 0 in leveret
         let unlimited = matches!(value, "infinity" | "undefined" | "unlimited");
         let value = match kind {
             Some(Value::Integer(_)) if unlimited => Value::Integer(0),
@@ -256,9 +258,9 @@ impl Meaning {
             ("amqp.channel_max", Value::Integer(0)) => Value::Integer(65_535),
             (_, value) => value,
         };
-        let mut alone = Table::new();
-        put(&mut alone, path, value.clone());
-        alone.try_into::<Config>().map_err(|error| error.message().to_owned())?;
+        let mut single = Table::new();
+        put(&mut single, path, value.clone());
+        single.try_into::<Config>().map_err(|error| error.message().to_owned())?;
         put(&mut self.translated.table, path, value);
         Ok(())
     }
@@ -272,26 +274,28 @@ impl Meaning {
         put(&mut self.translated.table, path, Value::Array(list));
     }
 
-    /// Makes a list that is empty rather than the default one.
-    fn begin(&mut self, path: &str) {
+    /// Starts a list as empty, replacing its default.
+    fn clear_default(&mut self, path: &str) {
         if leaf(&self.translated.table, path).is_none() {
             put(&mut self.translated.table, path, Value::Array(Vec::new()));
         }
     }
 
-    fn shape(&mut self, words: &[&str], value: &str) -> Result<(), String> {
+    fn convert(&mut self, words: &[&str], value: &str) -> Result<(), String> {
         match words {
             ["listeners", kind] => {
-                none(value)?;
-                self.begin(listen_path(kind));
+                expect_none(value)?;
+                self.clear_default(listen_path(kind));
             }
             ["listeners", kind, _] => self.push(listen_path(kind), &address(value)),
             ["loopback_users"] => {
-                none(value)?;
-                self.begin("auth.loopback_users");
+                expect_none(value)?;
+                self.clear_default("auth.loopback_users");
             }
-            ["loopback_users", name] => self.member("auth.loopback_users", name, value)?,
-            ["default_user_tags", tag] => self.member("auth.default_user_tags", tag, value)?,
+            ["loopback_users", name] => self.set_membership("auth.loopback_users", name, value)?,
+            ["default_user_tags", tag] => {
+                self.set_membership("auth.default_user_tags", tag, value)?
+            }
             ["auth_mechanisms", _] => match value {
                 "PLAIN" | "AMQPLAIN" | "EXTERNAL" => self.push("amqp.auth_mechanisms", value),
                 _ => self.ignore(format!("{} = {value}", words.join("."))),
@@ -324,40 +328,40 @@ impl Meaning {
                     "local_filesystem" | "local" | "rabbit_definitions_import_local_filesystem"
                 ) {
                     return Err(format!(
-                        "definitions come from files: write local_filesystem instead of {value}"
+                        "only the local_filesystem import backend is supported, not {value}"
                     ));
                 }
             }
             ["load_definitions"]
             | ["management", "load_definitions"]
             | ["definitions", "local", "path"] => self.push("definitions.load", value),
-            ["disk_free_limit", "relative"] => self.disk_share(value)?,
+            ["disk_free_limit", "relative"] => self.set_relative_disk_limit(value)?,
             ["vm_memory_high_watermark", "relative"] => {
-                // rabbitmq: an absolute value wins, and came before by its name
+                // rabbitmq: an absolute value wins; its key sorts earlier, so it is already set
                 if leaf(&self.translated.table, "resources.vm_memory_high_watermark").is_none() {
                     self.set("resources.vm_memory_high_watermark", value)?;
                 }
             }
             ["log", ..] => self.log(words, value)?,
-            _ => self.place(words, value)?,
+            _ => self.set_listener_part(words, value)?,
         }
         Ok(())
     }
 
-    fn member(&mut self, path: &str, name: &str, value: &str) -> Result<(), String> {
-        self.begin(path);
-        if truth(value)? {
+    fn set_membership(&mut self, path: &str, name: &str, value: &str) -> Result<(), String> {
+        self.clear_default(path);
+        if parse_bool(value)? {
             self.push(path, name);
         }
         Ok(())
     }
 
-    fn disk_share(&mut self, value: &str) -> Result<(), String> {
+    fn set_relative_disk_limit(&mut self, value: &str) -> Result<(), String> {
         if leaf(&self.translated.table, "resources.disk_free_limit").is_some() {
             return Ok(());
         }
         let share: f64 = value.parse().map_err(|_| format!("{value} is not a number"))?;
-        let total = self.memory_total.ok_or("this system does not tell how much memory it has")?;
+        let total = self.memory_total.ok_or("cannot determine the total memory")?;
         self.set(
             "resources.disk_free_limit",
             &format!("{}", (total as f64 * share.max(0.0)) as u64),
@@ -367,7 +371,7 @@ impl Meaning {
     fn log(&mut self, words: &[&str], value: &str) -> Result<(), String> {
         match words {
             ["log", "console"] => {
-                if !truth(value)? {
+                if !parse_bool(value)? {
                     self.ignore("log.console = false".to_owned());
                 }
                 Ok(())
@@ -375,9 +379,10 @@ impl Meaning {
             ["log", "console", "formatter"] => match value {
                 "json" => self.set("log.format", "json"),
                 "plaintext" => self.set("log.format", "plain"),
-                _ => Err("write plaintext or json".to_owned()),
+                _ => Err("expected plaintext or json".to_owned()),
             },
-            // The log is one, and the console's settings fit it best. They come first by their names.
+            // leveret has one log, which is closest to RabbitMQ's console log. The console keys
+            // sort first.
             ["log", which, "level"] if *which == "console" || !self.console_level => {
                 self.console_level |= *which == "console";
                 self.set("log.level", level(value)?)
@@ -386,7 +391,7 @@ impl Meaning {
         }
     }
 
-    fn place(&mut self, words: &[&str], value: &str) -> Result<(), String> {
+    fn set_listener_part(&mut self, words: &[&str], value: &str) -> Result<(), String> {
         let (plain, tls) = (&mut self.management, &mut self.management_tls);
         let (metrics, metrics_tls) = (&mut self.prometheus, &mut self.prometheus_tls);
         let field = match words {
@@ -399,10 +404,10 @@ impl Meaning {
             ["prometheus", "ssl", "ip"] => &mut metrics_tls.ip,
             ["prometheus", "ssl", "port"] => &mut metrics_tls.port,
             ["management", "listener", "ssl"] => {
-                self.old_management_tls = truth(value)?;
+                self.old_management_tls = parse_bool(value)?;
                 return Ok(());
             }
-            // There is one set of certificates; that of AMQP, which comes later by its name, wins.
+            // All listeners share one certificate. AMQP's `ssl_options` keys sort later and win.
             [_, "ssl", file] => return self.set(&format!("tls.{file}"), value),
             _ => return Ok(()),
         };
@@ -410,8 +415,8 @@ impl Meaning {
         Ok(())
     }
 
-    /// What all of it means.
-    pub(super) fn done(mut self) -> Translated {
+    /// Completes the HTTP listeners and returns the result.
+    pub(super) fn finish(mut self) -> Translated {
         if self.old_management_tls {
             self.management_tls = std::mem::take(&mut self.management);
         }
@@ -420,7 +425,7 @@ impl Meaning {
             ("management", &self.management, &self.management_tls, ["15672", "15671"]),
             ("prometheus", &self.prometheus, &self.prometheus_tls, ["15692", "15691"]),
         ] {
-            // rabbitmq: with TLS alone there is no plain listener
+            // rabbitmq: configuring only a TLS listener disables the plain one
             if tls.is_given() {
                 let listen = Value::Array(vec![tls.address(ports[1])]);
                 put(table, &format!("{section}.tls_listen"), listen);
@@ -439,7 +444,7 @@ fn listen_path(kind: &str) -> &'static str {
     if kind == "ssl" { "amqp.tls_listen" } else { "amqp.listen" }
 }
 
-/// A listener: a port, or an address and a port, where IPv6 needs no brackets.
+/// Converts a listener value: a port, or an address and port. IPv6 addresses need no brackets.
 fn address(value: &str) -> String {
     match value.rsplit_once(':') {
         None => format!("*:{value}"),
@@ -450,15 +455,15 @@ fn address(value: &str) -> String {
     }
 }
 
-fn none(value: &str) -> Result<(), String> {
-    if value == "none" { Ok(()) } else { Err(format!("write none instead of {value}")) }
+fn expect_none(value: &str) -> Result<(), String> {
+    if value == "none" { Ok(()) } else { Err(format!("expected none, found {value}")) }
 }
 
-fn truth(value: &str) -> Result<bool, String> {
-    value.parse().map_err(|_| format!("write true or false instead of {value}"))
+fn parse_bool(value: &str) -> Result<bool, String> {
+    value.parse().map_err(|_| format!("expected true or false, found {value}"))
 }
 
-/// RabbitMQ's levels in leveret's words.
+/// Converts a RabbitMQ log level to leveret's.
 pub(in crate::config) fn level(value: &str) -> Result<&'static str, String> {
     Ok(match value {
         "debug" => "debug",
@@ -468,7 +473,7 @@ pub(in crate::config) fn level(value: &str) -> Result<&'static str, String> {
         "none" => "off",
         _ => {
             return Err(format!(
-                "{value} is not a level: write debug, info, warning, error or none"
+                "{value} is not a level: expected debug, info, warning, error or none"
             ));
         }
     })

@@ -1,32 +1,32 @@
-//! The lines of a `rabbitmq.conf`: keys and values as they are written, comments and quotes taken off, variables of the
-//! environment put in. Knows no key.
+//! Parses the lines of `rabbitmq.conf` into keys and values: strips comments and quotes and
+//! interpolates environment variables. Does not interpret keys.
 
-// rabbitmq: cuttlefish, its grammar of conf files
+// rabbitmq: cuttlefish's conf file grammar
 
-/// The longest file that is read, in bytes; a real one has some kilobytes.
+/// The maximum file size in bytes. Real files have a few kilobytes.
 pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Line {
-    /// Its line, counted from 1.
+    /// The line number, starting at 1.
     pub(super) number: usize,
-    /// The key's words. A word has a dot where the file has `\.`.
+    /// The key's segments. `\.` in the file is a literal dot within a segment.
     pub(super) key: Vec<String>,
-    /// The value, without quotes and the space around it.
+    /// The value, without quotes or surrounding whitespace.
     pub(super) value: String,
 }
 
-/// What is wrong with a line.
+/// A syntax error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BadLine {
-    /// Its line, counted from 1.
+    /// The line number, starting at 1.
     pub(super) number: usize,
-    /// What is wrong.
+    /// The reason.
     pub(super) reason: String,
 }
 
-/// Reads the settings of a file. `variable` looks into the environment.
+/// Parses a file. `variable` looks up environment variables.
 pub(super) fn read(
     text: &str,
     variable: impl Fn(&str) -> Option<String>,
@@ -44,20 +44,20 @@ pub(super) fn read(
         }
         let bad = |reason: &str| BadLine { number, reason: reason.to_owned() };
         let (key, value) =
-            line.split_once('=').ok_or_else(|| bad("Syntax error: a line is `key = value`"))?;
-        let key = words(key.trim())
-            .ok_or_else(|| bad("Syntax error: a key is words with dots between them"))?;
+            line.split_once('=').ok_or_else(|| bad("Syntax error: expected `key = value`"))?;
+        let key =
+            words(key.trim()).ok_or_else(|| bad("Syntax error: expected a dot-separated key"))?;
         let value = value.trim();
         let value = match value.strip_prefix('\'') {
             Some(quoted) => quoted
                 .split_once('\'')
                 .filter(|(_, after)| after.trim().is_empty() || after.trim().starts_with('#'))
                 .map(|(inside, _)| inside)
-                .ok_or_else(|| bad("Syntax error: the quote is not closed"))?,
+                .ok_or_else(|| bad("Syntax error: unterminated quote"))?,
             None => value.split('#').next().unwrap_or_default().trim_end(),
         };
         if value.is_empty() && !line.contains("''") {
-            return Err(bad("Syntax error: there is no value"));
+            return Err(bad("Syntax error: missing value"));
         }
         let value = interpolate(value, &variable)
             .map_err(|name| bad(&format!("environment variable {name} is not set")))?;
@@ -66,7 +66,7 @@ pub(super) fn read(
     Ok(lines)
 }
 
-/// The words of a key; `None` when it is none.
+/// Splits a key into segments. Returns `None` if the key is invalid.
 fn words(key: &str) -> Option<Vec<String>> {
     let mut words = vec![String::new()];
     let mut letters = key.chars();
@@ -83,19 +83,19 @@ fn words(key: &str) -> Option<Vec<String>> {
     words.iter().all(|word| !word.is_empty()).then_some(words)
 }
 
-/// Puts variables where the value has `$(NAME)`, or says which is not set.
+/// Replaces each `$(NAME)` with the variable's value. Fails with the name of an unset variable.
 // rabbitmq: environment variable interpolation in rabbitmq.conf
 fn interpolate(value: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String, String> {
-    let mut whole = String::with_capacity(value.len());
+    let mut result = String::with_capacity(value.len());
     let mut rest = value;
     while let Some((before, after)) = rest.split_once("$(") {
         let Some((name, behind)) = after.split_once(')') else { break };
-        whole.push_str(before);
-        whole.push_str(&variable(name).ok_or_else(|| name.to_owned())?);
+        result.push_str(before);
+        result.push_str(&variable(name).ok_or_else(|| name.to_owned())?);
         rest = behind;
     }
-    whole.push_str(rest);
-    Ok(whole)
+    result.push_str(rest);
+    Ok(result)
 }
 
 #[cfg(test)]
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_found_between_comments() {
+    fn comments_and_blank_lines_are_skipped() {
         let lines = of("## a\n\n heartbeat = 7 \r\n#x = 1\nlisteners.tcp.1=127.0.0.1:1").unwrap();
         assert_eq!(
             lines,
@@ -137,22 +137,22 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_put_in() {
+    fn variables_are_interpolated() {
         assert_eq!(one("default_user = $(SEED)-$(SEED)"), "hare-hare");
         assert_eq!(one("default_user = $(SEED"), "$(SEED");
         assert_eq!(of("\na = $(NONE)").unwrap_err(), "2: environment variable NONE is not set");
     }
 
     #[test]
-    fn what_is_no_setting_is_refused_with_its_line() {
+    fn syntax_errors_have_line_numbers() {
         for (text, reason) in [
-            ("heartbeat 7", "1: Syntax error: a line is `key = value`"),
-            ("\n[a]\n", "2: Syntax error: a line is `key = value`"),
-            ("a..b = 1", "1: Syntax error: a key is words with dots between them"),
-            ("a/b = 1", "1: Syntax error: a key is words with dots between them"),
-            ("a = 'x", "1: Syntax error: the quote is not closed"),
-            ("a = ", "1: Syntax error: there is no value"),
-            ("a = # x", "1: Syntax error: there is no value"),
+            ("heartbeat 7", "1: Syntax error: expected `key = value`"),
+            ("\n[a]\n", "2: Syntax error: expected `key = value`"),
+            ("a..b = 1", "1: Syntax error: expected a dot-separated key"),
+            ("a/b = 1", "1: Syntax error: expected a dot-separated key"),
+            ("a = 'x", "1: Syntax error: unterminated quote"),
+            ("a = ", "1: Syntax error: missing value"),
+            ("a = # x", "1: Syntax error: missing value"),
         ] {
             assert_eq!(of(text).unwrap_err(), reason, "{text}");
         }

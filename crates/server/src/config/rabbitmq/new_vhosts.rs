@@ -1,13 +1,13 @@
-//! The keys of `rabbitmq.conf` for what new vhosts begin with: `default_limits`, `default_policies`, `default_users`.
+//! Translates `default_limits`, `default_policies` and `default_users` to `[new_vhosts]`.
 
 use crate::config::ByteSize;
 use crate::config::load::{parse_variable, put_at};
 use toml::{Table, Value};
 
-/// Sets what a key means in leveret's configuration.
+/// Translates one setting into `table`.
 ///
 /// # Errors
-/// What is wrong with the value.
+/// Returns the reason why the value is invalid.
 pub(super) fn set(table: &mut Table, words: &[&str], value: &str) -> Result<(), String> {
     let text = || Value::String(value.to_owned());
     let mut at = |path: &[&str], value| put_at(table, &[&["new_vhosts"][..], path].concat(), value);
@@ -31,12 +31,12 @@ pub(super) fn set(table: &mut Table, words: &[&str], value: &str) -> Result<(), 
     Ok(())
 }
 
-/// The value of a policy's setting.
+/// Parses the value of a policy key.
 fn setting(key: &str, value: &str) -> Result<Value, String> {
     match key {
         "expires" | "message_ttl" => milliseconds(value)
             .map(Value::Integer)
-            .ok_or_else(|| format!("{value} is not a duration: write 90s, 10m or 1h30m")),
+            .ok_or_else(|| format!("{value} is not a duration such as 90s, 10m or 1h30m")),
         "max_length_bytes" | "max_in_memory_bytes" => {
             let size: ByteSize = value.parse()?;
             Ok(Value::Integer(size.0.try_into().unwrap_or(i64::MAX)))
@@ -55,7 +55,7 @@ fn list(value: &str) -> Result<Value, String> {
     parse_variable(value, Some(&Value::Array(Vec::new())))
 }
 
-/// A duration such as `1h30m`; a number alone is none.
+/// Parses a duration such as `1h30m`. A number without a unit is invalid.
 // rabbitmq: cuttlefish_duration
 fn milliseconds(text: &str) -> Option<i64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();

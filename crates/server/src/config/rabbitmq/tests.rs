@@ -1,13 +1,13 @@
-//! Files as people have them, what leveret makes of them, and RabbitMQ's words for what is wrong.
+//! Tests the translation of realistic `rabbitmq.conf` files and the error texts.
 
 use super::*;
 use crate::config::load::{Loaded, load};
 use crate::config::{Config, DefaultQueueType, Flags, LogFormat, MemoryWatermark};
 
-/// A folder that is gone with the test.
-struct Folder(PathBuf);
+/// A temporary directory that is removed on drop.
+struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     fn new(name: &str, files: &[(&str, &str)]) -> Self {
         let folder = std::env::temp_dir().join(format!("leveret-{}-{name}", std::process::id()));
         for (file, text) in files {
@@ -25,14 +25,14 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
-        let _gone = std::fs::remove_dir_all(&self.0);
+        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
 fn loaded(name: &str, text: &str) -> Result<Loaded, String> {
-    Folder::new(name, &[("rabbitmq.conf", text)]).load("rabbitmq.conf", &[])
+    TempDir::new(name, &[("rabbitmq.conf", text)]).load("rabbitmq.conf", &[])
 }
 
 fn of(name: &str, text: &str) -> Config {
@@ -40,7 +40,7 @@ fn of(name: &str, text: &str) -> Config {
 }
 
 #[test]
-fn the_usual_keys_mean_what_they_mean_to_rabbitmq() {
+fn common_keys_are_translated() {
     let config = of(
         "usual",
         "listeners.tcp.default = 5673\nlisteners.tcp.local = 127.0.0.1:5674\nlisteners.tcp.v6 = ::1:5675
@@ -87,7 +87,7 @@ load_definitions = /etc/rabbitmq/definitions.json\n",
 }
 
 #[test]
-fn nothing_listens_where_the_file_says_none_and_tls_replaces_plain_management() {
+fn none_disables_a_listener_and_tls_replaces_plain_http() {
     let config = of(
         "tls",
         "listeners.tcp = none\nlisteners.ssl.1 = 5671\nssl_options.cacertfile = /ca.pem
@@ -106,7 +106,7 @@ management.ssl.port = 15671\nmanagement.ssl.certfile = /other.pem\nprometheus.ss
 }
 
 #[test]
-fn an_absolute_amount_of_memory_and_disk_beats_a_share() {
+fn absolute_limits_override_relative_ones() {
     let config = of(
         "absolute",
         "vm_memory_high_watermark.relative = 0.4\nvm_memory_high_watermark.absolute = 2GB
@@ -118,7 +118,7 @@ disk_free_limit.relative = 1.0\ndisk_free_limit.absolute = 1GB\n",
 }
 
 #[test]
-fn an_unknown_key_is_named_with_its_line_and_the_key_that_was_meant() {
+fn errors_have_line_numbers_and_suggestions() {
     for (name, text, error) in [
         (
             "typo",
@@ -138,23 +138,23 @@ fn an_unknown_key_is_named_with_its_line_and_the_key_that_was_meant() {
         (
             "truth",
             "loopback_users.guest = no\n",
-            "rabbitmq.conf:1: write true or false instead of no",
+            "rabbitmq.conf:1: expected true or false, found no",
         ),
         (
             "level",
             "log.file.level = loud\n",
-            "rabbitmq.conf:1: loud is not a level: write debug, info, warning, error or none",
+            "rabbitmq.conf:1: loud is not a level: expected debug, info, warning, error or none",
         ),
-        ("line", "heartbeat\n", "rabbitmq.conf:1: Syntax error: a line is `key = value`"),
+        ("line", "heartbeat\n", "rabbitmq.conf:1: Syntax error: expected `key = value`"),
         (
             "secret",
             "default_pass = encrypted:abc\n",
-            "rabbitmq.conf:1: default_pass: encrypted values are not read; write the value that `rabbitmqctl decode` shows, or $(VARIABLE)",
+            "rabbitmq.conf:1: default_pass: encrypted values are not supported; use the output of `rabbitmqctl decode`, or $(VARIABLE)",
         ),
         (
             "https",
             "definitions.import_backend = https\n",
-            "rabbitmq.conf:1: definitions come from files: write local_filesystem instead of https",
+            "rabbitmq.conf:1: only the local_filesystem import backend is supported, not https",
         ),
     ] {
         let found = loaded(name, text).unwrap_err();
@@ -163,7 +163,7 @@ fn an_unknown_key_is_named_with_its_line_and_the_key_that_was_meant() {
 }
 
 #[test]
-fn what_means_nothing_here_is_named_in_one_warning() {
+fn keys_without_effect_are_listed_in_one_warning() {
     let loaded = loaded(
         "nothing",
         "num_acceptors.tcp = 10\nmqtt.allow_anonymous = false\nauth_backends.1 = ldap
@@ -172,14 +172,14 @@ deprecated_features.permit.transient_nonexcl_queues = true\nlog.file = /var/log/
     .unwrap();
     assert_eq!(
         loaded.warnings,
-        ["these keys of RabbitMQ mean nothing here: auth_backends.1 = ldap, \
+        ["these RabbitMQ keys have no effect in leveret: auth_backends.1 = ldap, \
           deprecated_features.permit.transient_nonexcl_queues, log.file, mqtt.allow_anonymous, num_acceptors.tcp"]
     );
 }
 
 #[test]
-fn files_of_conf_d_come_later_by_name_and_win() {
-    let folder = Folder::new(
+fn conf_d_files_override_in_name_order() {
+    let folder = TempDir::new(
         "conf-d",
         &[
             ("rabbitmq.conf", "heartbeat = 1\nframe_max = 8192\nvhost_max = 5\n"),
@@ -193,7 +193,7 @@ fn files_of_conf_d_come_later_by_name_and_win() {
         (config.amqp.heartbeat, config.amqp.frame_max, config.limits.vhost_max),
         (3, 16_384, 5)
     );
-    let other = Folder::new("conf-e", &[("x.conf", "heartbeat = 9\n")]);
+    let other = TempDir::new("conf-e", &[("x.conf", "heartbeat = 9\n")]);
     let pattern = format!("{}/*.conf", other.0.display());
     let config =
         folder.load("rabbitmq.conf", &[("RABBITMQ_CONFIG_FILES", &pattern)]).unwrap().config;
@@ -201,7 +201,7 @@ fn files_of_conf_d_come_later_by_name_and_win() {
 }
 
 #[test]
-fn what_new_vhosts_begin_with_is_read() {
+fn vhost_defaults_are_translated() {
     let config = of(
         "new-vhosts",
         "default_limits.vhosts.1.pattern = ^b\ndefault_limits.vhosts.1.max_queues = 10
@@ -227,8 +227,8 @@ default_users.a\\.b.read = ^r\n",
 }
 
 #[test]
-fn the_environment_of_the_docker_image_is_read() {
-    let folder = Folder::new(
+fn docker_image_variables_are_translated() {
+    let folder = TempDir::new(
         "docker",
         &[
             ("rabbitmq.conf", "default_user = file\nheartbeat = 5\ndefault_pass = $(SEED)\n"),
@@ -236,7 +236,7 @@ fn the_environment_of_the_docker_image_is_read() {
             ("own.toml", "[amqp]\nheartbeat = 6\n"),
         ],
     );
-    // The extension may be left out.
+    // The extension may be omitted.
     let named = folder.0.join("rabbitmq").to_string_lossy().into_owned();
     let secret = folder.0.join("secret").to_string_lossy().into_owned();
     let variables = [
@@ -268,15 +268,15 @@ fn the_environment_of_the_docker_image_is_read() {
     let loaded = folder.load("own.toml", &more).unwrap();
     assert_eq!(loaded.config.auth.default_pass.0, "hush");
     assert_eq!(loaded.config.amqp.heartbeat, 8);
-    assert!(loaded.warnings[0].starts_with("there is no /nowhere/"), "{:?}", loaded.warnings);
+    assert!(loaded.warnings[0].starts_with("skipping /nowhere/"), "{:?}", loaded.warnings);
 }
 
 #[test]
 fn every_key_without_effect_is_listed_once_and_in_order() {
-    let keys: Vec<String> = keys::like(&[]);
+    let keys: Vec<String> = keys::known_keys_like(&[]);
     let listed: Vec<&String> = keys.iter().skip_while(|key| *key != "amqp10_client.*").collect();
     assert!(listed.len() > 250, "{}", listed.len());
-    assert!(listed.is_sorted(), "the list is sorted, so that a key is found");
+    assert!(listed.is_sorted(), "without_effect.txt must be sorted");
     let mut unique = keys.clone();
     unique.sort();
     unique.dedup();

@@ -1,5 +1,5 @@
-//! The accept loops: a TCP stream, or a TLS stream after its handshake, becomes a connection task.
-//! Errors of one client never end a loop; running out of descriptors slows it down.
+//! The AMQP accept loop: spawns a connection task for each stream, after the TLS handshake if there
+//! is one. A client's error never ends the loop, and descriptor exhaustion only slows it down.
 
 use crate::net::connection_task::{self, Context, Peer};
 use crate::net::tls::{self, Acceptor, Certificates};
@@ -11,104 +11,105 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, warn};
 
-/// How long the loop rests when the system has no descriptor left: long enough for others to be
-/// closed, short enough that nobody notices afterwards.
-const EXHAUSTED_REST: Duration = Duration::from_millis(200);
+/// The pause when file descriptors are exhausted: long enough for some to be closed, and short
+/// enough to go unnoticed afterwards.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// How long a client may take for the TLS handshake. RabbitMQ's value.
+/// The TLS handshake timeout, as in RabbitMQ.
 // rabbitmq: ssl_handshake_timeout
-const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The places for client connections, shared by all AMQP listeners. When none is left, clients
-/// wait in the backlog of the kernel.
+/// A limit on concurrent connections. All AMQP listeners share one. When no slot is free, clients
+/// wait in the kernel's backlog.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct ConnectionSlots {
     free: Arc<Semaphore>,
     n: u32,
 }
 
-impl Places {
-    /// So many places as `sockets` says, at most what a counter holds.
+impl ConnectionSlots {
+    /// Creates `sockets` slots, capped at 16 million.
     #[must_use]
     pub fn new(sockets: u64) -> Self {
-        let n = u32::try_from(sockets).unwrap_or(u32::MAX).min(PLACES_MAX);
+        let n = u32::try_from(sockets).unwrap_or(u32::MAX).min(SLOTS_MAX);
         Self { free: Arc::new(Semaphore::new(n as usize)), n }
     }
 
-    /// All places there are.
+    /// Returns the total number of slots.
     #[must_use]
     pub fn n(&self) -> u32 {
         self.n
     }
 
-    /// Waits until no connection is left. The accept loops must have ended: each holds a place for
-    /// its next client.
-    pub async fn emptied(&self) {
+    /// Waits until all connections have ended. The accept loops must be stopped first, because each
+    /// holds a slot for its next client.
+    pub async fn wait_until_empty(&self) {
         let _all = self.free.acquire_many(self.n).await;
     }
 
-    /// The next free place for a client of `listener`; `told` is when the log last said that there was none.
-    pub(crate) async fn take(
+    /// Waits for a free slot for `listener`. `last_warning` is the time of the last warning that none was
+    /// free.
+    pub(crate) async fn acquire(
         &self,
         listener: &TcpListener,
-        told: &mut Option<Instant>,
+        last_warning: &mut Option<Instant>,
     ) -> Option<OwnedSemaphorePermit> {
-        if let Ok(place) = Arc::clone(&self.free).try_acquire_owned() {
-            return Some(place);
+        if let Ok(slot) = Arc::clone(&self.free).try_acquire_owned() {
+            return Some(slot);
         }
-        if told.is_none_or(|at| at.elapsed() > FULL_TOLD_EVERY) {
-            *told = Some(now());
+        if last_warning.is_none_or(|at| at.elapsed() > FULL_WARNING_INTERVAL) {
+            *last_warning = Some(now());
             let port = listener.local_addr().map_or(0, |address| address.port());
             warn!(
                 port,
                 places = self.n,
-                "no place for another client connection; new ones wait until one closes"
+                "connection limit reached; new clients wait until a connection closes"
             );
         }
         Arc::clone(&self.free).acquire_owned().await.ok()
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "only how often the log repeats itself")]
+#[expect(clippy::disallowed_methods, reason = "only used to rate-limit a warning")]
 fn now() -> Instant {
     Instant::now()
 }
 
-/// More sockets than any machine serves; keeps the count in 32 bits.
-const PLACES_MAX: u32 = 16_000_000;
+/// More sockets than any machine can serve; keeps the count within 32 bits.
+const SLOTS_MAX: u32 = 16_000_000;
 
-/// How often the log says that there is no place left.
-const FULL_TOLD_EVERY: Duration = Duration::from_secs(10);
+/// The minimum interval between warnings that no slot is free.
+const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Accepts until the task is dropped. With `tls` every stream is a TLS stream.
+/// Accepts connections until the task is dropped. If `tls` is set, every connection uses TLS.
 pub async fn run(
     listener: TcpListener,
     tls: Option<Certificates>,
-    places: Places,
+    slots: ConnectionSlots,
     context: Arc<Context>,
 ) {
     let mut exhausted = false;
-    let mut told_full = None;
+    let mut last_full_warning = None;
     loop {
-        let Some(place) = places.take(&listener, &mut told_full).await else { return };
+        let Some(slot) = slots.acquire(&listener, &mut last_full_warning).await else { return };
         match listener.accept().await {
             Ok((stream, remote)) => {
                 exhausted = false;
                 let tls = tls.as_ref().map(|tls| tls.borrow().clone());
-                start(stream, remote, tls, place, Arc::clone(&context));
+                spawn_connection(stream, remote, tls, slot, Arc::clone(&context));
             }
             Err(error) if is_exhausted(&error) => {
                 if !exhausted {
                     warn!(
                         %error,
-                        "cannot accept clients: no file descriptor is left (see ulimit -n); trying again"
+                        "cannot accept clients: out of file descriptors (see ulimit -n); retrying"
                     );
                 }
                 exhausted = true;
-                tokio::time::sleep(EXHAUSTED_REST).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
-            // The client was gone before it was accepted.
-            Err(error) => debug!(%error, "accept"),
+            // The client disconnected before it was accepted.
+            Err(error) => debug!(%error, "accept failed"),
         }
     }
 }
@@ -121,44 +122,44 @@ fn is_exhausted(error: &std::io::Error) -> bool {
         .any(|errno| code == Some(errno.raw_os_error()))
 }
 
-fn start(
+fn spawn_connection(
     stream: TcpStream,
     remote: SocketAddr,
     tls: Option<Acceptor>,
-    place: OwnedSemaphorePermit,
+    slot: OwnedSemaphorePermit,
     context: Arc<Context>,
 ) {
     let Ok(local) = stream.local_addr() else { return };
     if let Err(error) = socket::prepare(&stream) {
-        debug!(%remote, %error, "cannot set the options of a socket");
+        debug!(%remote, %error, "cannot set socket options");
     }
     let peer = Peer { remote: unmapped(remote), local: unmapped(local), tls: None };
     tokio::spawn(async move {
-        let _place = place;
+        let _slot = slot;
         match tls {
             None => connection_task::serve(stream, peer, context).await,
-            // On its own, so that plain connections have no room for it.
+            // Boxed, so that the tasks of plain connections do not reserve space for the TLS state.
             Some(acceptor) => Box::pin(serve_tls(stream, peer, acceptor, context)).await,
         }
     });
 }
 
-/// A client that came over IPv4 to a dual-stack socket has an IPv4 address.
+/// Converts an IPv4-mapped address from a dual-stack socket to plain IPv4.
 fn unmapped(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 async fn serve_tls(stream: TcpStream, mut peer: Peer, acceptor: Acceptor, context: Arc<Context>) {
-    match tokio::time::timeout(TLS_HANDSHAKE_MAX, acceptor.rustls.accept(stream)).await {
+    match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.rustls.accept(stream)).await {
         Ok(Ok(stream)) => {
-            peer.tls = Some(tls::facts(stream.get_ref().1, acceptor.login_from));
+            peer.tls = Some(tls::session_info(stream.get_ref().1, acceptor.login_from));
             connection_task::serve(stream, peer, context).await;
         }
         Ok(Err(error)) => warn!(client = %peer.remote, %error, "TLS handshake failed"),
         Err(_) => warn!(
             client = %peer.remote,
-            "TLS handshake not finished after {} s",
-            TLS_HANDSHAKE_MAX.as_secs()
+            "TLS handshake timed out after {} s",
+            TLS_HANDSHAKE_TIMEOUT.as_secs()
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! What people write where a listener's address is wanted, and what it stands for.
+//! Parses and resolves listen addresses.
 
 use super::ListenError;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -6,16 +6,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 /// An address to listen on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listen {
-    /// Where.
+    /// The socket address.
     pub address: SocketAddr,
-    /// An IPv6 wildcard whose port another entry wants for IPv4.
+    /// Whether this is an IPv6 address whose port another entry uses for IPv4.
     pub ipv6_only: bool,
 }
 
-/// Reads a list of addresses. A host name stands for all of its addresses.
+/// Resolves a list of addresses. A host name expands to all of its addresses.
 ///
 /// # Errors
-/// Names the first text that is not an address.
+/// Names the first invalid address.
 pub fn resolve(texts: &[String]) -> Result<Vec<Listen>, ListenError> {
     let mut addresses: Vec<SocketAddr> = Vec::new();
     for text in texts {
@@ -32,8 +32,8 @@ pub fn resolve(texts: &[String]) -> Result<Vec<Listen>, ListenError> {
         .collect())
 }
 
-/// Every interface: of both families where the machine has IPv6.
-fn everywhere() -> IpAddr {
+/// Returns the wildcard address: dual-stack if the machine has IPv6, otherwise IPv4.
+fn wildcard() -> IpAddr {
     let both = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
     if UdpSocket::bind((both, 0)).is_ok() { both } else { IpAddr::V4(Ipv4Addr::UNSPECIFIED) }
 }
@@ -43,10 +43,10 @@ fn resolve_one(text: &str) -> Result<Vec<SocketAddr>, ListenError> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return Ok(vec![address]);
     }
-    // `:5672` and `*:5672` are common ways to say every interface.
+    // `:5672` and `*:5672` both mean all interfaces.
     if let Some(port) = text.strip_prefix("*:").or_else(|| text.strip_prefix(':')) {
         let port = port.parse().map_err(|_| bad(String::new()))?;
-        return Ok(vec![SocketAddr::new(everywhere(), port)]);
+        return Ok(vec![SocketAddr::new(wildcard(), port)]);
     }
     if !text.contains(':') {
         return Err(bad(String::new()));

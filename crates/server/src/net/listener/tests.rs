@@ -1,6 +1,6 @@
-//! Addresses as people write them, and sockets on loopback.
+//! Tests address parsing and loopback listeners.
 
-use super::accept::Places;
+use super::accept::ConnectionSlots;
 use super::address::{Listen, resolve};
 use super::*;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -11,7 +11,7 @@ fn list(texts: &[&str]) -> Result<Vec<Listen>, String> {
 }
 
 #[test]
-fn addresses_are_read_as_people_write_them() {
+fn common_address_forms_are_parsed() {
     for (text, address) in [("127.0.0.1:5672", "127.0.0.1:5672"), ("[::1]:5672", "[::1]:5672")] {
         assert_eq!(list(&[text]).unwrap()[0].address, address.parse().unwrap(), "{text}");
     }
@@ -22,7 +22,7 @@ fn addresses_are_read_as_people_write_them() {
     assert!(list(&["localhost:5672"]).unwrap().iter().all(|l| l.address.ip().is_loopback()));
     for text in ["5672", "127.0.0.1", "1.2.3.4:99999", ":x", ""] {
         let error = list(&[text]).unwrap_err();
-        assert!(error.contains("write HOST:PORT"), "{error}");
+        assert!(error.contains("expected HOST:PORT"), "{error}");
     }
 }
 
@@ -35,9 +35,9 @@ fn a_wildcard_shares_its_port_with_the_other_family() {
 }
 
 #[tokio::test]
-async fn a_dual_stack_listener_takes_both_families() {
+async fn dual_stack_listener_accepts_both_families() {
     let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-    // A machine without IPv6 cannot show this.
+    // Skip the test on a machine without IPv6.
     let Ok(listener) = bind(wildcard, false) else { return };
     let listener = listener.listen(16).unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -50,7 +50,7 @@ async fn a_dual_stack_listener_takes_both_families() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_told_with_what_to_do() {
+async fn port_in_use_error_gives_advice() {
     let first = bind("127.0.0.1:0".parse().unwrap(), false).unwrap();
     let address = first.address();
     let _first = first.listen(16).unwrap();
@@ -60,20 +60,20 @@ async fn a_port_in_use_is_told_with_what_to_do() {
 }
 
 #[tokio::test]
-async fn places_are_given_back() {
+async fn connection_slots_are_released() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let places = Places::new(2);
-    let first = places.take(&listener, &mut None).await.unwrap();
-    let second = places.take(&listener, &mut None).await.unwrap();
-    let mut told = None;
+    let slots = ConnectionSlots::new(2);
+    let first = slots.acquire(&listener, &mut None).await.unwrap();
+    let second = slots.acquire(&listener, &mut None).await.unwrap();
+    let mut last_warning = None;
     {
-        let mut third = std::pin::pin!(places.take(&listener, &mut told));
+        let mut third = std::pin::pin!(slots.acquire(&listener, &mut last_warning));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(third.as_mut().poll(&mut context).is_pending());
         drop(first);
         drop(third.await);
     }
     drop(second);
-    assert!(told.is_some(), "the log says that there was none");
-    places.emptied().await;
+    assert!(last_warning.is_some(), "a warning is logged when no slot is free");
+    slots.wait_until_empty().await;
 }

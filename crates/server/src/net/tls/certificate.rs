@@ -1,25 +1,25 @@
-//! The names in a client's certificate, written as RabbitMQ writes them: the subject is the user
-//! name of SASL EXTERNAL, so one letter of difference locks people out.
+//! Formats the names in a client certificate exactly as RabbitMQ does. The subject is the user name
+//! for SASL EXTERNAL, so any difference would lock users out.
 
 use crate::config::CertLoginFrom;
 use leveret_engine::Timestamp;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name};
 
-/// What is read of a client's certificate after it was verified.
+/// The fields of a verified client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerCertificate {
-    /// The subject as in RFC 4514, most specific part first: `CN=client,O=Example`.
+    /// The subject in RFC 4514 form, most specific part first: `CN=client,O=Example`.
     pub subject: String,
     /// The issuer in the same form.
     pub issuer: String,
-    /// The validity, as `2025-01-01T00:00:00Z - 2026-01-01T00:00:00Z`.
+    /// The validity period, as `2025-01-01T00:00:00Z - 2026-01-01T00:00:00Z`.
     pub validity: String,
     /// The common name of the subject, if it has one.
     pub common_name: Option<String>,
 }
 
 impl PeerCertificate {
-    /// Reads a certificate in DER. `None` when it cannot be read, which a verified one always can.
+    /// Parses a DER certificate. Returns `None` if it is malformed, which a verified one never is.
     #[must_use]
     pub fn read(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -33,12 +33,16 @@ impl PeerCertificate {
         Some(Self {
             subject: rfc4514(certificate.subject()),
             issuer: rfc4514(certificate.issuer()),
-            validity: format!("{} - {}", moment(&validity.not_before), moment(&validity.not_after)),
+            validity: format!(
+                "{} - {}",
+                format_time(&validity.not_before),
+                format_time(&validity.not_after)
+            ),
             common_name,
         })
     }
 
-    /// The user name of EXTERNAL.
+    /// Returns the user name for SASL EXTERNAL.
     #[must_use]
     pub fn login(&self, from: CertLoginFrom) -> Option<&str> {
         match from {
@@ -48,14 +52,14 @@ impl PeerCertificate {
     }
 }
 
-/// When a certificate in DER ends to be valid.
+/// Returns the expiry time of a DER certificate.
 pub(super) fn not_after(der: &[u8]) -> Option<Timestamp> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let seconds = certificate.validity().not_after.timestamp();
     Some(Timestamp(u64::try_from(seconds).unwrap_or(0) * 1000))
 }
 
-fn moment(time: &x509_parser::time::ASN1Time) -> String {
+fn format_time(time: &x509_parser::time::ASN1Time) -> String {
     let time = time.to_datetime();
     let date = time.date();
     let (hour, minute, second) = time.time().as_hms();
@@ -85,7 +89,7 @@ fn rfc4514(name: &X509Name<'_>) -> String {
     parts.join(",")
 }
 
-/// The names that RabbitMQ prints; anything else keeps its number.
+/// Returns RabbitMQ's short name for an attribute OID, or the OID itself if there is none.
 fn short_name(oid: &str) -> &str {
     match oid {
         "2.5.4.3" => "CN",

@@ -1,4 +1,4 @@
-//! Handshakes over a pipe with certificates made on the spot.
+//! Tests TLS handshakes over an in-memory pipe with generated certificates.
 
 use super::*;
 use crate::config::CertLoginFrom;
@@ -13,7 +13,7 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
-/// An authority, a server certificate for `localhost` and a client certificate, in files.
+/// Temporary files with a CA, a server certificate for `localhost` and a client certificate.
 struct Files {
     dir: PathBuf,
 }
@@ -96,7 +96,7 @@ impl Files {
 
 impl Drop for Files {
     fn drop(&mut self) {
-        let _gone = std::fs::remove_dir_all(&self.dir);
+        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -115,47 +115,47 @@ fn distinguished_name(parts: &[(DnType, &str)]) -> DistinguishedName {
     name
 }
 
-/// Shakes hands, carries one byte each way, and returns what the server knows then.
-async fn handshake(acceptor: Acceptor, connector: TlsConnector) -> std::io::Result<TlsFacts> {
-    let (near, far) = duplex(16 * 1024);
+/// Performs a handshake, sends one byte each way and returns the server's session details.
+async fn handshake(acceptor: Acceptor, connector: TlsConnector) -> std::io::Result<TlsInfo> {
+    let (client_end, server_end) = duplex(16 * 1024);
     let server = async {
-        let mut stream = acceptor.rustls.accept(far).await?;
+        let mut stream = acceptor.rustls.accept(server_end).await?;
         let byte = stream.read_u8().await?;
         stream.write_u8(byte + 1).await?;
         stream.flush().await?;
-        Ok::<_, std::io::Error>(facts(stream.get_ref().1, acceptor.login_from))
+        Ok::<_, std::io::Error>(session_info(stream.get_ref().1, acceptor.login_from))
     };
     let client = async {
         let name = ServerName::try_from("localhost").unwrap();
-        let mut stream = connector.connect(name, near).await?;
+        let mut stream = connector.connect(name, client_end).await?;
         stream.write_u8(41).await?;
         stream.flush().await?;
         stream.read_u8().await
     };
     let (server, client) = tokio::join!(server, client);
-    let facts = server?;
+    let info = server?;
     assert_eq!(client?, 42);
-    Ok(facts)
+    Ok(info)
 }
 
 #[tokio::test]
-async fn a_client_without_certificate_is_served_and_has_no_name() {
+async fn client_without_certificate_is_anonymous() {
     let files = Files::new("server");
-    let facts = handshake(acceptor(&files.tls()).unwrap(), files.client(false)).await.unwrap();
-    assert_eq!(facts.protocol, Some("tlsv1.3"));
-    assert!(facts.cipher.unwrap().starts_with("TLS13_"));
-    assert_eq!(facts.certificate, None);
+    let info = handshake(acceptor(&files.tls()).unwrap(), files.client(false)).await.unwrap();
+    assert_eq!(info.protocol, Some("tlsv1.3"));
+    assert!(info.cipher.unwrap().starts_with("TLS13_"));
+    assert_eq!(info.certificate, None);
 }
 
 #[tokio::test]
-async fn a_verified_client_is_known_by_its_subject() {
+async fn verified_client_is_identified_by_its_subject() {
     let files = Files::new("mutual");
     let mut tls = files.mutual(true);
     tls.cert_login_from = CertLoginFrom::CommonName;
     let acceptor = acceptor(&tls).unwrap();
-    let facts = handshake(acceptor, files.client(true)).await.unwrap();
-    assert_eq!(facts.login.as_deref(), Some("reader"));
-    let certificate = facts.certificate.unwrap();
+    let info = handshake(acceptor, files.client(true)).await.unwrap();
+    assert_eq!(info.login.as_deref(), Some("reader"));
+    let certificate = info.certificate.unwrap();
     assert_eq!(certificate.subject, r"CN=reader,O=Hare\, Inc,C=DE");
     assert_eq!(certificate.issuer, "CN=Test authority");
     assert_eq!(
@@ -167,7 +167,7 @@ async fn a_verified_client_is_known_by_its_subject() {
 }
 
 #[tokio::test]
-async fn a_certificate_can_be_demanded_or_left_to_the_client() {
+async fn client_certificate_is_required_or_optional() {
     let files = Files::new("demand");
     let refused = handshake(acceptor(&files.mutual(true)).unwrap(), files.client(false)).await;
     assert!(refused.is_err());
@@ -176,24 +176,24 @@ async fn a_certificate_can_be_demanded_or_left_to_the_client() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_strangers_is_refused() {
-    let (files, strangers) = (Files::new("ours"), Files::new("theirs"));
+async fn certificate_from_untrusted_ca_is_rejected() {
+    let (files, untrusted) = (Files::new("ours"), Files::new("theirs"));
     for name in ["client.pem", "client.key"] {
-        std::fs::copy(strangers.dir.join(name), files.dir.join(name)).unwrap();
+        std::fs::copy(untrusted.dir.join(name), files.dir.join(name)).unwrap();
     }
     let refused = handshake(acceptor(&files.mutual(false)).unwrap(), files.client(true)).await;
     assert!(refused.is_err());
 }
 
 #[test]
-fn files_that_are_not_what_they_should_be_are_named() {
+fn invalid_files_are_named_in_errors() {
     let files = Files::new("wrong");
     let message = |tls: &Tls| acceptor(tls).map(|_| ()).unwrap_err().to_string();
     let mut tls = files.tls();
     tls.certfile = Some(files.dir.join("absent.pem"));
     assert!(message(&tls).contains("tls.certfile") && message(&tls).contains("absent.pem"));
     tls.certfile = Some(files.dir.join("server.key"));
-    assert!(message(&tls).contains("there is none in it"), "{}", message(&tls));
+    assert!(message(&tls).contains("server.key"), "{}", message(&tls));
     let mut tls = files.tls();
     tls.keyfile = Some(files.dir.join("client.key"));
     assert!(message(&tls).contains("cannot be used"), "{}", message(&tls));

@@ -1,5 +1,5 @@
-//! Keeps the log readable when thousands of clients come, fail or go at once: of lines that are alike, only so many are
-//! written in a second, and then how many were not.
+//! Limits the lines per second from each log statement, which keeps the log readable when thousands
+//! of clients connect or fail at once. Suppressed lines are counted.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -8,28 +8,28 @@ use tracing::callsite::Identifier;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Filter};
 
-/// Lines of one kind that are written in a second, at most.
-const ALIKE_MAX: u32 = 100;
+/// The maximum number of lines per log statement and second.
+const LINES_PER_SECOND_MAX: u32 = 100;
 
-/// What is never left out: who changed what.
+/// The target of the audit log, which is never suppressed.
 const AUDIT: &str = "audit";
 
-/// Counts the lines of each kind in this second.
+/// A filter that counts the lines of each log statement in the current second.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Flood(Arc<Mutex<Second>>);
+pub(super) struct RateLimit(Arc<Mutex<Second>>);
 
 #[derive(Debug, Default)]
 struct Second {
     written: HashMap<Identifier, u32>,
-    left_out: u64,
+    suppressed: u64,
 }
 
-impl Flood {
-    /// Begins another second, and says how many lines of the last one were left out.
+impl RateLimit {
+    /// Starts a new second and returns the number of lines suppressed in the last one.
     pub(super) fn next_second(&self) -> u64 {
         let mut second = self.0.lock();
         second.written.clear();
-        std::mem::take(&mut second.left_out)
+        std::mem::take(&mut second.suppressed)
     }
 
     fn admits(&self, line: &Metadata<'_>) -> bool {
@@ -39,13 +39,13 @@ impl Flood {
         let mut second = self.0.lock();
         let written = second.written.entry(line.callsite()).or_default();
         *written += 1;
-        let admitted = *written <= ALIKE_MAX;
-        second.left_out += u64::from(!admitted);
+        let admitted = *written <= LINES_PER_SECOND_MAX;
+        second.suppressed += u64::from(!admitted);
         admitted
     }
 }
 
-impl<S: Subscriber> Filter<S> for Flood {
+impl<S: Subscriber> Filter<S> for RateLimit {
     fn enabled(&self, _: &Metadata<'_>, _: &Context<'_, S>) -> bool {
         true
     }
@@ -62,7 +62,7 @@ mod tests {
     use tracing_subscriber::Layer as _;
     use tracing_subscriber::layer::SubscriberExt as _;
 
-    /// Counts lines.
+    /// A writer that counts lines.
     #[derive(Clone, Default)]
     struct Lines(Arc<Mutex<u32>>);
 
@@ -78,21 +78,21 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_are_alike_are_bounded_in_each_second_and_others_are_not() {
-        let (flood, lines) = (Flood::default(), Lines::default());
+    fn repeated_lines_are_limited_per_statement_and_second() {
+        let (limit, lines) = (RateLimit::default(), Lines::default());
         let writer = lines.clone();
         let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone());
-        let log = tracing_subscriber::registry().with(layer.with_filter(flood.clone()));
+        let log = tracing_subscriber::registry().with(layer.with_filter(limit.clone()));
         let written = || std::mem::take(&mut *lines.0.lock());
         tracing::subscriber::with_default(log, || {
-            let client_comes = || tracing::info!("connection open");
-            (0..250).for_each(|_| client_comes());
+            let log_open = || tracing::info!("connection open");
+            (0..250).for_each(|_| log_open());
             tracing::warn!("something else");
-            assert_eq!((written(), flood.next_second()), (ALIKE_MAX + 1, 150));
-            client_comes();
-            assert_eq!((written(), flood.next_second()), (1, 0));
+            assert_eq!((written(), limit.next_second()), (LINES_PER_SECOND_MAX + 1, 150));
+            log_open();
+            assert_eq!((written(), limit.next_second()), (1, 0));
             (0..250).for_each(|_| tracing::info!(target: AUDIT, "changed by HTTP"));
-            assert_eq!((written(), flood.next_second()), (250, 0));
+            assert_eq!((written(), limit.next_second()), (250, 0));
         });
     }
 }

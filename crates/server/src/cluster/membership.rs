@@ -1,13 +1,13 @@
-//! What the data directory remembers of the cluster: which one, and which node this is.
+//! The cluster membership files in the data directory.
 //!
-//! | file | meaning |
+//! | File | Meaning |
 //! |---|---|
-//! | `cluster.json` | this is a node of a cluster |
-//! | `cluster.joining` | it is to become one at the next start: what it will remember |
-//! | `cluster.leaving` | it is to be alone at the next start |
+//! | `cluster.json` | the cluster and node identity of a member |
+//! | `cluster.joining` | the identity to adopt at the next start |
+//! | `cluster.leaving` | the broker becomes standalone at the next start |
 
 use crate::startup::{MESSAGES, META};
-use crate::storage::data_dir::write_whole;
+use crate::storage::data_dir::write_atomically;
 use leveret_cluster::replication::wire::ClusterId;
 use leveret_cluster::replication::{NodeId, NodeRole};
 use serde::{Deserialize, Serialize};
@@ -21,37 +21,38 @@ const MEMBER: &str = "cluster.json";
 const JOINING: &str = "cluster.joining";
 const LEAVING: &str = "cluster.leaving";
 
-/// What is put behind the names of folders that are no longer used.
-const ASIDE: &str = "before";
+/// The suffix for retired store directories, as in `meta.before-1`.
+const RETIRED_SUFFIX: &str = "before";
 
-/// Which node of which cluster this is.
+/// The contents of `cluster.json`: this node's identity in its cluster. The field names are the
+/// file's keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remembered {
-    /// The cluster, as text: numbers of this size are not for JSON.
+pub(crate) struct MemberRecord {
+    /// The cluster id in hexadecimal, because JSON numbers cannot hold 128 bits.
     cluster: String,
     node: u64,
-    /// Where the others reach this node.
+    /// The address at which peers reach this node.
     pub(crate) address: Arc<str>,
     pub(crate) witness: bool,
-    /// The others as they were when this node joined. A founder had none.
+    /// The peers at the time this node joined. Empty for the node that created the cluster.
     others: Vec<(u64, Arc<str>)>,
 }
 
-/// Why the directory cannot be read or changed.
+/// An error in reading or writing the membership files.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", path.display())]
-pub struct FolderError {
+pub struct MembershipFileError {
     path: PathBuf,
     reason: String,
 }
 
-impl FolderError {
-    pub(crate) fn of(what: &str, error: &io::Error) -> Self {
+impl MembershipFileError {
+    pub(crate) fn new(what: &str, error: &io::Error) -> Self {
         Self { path: what.into(), reason: error.to_string() }
     }
 }
 
-impl Remembered {
+impl MemberRecord {
     pub(crate) fn new(
         cluster: ClusterId,
         node: NodeId,
@@ -80,58 +81,62 @@ impl Remembered {
         if self.witness { NodeRole::Witness } else { NodeRole::Data }
     }
 
-    pub(crate) fn others(&self) -> Vec<(NodeId, Arc<str>)> {
+    pub(crate) fn peers(&self) -> Vec<(NodeId, Arc<str>)> {
         let others = self.others.iter();
         others.map(|(node, address)| (NodeId(*node), Arc::clone(address))).collect()
     }
 }
 
-/// Whether a broker has never run here. One that has keeps what it has, and one that has left its cluster stays out of it.
+/// Returns whether no broker has run in this directory. Only a new node uses seed discovery: an
+/// existing broker keeps its data, and one that has left a cluster must not rejoin it.
 pub(crate) fn is_new(data_dir: &Path) -> bool {
     ![META, LEAVING].iter().any(|name| data_dir.join(name).exists())
 }
 
-/// Whether the directory is that of a node of a cluster.
+/// Returns whether the directory belongs to a cluster node.
 pub(crate) fn is_member(data_dir: &Path) -> bool {
     data_dir.join(MEMBER).exists()
 }
 
-/// What the directory remembers, after what was to happen at this start has happened.
-pub(crate) fn settle(data_dir: &Path) -> Result<Option<Remembered>, FolderError> {
+/// Completes a pending join or leave, and returns the resulting membership.
+pub(crate) fn apply_pending(data_dir: &Path) -> Result<Option<MemberRecord>, MembershipFileError> {
     let (member, joining) = (data_dir.join(MEMBER), data_dir.join(JOINING));
     if data_dir.join(LEAVING).exists() {
-        set_aside(data_dir)?;
+        retire_stores(data_dir)?;
         let removed = if member.exists() { fs::remove_file(&member) } else { Ok(()) };
         removed.map_err(|error| failed(&member, &error))?;
         let leaving = data_dir.join(LEAVING);
         fs::remove_file(&leaving).map_err(|error| failed(&leaving, &error))?;
-        info!("this broker has left its cluster and begins anew, alone");
+        info!("left the cluster; starting as an empty standalone broker");
     }
     if joining.exists() {
-        let remembered = read(&joining)?;
-        if !remembered.others.is_empty() {
-            // What was agreed on alone, and the numbers of its queues, mean something else in the cluster.
-            set_aside(data_dir)?;
+        let record = read(&joining)?;
+        if !record.others.is_empty() {
+            // The standalone Raft log and its queue ids would conflict with those of the cluster.
+            retire_stores(data_dir)?;
         }
         fs::rename(&joining, &member).map_err(|error| failed(&member, &error))?;
     }
     if member.exists() { read(&member).map(Some) } else { Ok(None) }
 }
 
-/// At the next start this is a node of a cluster.
-pub(crate) fn will_join(data_dir: &Path, remembered: &Remembered) -> Result<(), FolderError> {
+/// Records that the broker joins a cluster at the next start.
+pub(crate) fn schedule_join(
+    data_dir: &Path,
+    record: &MemberRecord,
+) -> Result<(), MembershipFileError> {
     let path = data_dir.join(JOINING);
-    let bytes = serde_json::to_vec_pretty(remembered).unwrap_or_default();
+    let bytes = serde_json::to_vec_pretty(record).unwrap_or_default();
     write(&path, &bytes)
 }
 
-/// At the next start this broker is alone, and new.
-pub(crate) fn will_leave(data_dir: &Path) -> Result<(), FolderError> {
+/// Records that the broker becomes an empty standalone broker at the next start.
+pub(crate) fn schedule_leave(data_dir: &Path) -> Result<(), MembershipFileError> {
     write(&data_dir.join(LEAVING), b"")
 }
 
-/// Puts what the broker keeps where the next start does not find it. It is not deleted: that is for a person.
-fn set_aside(data_dir: &Path) -> Result<(), FolderError> {
+/// Renames the stores so that the broker starts empty. Deleting them is left to the operator.
+fn retire_stores(data_dir: &Path) -> Result<(), MembershipFileError> {
     for name in [META, MESSAGES] {
         let from = data_dir.join(name);
         if !from.exists() {
@@ -139,28 +144,28 @@ fn set_aside(data_dir: &Path) -> Result<(), FolderError> {
         }
         let mut n = 1;
         let to = loop {
-            let to = data_dir.join(format!("{name}.{ASIDE}-{n}"));
+            let to = data_dir.join(format!("{name}.{RETIRED_SUFFIX}-{n}"));
             if !to.exists() {
                 break to;
             }
             n += 1;
         };
         fs::rename(&from, &to).map_err(|error| failed(&to, &error))?;
-        info!(folder = %to.display(), "set aside; it is no longer used and can be deleted");
+        info!(folder = %to.display(), "store directory is no longer used and can be deleted");
     }
     Ok(())
 }
 
-fn read(path: &Path) -> Result<Remembered, FolderError> {
+fn read(path: &Path) -> Result<MemberRecord, MembershipFileError> {
     let bytes = fs::read(path).map_err(|error| failed(path, &error))?;
     serde_json::from_slice(&bytes)
-        .map_err(|error| FolderError { path: path.to_owned(), reason: error.to_string() })
+        .map_err(|error| MembershipFileError { path: path.to_owned(), reason: error.to_string() })
 }
 
-fn write(path: &Path, bytes: &[u8]) -> Result<(), FolderError> {
-    write_whole(path, bytes).map_err(|error| failed(path, &error))
+fn write(path: &Path, bytes: &[u8]) -> Result<(), MembershipFileError> {
+    write_atomically(path, bytes).map_err(|error| failed(path, &error))
 }
 
-fn failed(path: &Path, error: &io::Error) -> FolderError {
-    FolderError { path: path.to_owned(), reason: error.to_string() }
+fn failed(path: &Path, error: &io::Error) -> MembershipFileError {
+    MembershipFileError { path: path.to_owned(), reason: error.to_string() }
 }

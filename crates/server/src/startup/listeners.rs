@@ -1,0 +1,92 @@
+//! The TCP listeners. They are bound early, so that an unusable address fails the start before
+//! recovery, and they listen only once the broker is ready.
+
+use super::{Protocol, Server, StartError};
+use crate::config::Config;
+use crate::net::connection_task::Context;
+use crate::net::http;
+use crate::net::listener::{self, Bound, accept, address};
+use axum::Router;
+use leveret_management::State;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// A listener that is bound but not yet listening.
+pub(super) struct BoundListener {
+    /// The configuration key, for errors.
+    key: &'static str,
+    protocol: Protocol,
+    socket: Bound,
+}
+
+impl BoundListener {
+    pub(super) fn endpoint(&self) -> (Protocol, SocketAddr) {
+        (self.protocol, self.socket.address())
+    }
+}
+
+/// Binds the addresses of all listeners.
+pub(super) fn bind(config: &Config) -> Result<Vec<BoundListener>, StartError> {
+    let mut all = Vec::new();
+    for (key, protocol, texts) in [
+        ("amqp.listen", Protocol::Amqp, &config.amqp.listen),
+        ("amqp.tls_listen", Protocol::Amqps, &config.amqp.tls_listen),
+        ("management.listen", Protocol::Http, &config.management.listen),
+        ("management.tls_listen", Protocol::Https, &config.management.tls_listen),
+        ("prometheus.listen", Protocol::Prometheus, &config.prometheus.listen),
+        ("prometheus.tls_listen", Protocol::PrometheusTls, &config.prometheus.tls_listen),
+    ] {
+        let failed = |source| StartError::Listen { key, source };
+        for listen in address::resolve(texts).map_err(failed)? {
+            let socket = listener::bind(listen.address, listen.ipv6_only).map_err(failed)?;
+            all.push(BoundListener { key, protocol, socket });
+        }
+    }
+    Ok(all)
+}
+
+impl Server {
+    /// Starts listening and spawns an accept loop for each listener.
+    pub(super) fn serve_listeners(
+        &mut self,
+        config: &Config,
+        listeners: Vec<BoundListener>,
+        state: &State,
+    ) -> Result<(), StartError> {
+        let context =
+            Arc::new(Context { node: Arc::clone(&self.node), clock: Arc::clone(&self.clock) });
+        let api =
+            with_prefix(&config.management.path_prefix, leveret_management::router(state.clone()));
+        let metrics = leveret_management::metrics_router(state.clone(), &config.prometheus.path);
+        for BoundListener { key, protocol, socket } in listeners {
+            let socket = socket
+                .listen(config.amqp.backlog)
+                .map_err(|source| StartError::Listen { key, source })?;
+            let tls = self.live.certificates.as_ref().filter(|_| protocol.is_tls());
+            let tls = tls.map(watch::Sender::subscribe);
+            let closing = self.closing.subscribe();
+            match protocol {
+                Protocol::Amqp | Protocol::Amqps => {
+                    let (slots, context) = (self.slots.clone(), Arc::clone(&context));
+                    self.accepting.spawn(accept::run(socket, tls, slots, context))
+                }
+                Protocol::Http | Protocol::Https => {
+                    self.background.spawn(http::run(socket, tls, api.clone(), closing))
+                }
+                Protocol::Prometheus | Protocol::PrometheusTls => {
+                    self.background.spawn(http::run(socket, tls, metrics.clone(), closing))
+                }
+            };
+        }
+        Ok(())
+    }
+}
+
+/// Nests a router below a path prefix, which may be empty.
+fn with_prefix(prefix: &str, router: Router) -> Router {
+    match prefix.trim_end_matches('/') {
+        "" => router,
+        prefix => Router::new().nest(prefix, router),
+    }
+}

@@ -1,0 +1,95 @@
+//! The recovery phase of startup: finds the cluster, opens both stores and rebuilds the node.
+
+use super::metadata::{self, OpenedMetadata, RaftHandle};
+use super::settings::{connection_config, limit, login_failures_max};
+use super::{StartError, messages, random};
+use crate::clock::Clock;
+use crate::cluster::start::ClusterEndpoint;
+use crate::cluster::{self, PeerHandler};
+use crate::config::Config;
+use crate::storage::Storage;
+use crate::storage::data_dir::DataDir;
+use leveret_cluster::{AgreedState, Member};
+use leveret_engine::Timestamp;
+use leveret_node::{Membership, Node, NodeConfig};
+use leveret_store::RocksStore;
+use std::sync::Arc;
+
+/// A node whose queues are recovered and whose storage threads are running.
+pub(super) struct RecoveredNode {
+    pub(super) storage: Storage,
+    pub(super) node: Arc<Node>,
+    pub(super) raft: RaftHandle,
+    pub(super) store: Arc<RocksStore>,
+    /// The peer listener, if `cluster.listen` is set.
+    pub(super) cluster: Option<ClusterEndpoint>,
+}
+
+/// Recovers the node from the data directory. A cluster node waits here until a majority of its
+/// cluster is reachable.
+pub(super) async fn recover(
+    config: &Arc<Config>,
+    data_dir: &DataDir,
+    clock: &Arc<Clock>,
+) -> Result<RecoveredNode, StartError> {
+    let cluster = cluster::start::open(config, data_dir.path(), clock).await?;
+    let store = messages::open(data_dir)?;
+    let member = cluster.as_ref().and_then(|cluster| cluster.member(&store));
+    if member.is_none() {
+        messages::require_metadata(data_dir, &store)?;
+    }
+    let OpenedMetadata { state, incarnation, raft } =
+        open_metadata(config, data_dir, member, clock.now()).await?;
+    let membership = cluster.as_ref().and_then(|cluster| cluster.membership(incarnation));
+    let node = new_node(config, state, membership, &raft, clock.now());
+    let storage = messages::start(data_dir, &store, &node, clock)?;
+    if let (Some(cluster), Some(incarnation)) = (&cluster, incarnation) {
+        let handler = PeerHandler { node: Arc::clone(&node), clock: Arc::clone(clock) };
+        cluster.transport.exchange(incarnation, Arc::new(handler));
+    }
+    Ok(RecoveredNode { storage, node, raft, store, cluster })
+}
+
+/// Opens the metadata store on a thread that may block.
+async fn open_metadata(
+    config: &Arc<Config>,
+    data_dir: &DataDir,
+    member: Option<Member>,
+    now: Timestamp,
+) -> Result<OpenedMetadata, StartError> {
+    let (config, data_dir) = (Arc::clone(config), data_dir.path().to_owned());
+    let opened = move || metadata::open(&config, &data_dir, member, now);
+    match tokio::task::spawn_blocking(opened).await {
+        Ok(opened) => opened,
+        Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
+    }
+}
+
+fn new_node(
+    config: &Config,
+    state: AgreedState,
+    membership: Option<Membership>,
+    raft: &RaftHandle,
+    now: Timestamp,
+) -> Arc<Node> {
+    let config = NodeConfig {
+        name: config.node_name.as_str().into(),
+        connection: connection_config(config),
+        seed: random(),
+        connection_max: limit(config.amqp.connection_max),
+        login_failures_max: login_failures_max(config),
+        topology: state.topology,
+        metadata: state.metadata,
+        membership,
+        meta: Arc::clone(&raft.consensus) as _,
+        keeps_messages: true,
+    };
+    let node = Node::new(config, now);
+    node.set_slow_work(run_blocking);
+    node
+}
+
+/// Runs slow work after moving this thread's other tasks to another thread.
+fn run_blocking(work: &mut dyn FnMut()) {
+    tokio::task::block_in_place(work);
+}

@@ -1,0 +1,48 @@
+//! Converts the configuration to the settings of the node, at startup and on reload.
+
+use crate::config::{Config, Verify};
+use leveret_frontend::{ConnectionConfig, Mechanism};
+
+/// Converts a limit of the configuration, where 0 means unlimited.
+pub(super) fn limit(value: u64) -> Option<u64> {
+    (value > 0).then_some(value)
+}
+
+/// Returns `auth.login_failures_max`, or `None` if it is unlimited.
+pub(crate) fn login_failures_max(config: &Config) -> Option<u32> {
+    Some(config.auth.login_failures_max).filter(|max| *max > 0)
+}
+
+/// Returns the configured cluster name, which defaults to the node name.
+pub(super) fn cluster_name(config: &Config) -> String {
+    let named = Some(&config.cluster_name).filter(|name| !name.is_empty());
+    named.unwrap_or(&config.node_name).clone()
+}
+
+/// Returns the settings for new client connections.
+pub(crate) fn connection_config(config: &Config) -> ConnectionConfig {
+    let amqp = &config.amqp;
+    let named = amqp.auth_mechanisms.iter().filter_map(|name| Mechanism::parse(name));
+    let mut mechanisms: Vec<Mechanism> = named.collect();
+    if mechanisms.is_empty() {
+        mechanisms.extend([Mechanism::Plain, Mechanism::AmqPlain]);
+        if config.tls.verify == Verify::VerifyPeer {
+            mechanisms.push(Mechanism::External);
+        }
+    }
+    ConnectionConfig {
+        product_version: amqp.product_version.clone(),
+        cluster_name: cluster_name(config),
+        mechanisms,
+        channel_max: amqp.channel_max,
+        frame_max: amqp.frame_max,
+        heartbeat: amqp.heartbeat,
+        handshake_timeout_ms: amqp.handshake_timeout,
+        max_message_size: amqp.max_message_size.0,
+        consumer_max_per_channel: (amqp.consumer_max_per_channel > 0)
+            .then_some(amqp.consumer_max_per_channel),
+        default_consumer_prefetch: amqp.default_consumer_prefetch,
+        consumer_timeout_ms: limit(amqp.consumer_timeout),
+        ..ConnectionConfig::default()
+    }
+}
