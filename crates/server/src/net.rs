@@ -1,5 +1,6 @@
 //! Sockets: AMQP and HTTP listeners, the task of each client connection, TLS and outgoing HTTP.
 
+mod connection_log;
 pub mod connection_task;
 pub mod http;
 pub(crate) mod http_client;

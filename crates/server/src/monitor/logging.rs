@@ -1,40 +1,54 @@
 //! Logging to standard error. A connection logs one line when it opens and one when it closes.
 //! Nothing is logged per message, and passwords are never logged.
 
+mod level;
 mod rate_limit;
 
 use crate::config::{Log, LogFormat};
+use level::{LevelGate, LevelHandle};
 use rate_limit::RateLimit;
 use std::io::IsTerminal as _;
-use tracing::warn;
+use tracing::{Subscriber, warn};
+use tracing_subscriber::Layer as _;
+use tracing_subscriber::filter::FilterExt as _;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, Layer as _, Registry, reload};
 
 /// Installs the global subscriber. Must be called only once.
 ///
 /// # Errors
 /// Fails if the level is invalid or a subscriber is already installed.
 pub fn start(log: &Log) -> Result<LogControl, LogError> {
-    let (filter, control) = reload::Layer::new(filter(&log.level)?);
+    let (subscriber, control) = subscriber(log, std::io::stderr, std::io::stderr().is_terminal())?;
+    subscriber.try_init().map_err(|error| LogError(error.to_string()))?;
+    Ok(control)
+}
+
+/// Builds a subscriber that writes to `writer`. `color` enables ANSI colours in the text format.
+pub(crate) fn subscriber<W>(
+    log: &Log,
+    writer: W,
+    color: bool,
+) -> Result<(impl Subscriber + Send + Sync + use<W>, LogControl), LogError>
+where
+    W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+{
+    let (gate, level) = LevelGate::new(&log.level)?;
     let rate_limit = RateLimit::default();
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let lines = match log.format {
-        LogFormat::Plain => {
-            let lines = lines.with_ansi(std::io::stderr().is_terminal()).with_target(false);
-            lines.with_filter(rate_limit.clone()).boxed()
-        }
-        LogFormat::Json => lines.json().flatten_event(true).with_filter(rate_limit.clone()).boxed(),
+        LogFormat::Plain => lines.with_ansi(color).with_target(false).boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
     };
-    let started = tracing_subscriber::registry().with(filter).with(lines).try_init();
-    started.map_err(|error| LogError(error.to_string()))?;
-    Ok(LogControl { control, rate_limit })
+    let lines = lines.with_filter(gate.and(rate_limit.clone()));
+    Ok((tracing_subscriber::registry().with(lines), LogControl { level, rate_limit }))
 }
 
 /// A handle for changing the log level at runtime.
 #[derive(Clone, Debug)]
 pub struct LogControl {
-    control: reload::Handle<EnvFilter, Registry>,
+    level: LevelHandle,
     rate_limit: RateLimit,
 }
 
@@ -44,8 +58,7 @@ impl LogControl {
     /// # Errors
     /// Fails without a change if `level` is invalid.
     pub fn set_level(&self, level: &str) -> Result<(), LogError> {
-        let filter = filter(level)?;
-        self.control.reload(filter).map_err(|error| LogError(error.to_string()))
+        self.level.set(level)
     }
 
     /// Starts a new rate limit interval and logs how many lines the last one suppressed.
@@ -61,40 +74,3 @@ impl LogControl {
 #[derive(Debug, thiserror::Error)]
 #[error("log.level: {0}")]
 pub struct LogError(String);
-
-fn filter(level: &str) -> Result<EnvFilter, LogError> {
-    let wrong = || {
-        LogError(format!(
-            "`{level}` is not a level: expected error, warn, info, debug or trace, or a filter such \
-             as info,leveret_server=debug"
-        ))
-    };
-    // A directive without `=` must be a level. `EnvFilter` would treat a misspelt level as a module
-    // name and log nothing.
-    const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-    for part in level.split(',').map(str::trim) {
-        if !part.contains('=') && !LEVELS.contains(&part.to_ascii_lowercase().as_str()) {
-            return Err(wrong());
-        }
-    }
-    // openraft's logs are off unless the filter names it. leveret itself logs fatal Raft errors and
-    // unreachable nodes.
-    let quiet = if level.contains("openraft") { "" } else { ",openraft=off" };
-    EnvFilter::try_new(format!("{level}{quiet}")).map_err(|_| wrong())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn levels_and_filters_are_validated() {
-        for good in ["info", "WARN", "off", "info,leveret_server=debug"] {
-            assert!(filter(good).unwrap().to_string().contains("openraft=off"), "{good}");
-        }
-        assert!(filter("info,openraft=debug").unwrap().to_string().contains("openraft=debug"));
-        for bad in ["loud", "", "leveret=loud", "inf,leveret_server=debug"] {
-            assert!(filter(bad).unwrap_err().to_string().contains("is not a level"), "{bad}");
-        }
-    }
-}

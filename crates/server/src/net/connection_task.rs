@@ -20,16 +20,18 @@ use std::thread;
 
 use leveret_engine::Timestamp;
 use leveret_engine::view::TlsView;
-use leveret_node::{Endpoints, Node, Session};
-use leveret_protocol::ConnectionEnd;
+use leveret_frontend::Protocol;
+use leveret_node::{ClientSession, Endpoints, Node};
+use leveret_protocol::Connection;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
-use tracing::{debug, error, info, warn};
+use tracing::{Span, error};
 
 use crate::clock::Clock;
+use crate::net::connection_log::{self, SpanFields, log_end, log_open};
 use crate::net::tls::TlsInfo;
 
 /// The maximum bytes per read. A busy loopback socket has about this much ready, and a larger read
@@ -105,9 +107,19 @@ pub struct Context {
 
 /// Serves an AMQP 0-9-1 client until its connection ends.
 pub async fn serve<S: Transport>(stream: S, peer: Peer, context: Arc<Context>) {
+    serve_protocol::<Connection, S>(stream, peer, context).await;
+}
+
+/// Serves a client that speaks protocol `P` until its connection ends.
+pub async fn serve_protocol<P: Protocol, S: Transport>(
+    stream: S,
+    peer: Peer,
+    context: Arc<Context>,
+) {
+    let span = connection_log::span(&peer);
     let clock = Arc::clone(&context.clock);
     let (client, endpoints) = peer.describe();
-    let session = context.node.connect(client, endpoints, clock.now());
+    let session = span.in_scope(|| context.node.open_session::<P>(client, endpoints, clock.now()));
     let mut task = Task {
         stream,
         session,
@@ -117,24 +129,27 @@ pub async fn serve<S: Transport>(stream: S, peer: Peer, context: Arc<Context>) {
         timer: None,
         armed: None,
         lingers_until: None,
-        logged_open: false,
+        handshake: Some(SpanFields::default()),
         busy: false,
     };
-    let end = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| task.poll(&peer, cx))) {
-        Ok(poll) => poll,
+    let end = poll_fn(|cx| {
+        // Entered once per poll, however many messages the poll handles.
+        let _entered = span.enter();
         // A panic closes only this connection.
-        Err(_) => Poll::Ready(End::Panicked),
+        catch_unwind(AssertUnwindSafe(|| task.poll(&peer, &span, cx)))
+            .unwrap_or(Poll::Ready(End::Panicked))
     })
     .await;
+    let _entered = span.enter();
     let now = task.clock.now();
     if catch_unwind(AssertUnwindSafe(|| task.session.disconnect(now))).is_err() {
         error!(client = %peer.remote, "panic while releasing the resources of a connection");
     }
-    log_end(&peer, &task.session, &end);
+    log_end(&peer, task.session.protocol(), &end);
 }
 
 /// The reason why the task ended.
-enum End {
+pub(super) enum End {
     /// The session closed, and its output was written or timed out.
     Closed,
     /// The client closed the socket.
@@ -145,9 +160,9 @@ enum End {
     Panicked,
 }
 
-struct Task<S> {
+struct Task<P: Protocol, S> {
     stream: S,
-    session: Session,
+    session: ClientSession<P>,
     clock: Arc<Clock>,
     /// Input that the session has not consumed: an incomplete frame, or frames held back by
     /// backpressure.
@@ -158,14 +173,14 @@ struct Task<S> {
     armed: Option<Timestamp>,
     /// The deadline for writing the remaining output once the session is closed.
     lingers_until: Option<Timestamp>,
-    /// Whether the "connection open" line has been logged.
-    logged_open: bool,
+    /// Fills in the log span. `None` once the connection is open.
+    handshake: Option<SpanFields>,
     /// Whether the last read acknowledged at least [`BUSY_ACKS`] messages.
     busy: bool,
 }
 
-impl<S: Transport> Task<S> {
-    fn poll(&mut self, peer: &Peer, cx: &mut task::Context<'_>) -> Poll<End> {
+impl<P: Protocol, S: Transport> Task<P, S> {
+    fn poll(&mut self, peer: &Peer, span: &Span, cx: &mut task::Context<'_>) -> Poll<End> {
         for _ in 0..ROUNDS {
             let now = self.clock.now();
             let wanted_read = self.session.wants_read(now);
@@ -173,14 +188,16 @@ impl<S: Transport> Task<S> {
                 Ok(progress) => progress,
                 Err(end) => return Poll::Ready(end),
             };
+            self.update_span(span);
             self.session.run(now, cx.waker());
+            self.update_span(span);
             match self.write(cx) {
                 Ok(wrote) => progress |= wrote,
                 Err(error) => return Poll::Ready(End::Io(error)),
             }
-            if !self.logged_open && self.session.is_open() {
-                self.logged_open = true;
-                log_open(peer, &self.session);
+            if self.handshake.is_some() && self.session.is_open() {
+                self.handshake = None;
+                log_open(peer, self.session.protocol());
             }
             if self.session.is_closed()
                 && (self.session.output().is_empty() || self.linger_expired(now))
@@ -197,6 +214,14 @@ impl<S: Transport> Task<S> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Adds the user and vhost to the log span as the handshake reveals them.
+    #[inline]
+    fn update_span(&mut self, span: &Span) {
+        if let Some(fields) = &mut self.handshake {
+            fields.update(span, self.session.protocol());
+        }
     }
 
     /// Returns whether a closed connection's linger time has expired. The first call starts it.
@@ -318,9 +343,9 @@ impl<S: Transport> Task<S> {
 
 impl Peer {
     /// Converts the endpoints to the forms used by the protocol and the management API.
-    fn describe(&self) -> (leveret_protocol::Peer, Endpoints) {
+    fn describe(&self) -> (leveret_frontend::Peer, Endpoints) {
         let login = self.tls.as_ref().and_then(|tls| tls.login.as_deref());
-        let peer = leveret_protocol::Peer {
+        let peer = leveret_frontend::Peer {
             address: Arc::from(self.remote.to_string()),
             loopback: self.remote.ip().is_loopback(),
             certificate_name: login.map(Arc::from),
@@ -342,52 +367,6 @@ impl TlsInfo {
             peer_cert_issuer: certificate.map(|certificate| Arc::from(certificate.issuer.as_str())),
             peer_cert_validity: certificate
                 .map(|certificate| Arc::from(certificate.validity.as_str())),
-        }
-    }
-}
-
-/// Logs that the connection is open.
-fn log_open(peer: &Peer, session: &Session) {
-    let client = session.info();
-    info!(
-        client = %peer.remote,
-        user = &*client.user,
-        vhost = &*client.vhost,
-        name = client.user_provided_name.as_deref().unwrap_or_default(),
-        "connection open"
-    );
-}
-
-/// Logs how the connection ended. Load balancer health checks are logged only at debug level.
-fn log_end(peer: &Peer, session: &Session, end: &End) {
-    let client = peer.remote;
-    match (end, session.end()) {
-        (End::Panicked, _) => error!(%client, "connection closed after an internal error (panic)"),
-        (_, ConnectionEnd::HealthCheck) => {
-            debug!(%client, "connection closed without sending data")
-        }
-        (_, ConnectionEnd::WrongProtocol) => {
-            warn!(%client, "closed: the client does not speak AMQP 0-9-1");
-        }
-        (_, ConnectionEnd::HandshakeTimeout) => {
-            warn!(%client, "closed: the AMQP handshake timed out");
-        }
-        (_, ConnectionEnd::LoginRefused { user, reason }) => {
-            warn!(%client, user, reason, "login refused");
-        }
-        (_, ConnectionEnd::Handshake(reason)) => warn!(%client, reason, "handshake failed"),
-        (_, ConnectionEnd::ByClient { code, text }) => {
-            info!(%client, code, text, "connection closed by the client");
-        }
-        (_, ConnectionEnd::ByServer { code, text }) => {
-            warn!(%client, code = code.0, text, "connection closed by the broker");
-        }
-        (_, ConnectionEnd::HeartbeatTimeout { seconds }) => {
-            warn!(%client, "closed: missed heartbeats from client, timeout: {seconds}s");
-        }
-        (End::Io(cause), _) => warn!(%client, %cause, "connection lost"),
-        (End::Closed | End::Eof, _) => {
-            warn!(%client, "client closed the socket without connection.close")
         }
     }
 }

@@ -98,7 +98,7 @@ impl Server {
         // Serve peers, clients and local commands.
         server.serve_peers(&state);
         server.serve_listeners(&config, listeners, &state)?;
-        control_router.send_replace(server.control_router(state, cluster, sources));
+        drop(control_router.send_replace(server.control_router(state, cluster, sources)));
         Ok(server)
     }
 

@@ -1,9 +1,12 @@
-//! The AMQP accept loop: spawns a connection task for each stream, after the TLS handshake if there
+//! The client accept loop: spawns a connection task for each stream, after the TLS handshake if there
 //! is one. A client's error never ends the loop, and descriptor exhaustion only slows it down.
 
+use crate::net::connection_log;
 use crate::net::connection_task::{self, Context, Peer};
 use crate::net::tls::{self, Acceptor, Certificates};
 use leveret_client::socket;
+use leveret_frontend::Protocol;
+use leveret_protocol::Connection;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -81,8 +84,18 @@ const SLOTS_MAX: u32 = 16_000_000;
 /// The minimum interval between warnings that no slot is free.
 const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Accepts connections until the task is dropped. If `tls` is set, every connection uses TLS.
+/// Accepts AMQP 0-9-1 connections until the task is dropped. If `tls` is set, all of them use TLS.
 pub async fn run(
+    listener: TcpListener,
+    tls: Option<Certificates>,
+    slots: ConnectionSlots,
+    context: Arc<Context>,
+) {
+    run_protocol::<Connection>(listener, tls, slots, context).await;
+}
+
+/// Like [`run`], for clients that speak protocol `P`.
+pub async fn run_protocol<P: Protocol + Send + 'static>(
     listener: TcpListener,
     tls: Option<Certificates>,
     slots: ConnectionSlots,
@@ -96,7 +109,7 @@ pub async fn run(
             Ok((stream, remote)) => {
                 exhausted = false;
                 let tls = tls.as_ref().map(|tls| tls.borrow().clone());
-                spawn_connection(stream, remote, tls, slot, Arc::clone(&context));
+                spawn_connection::<P>(stream, remote, tls, slot, Arc::clone(&context));
             }
             Err(error) if is_exhausted(&error) => {
                 if !exhausted {
@@ -122,7 +135,7 @@ fn is_exhausted(error: &std::io::Error) -> bool {
         .any(|errno| code == Some(errno.raw_os_error()))
 }
 
-fn spawn_connection(
+fn spawn_connection<P: Protocol + Send + 'static>(
     stream: TcpStream,
     remote: SocketAddr,
     tls: Option<Acceptor>,
@@ -137,9 +150,9 @@ fn spawn_connection(
     tokio::spawn(async move {
         let _slot = slot;
         match tls {
-            None => connection_task::serve(stream, peer, context).await,
+            None => connection_task::serve_protocol::<P, _>(stream, peer, context).await,
             // Boxed, so that the tasks of plain connections do not reserve space for the TLS state.
-            Some(acceptor) => Box::pin(serve_tls(stream, peer, acceptor, context)).await,
+            Some(acceptor) => Box::pin(serve_tls::<P>(stream, peer, acceptor, context)).await,
         }
     });
 }
@@ -149,17 +162,28 @@ fn unmapped(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-async fn serve_tls(stream: TcpStream, mut peer: Peer, acceptor: Acceptor, context: Arc<Context>) {
+async fn serve_tls<P: Protocol>(
+    stream: TcpStream,
+    mut peer: Peer,
+    acceptor: Acceptor,
+    context: Arc<Context>,
+) {
     match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.rustls.accept(stream)).await {
         Ok(Ok(stream)) => {
             peer.tls = Some(tls::session_info(stream.get_ref().1, acceptor.login_from));
-            connection_task::serve(stream, peer, context).await;
+            connection_task::serve_protocol::<P, _>(stream, peer, context).await;
         }
-        Ok(Err(error)) => warn!(client = %peer.remote, %error, "TLS handshake failed"),
-        Err(_) => warn!(
-            client = %peer.remote,
-            "TLS handshake timed out after {} s",
-            TLS_HANDSHAKE_TIMEOUT.as_secs()
-        ),
+        Ok(Err(error)) => {
+            let _entered = connection_log::span(&peer).entered();
+            warn!(client = %peer.remote, %error, "TLS handshake failed");
+        }
+        Err(_) => {
+            let _entered = connection_log::span(&peer).entered();
+            warn!(
+                client = %peer.remote,
+                "TLS handshake timed out after {} s",
+                TLS_HANDSHAKE_TIMEOUT.as_secs()
+            );
+        }
     }
 }
