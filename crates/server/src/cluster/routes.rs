@@ -265,16 +265,22 @@ impl ClusterControl {
         let me = record.node();
         let nodes: Vec<_> = self.node.with_metadata(|metadata| {
             let of = |(id, node): (NodeId, &leveret_cluster::replication::NodeRecord)| {
+                let (is_voter, is_leader) =
+                    (standing.voters.contains(&id), standing.leader == Some(id));
                 json!({
                     "node": id.0,
                     "name": node.name,
                     "address": node.addresses.first(),
                     "role": if node.role == NodeRole::Witness { "witness" } else { "data" },
                     "state": super::view::state(node.state).name(),
-                    "votes": standing.voters.contains(&id),
-                    "leads_agreement": standing.leader == Some(id),
+                    "voter": is_voter,
+                    "raft_leader": is_leader,
                     "connected": id == me || connected.contains(&id),
                     "leads": node.n_leaders,
+                    "replicas": node.n_replicas,
+                    // The former names of `voter`, `raft_leader` and `replicas`.
+                    "votes": is_voter,
+                    "leads_agreement": is_leader,
                     "copies": node.n_replicas,
                 })
             };
