@@ -4,6 +4,8 @@ mod banner;
 mod config_commands;
 mod data_commands;
 pub(crate) mod program;
+#[cfg(test)]
+mod reference;
 
 use crate::cli::config_commands::ConfigCommand;
 use crate::cli::data_commands::{BackupArgs, DataArgs, RestoreArgs};

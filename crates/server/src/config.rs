@@ -6,6 +6,7 @@
 //! each default from the `Default` implementation, so a comment states the meaning, the unit and
 //! the behaviour at the limit, and explains only defaults that are special.
 
+pub(crate) mod aliases;
 pub(crate) mod data_location;
 mod default_queue_type;
 mod environment;
@@ -89,6 +90,7 @@ pub struct Config {
     pub cluster: Cluster,
     /// Cluster events: a node going up or down, or a queue changing its leader or losing replicas.
     /// Events are always logged and published to the exchange `amq.rabbitmq.event`.
+    #[serde(rename = "events", alias = "notices")]
     pub notices: Events,
     /// Distributed tracing with OpenTelemetry. A message's `traceparent` header always reaches its
     /// consumers. With `traces.url` set, the broker adds a span for the publish (with the number of
@@ -529,7 +531,7 @@ impl Default for Amqp {
             consumer_max_per_channel: 0,
             default_consumer_prefetch: 0,
             consumer_timeout: 1_800_000,
-            product_version: leveret_protocol::PRODUCT_VERSION.to_owned(),
+            product_version: leveret_frontend::PRODUCT_VERSION.to_owned(),
             auth_mechanisms: Vec::new(),
         }
     }

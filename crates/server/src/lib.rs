@@ -23,6 +23,8 @@ mod cli;
 pub mod clock;
 mod cluster;
 pub mod config;
+#[cfg(test)]
+mod generated_docs;
 pub mod monitor;
 pub mod net;
 mod oauth2;

@@ -4,7 +4,7 @@
 //! There is no authentication, because an account that can open the socket can also read and change
 //! the files beside it.
 
-use crate::config::Config;
+use crate::config::{Config, aliases};
 use crate::net::http;
 use crate::storage::backup::{BackupError, BackupSources};
 use axum::extract::{Json, State};
@@ -108,7 +108,10 @@ pub(crate) async fn run(
 async fn configuration(State(state): State<ControlState>) -> Response {
     let config = state.config.borrow().without_secrets();
     match toml::Table::try_from(config) {
-        Ok(values) => Json(values).into_response(),
+        Ok(mut values) => {
+            aliases::add_former_names(&mut values);
+            Json(values).into_response()
+        }
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }

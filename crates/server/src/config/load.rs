@@ -6,7 +6,7 @@
 
 use super::data_location::{self, Container};
 use super::environment::Environment;
-use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, rabbitmq};
+use super::{CertLoginFrom, Cluster, ClusterTls, Config, Tls, Verify, aliases, rabbitmq};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
@@ -133,7 +133,7 @@ pub fn load(
         read_rabbitmq_files(rabbitmq_file, &rabbitmq, &environment, memory_total, &mut warnings)?,
     );
     if let Some(path) = file.filter(|path| !is_rabbitmq_conf(path)) {
-        merge(&mut table, read_file(path, &known)?);
+        merge(&mut table, read_file(path, &known, &mut warnings)?);
     }
     let host = host_name();
     let container = Container::of(&environment);
@@ -196,7 +196,7 @@ fn is_rabbitmq_conf(path: &Path) -> bool {
 }
 
 /// Merges `above` into `below` recursively. Values in `above` win.
-fn merge(below: &mut Table, above: Table) {
+pub(super) fn merge(below: &mut Table, above: Table) {
     for (key, value) in above {
         match (below.get_mut(&key), value) {
             (Some(Value::Table(below)), Value::Table(above)) => merge(below, above),
@@ -207,17 +207,23 @@ fn merge(below: &mut Table, above: Table) {
     }
 }
 
-fn read_file(path: &Path, known: &Table) -> Result<Table, ConfigError> {
+fn read_file(path: &Path, known: &Table, warnings: &mut Vec<String>) -> Result<Table, ConfigError> {
     let text = std::fs::read_to_string(path)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     let bad = |source| ConfigError::BadFile { path: path.to_owned(), source: Box::new(source) };
-    let table: Table = toml::from_str(&text).map_err(bad)?;
+    let mut table: Table = toml::from_str(&text).map_err(bad)?;
+    warnings.extend(aliases::normalize(&mut table));
     if let Some(key) = unknown_key(&table, known, "") {
         let nearest = nearest(&key, &paths(known, ""));
         return Err(ConfigError::UnknownKey { path: path.to_owned(), key, nearest });
     }
     // Parse the text, not the table, so that a type error shows its line.
-    toml::from_str::<Config>(&text).map_err(bad)?;
+    let parsed = match toml::from_str::<Config>(&text) {
+        // serde rejects a key beside its former name, which `table` has already resolved.
+        Err(error) if error.message().starts_with("duplicate field") => table.clone().try_into(),
+        parsed => parsed,
+    };
+    parsed.map_err(bad)?;
     Ok(table)
 }
 
@@ -297,16 +303,19 @@ fn distance(a: &str, b: &str) -> usize {
     row[b.len()]
 }
 
+/// Returns the environment variable of a key.
+pub(super) fn variable_name(path: &str) -> String {
+    ENVIRONMENT_PREFIX.to_owned() + &path.replace('.', "_").to_uppercase()
+}
+
 fn overlay_environment(
     table: &mut Table,
-    environment: impl IntoIterator<Item = (String, String)>,
+    mut environment: Vec<(String, String)>,
     known: &Table,
 ) -> Result<Vec<String>, ConfigError> {
     let paths = paths(known, "");
-    let name_of =
-        |path: &String| ENVIRONMENT_PREFIX.to_owned() + &path.replace('.', "_").to_uppercase();
-    let names: Vec<String> = paths.iter().map(name_of).collect();
-    let mut warnings = Vec::new();
+    let names: Vec<String> = paths.iter().map(|path| variable_name(path)).collect();
+    let mut warnings = aliases::normalize_variables(&mut environment);
     for (name, text) in environment {
         if !name.starts_with(ENVIRONMENT_PREFIX) || OTHER_VARIABLES.contains(&name.as_str()) {
             continue;

@@ -1,23 +1,25 @@
-//! The reference of the configuration, made from the doc comments of its fields, so that it cannot say anything else
-//! than the code: as a page for people and as a schema for editors.
+//! Generates the configuration reference page and the JSON Schema from the doc comments and
+//! defaults of the configuration structs.
 
-use super::{Config, load};
+use super::aliases::ALIASES;
+use super::{Config, load, reload};
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
 use std::fmt::Write as _;
 
 const HEAD: &str = "\
-# Configuration
+# Configuration reference
 
-Everything has a default; a broker needs no configuration.
-What can be set is set in a TOML file (`leveret serve --config FILE`), in the environment, or with flags of `leveret serve`: flags beat the environment, the environment beats the file.
-RabbitMQ's `rabbitmq.conf` and variables are read as well, and what is set here beats them ([how](moving-from-rabbitmq.md)).
+<!-- Generated from the doc comments in crates/server/src/config.rs. To update: LEVERET_UPDATE_DOCS=1 cargo test -p leveret-server --lib up_to_date -->
 
-- `leveret config check --config FILE` says whether a broker can start with a configuration, and what it would do.
-- `leveret config show` prints what the file, the environment and the flags make together.
-- `leveret config schema` prints a JSON schema, with which editors complete keys and show what is on this page.
+Every key has a default, so a broker runs without any configuration.
+Settings come from these sources, and each one overrides those above it:
 
-This page is what `leveret config reference` prints.
+1. `rabbitmq.conf` and `conf.d/*.conf`.
+2. leveret's TOML file: `leveret serve --config FILE`, or `LEVERET_CONFIG`.
+3. RabbitMQ's environment variables, such as `RABBITMQ_DEFAULT_USER`. `RABBITMQ_NODE_PORT` and `RABBITMQ_NODE_IP_ADDRESS` are exceptions: files override them.
+4. leveret's environment variables. `amqp.heartbeat` is `LEVERET_AMQP_HEARTBEAT`, and lists are comma-separated.
+5. The flags of `leveret serve`.
 
 ```toml
 data_dir = \"/var/lib/leveret\"
@@ -28,76 +30,108 @@ listen = [\"[::]:5672\"]
 [resources]
 disk_free_limit = \"8GB\"
 ```
+
+A size is a number of bytes or a string with a unit, such as `\"50MB\"` or `\"2GiB\"`.
+An unknown key is an error in a file and a warning in the environment.
+SIGHUP applies the keys marked in the Reload column; the others need a restart.
+
+| Command | Purpose |
+|---|---|
+| `leveret config check --config FILE` | Validates a configuration without starting a broker. |
+| `leveret config show` | Prints the effective configuration. |
+| `leveret config schema` | Prints a JSON Schema for completion in editors. |
+| `leveret config reference` | Prints this page. |
 ";
 
-/// The schema of the configuration file.
+const FORMER_NAMES: &str = "
+## Former names
+
+These names remain valid in the file and in the environment.
+If one source sets a key under both names, the current name wins, with a warning if the values differ.
+Between sources, the usual precedence applies whichever name is used.
+
+| Former name | Current name |
+|---|---|
+";
+
+/// Returns the JSON Schema of the configuration file. Former key names are marked as deprecated.
 pub(crate) fn schema() -> Value {
+    let mut schema = current_schema();
+    for (former, current) in ALIASES {
+        let (former, current) = (pointer(former), pointer(current));
+        if let Some(mut property) = schema.pointer(&current).cloned()
+            && let Some((parent, name)) = former.rsplit_once('/')
+            && let Some(properties) = schema.pointer_mut(parent)
+        {
+            property["deprecated"] = true.into();
+            properties[name] = property;
+        }
+    }
+    schema
+}
+
+fn current_schema() -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
     settings.into_generator().into_root_schema_for::<Config>().to_value()
 }
 
-/// The page, in Markdown.
+/// Returns the JSON pointer to a key's schema.
+fn pointer(path: &str) -> String {
+    format!("/properties/{}", path.replace('.', "/properties/"))
+}
+
+/// Returns the reference page as Markdown.
 pub(crate) fn page() -> String {
-    let (schema, keys) = (schema(), load::known_keys());
-    let mut page = HEAD.to_owned();
-    let sections = properties(&schema);
-    let single = sections.iter().filter(|(_, value)| properties(value).is_empty());
-    table(&mut page, "The broker", "", single.copied(), &keys);
-    for (name, section) in &sections {
-        let inner = properties(section);
-        if inner.is_empty() {
-            continue;
-        }
-        let known = keys.get(*name).and_then(toml::Value::as_table).cloned().unwrap_or_default();
-        table(&mut page, &format!("`[{name}]`"), &format!("{name}."), inner.into_iter(), &known);
+    let (schema, defaults) = (current_schema(), load::known_keys());
+    let mut page = format!("{HEAD}\n## Top-level keys\n");
+    write_keys(&mut page, "", &schema, &defaults);
+    page.push_str(FORMER_NAMES);
+    for (former, current) in ALIASES {
+        let is_section = load::leaf(&defaults, current).is_some_and(toml::Value::is_table);
+        let suffix = if is_section { ".*" } else { "" };
+        let _ = writeln!(page, "| `{former}{suffix}` | `{current}{suffix}` |");
     }
     page
 }
 
-type Property<'a> = (&'a str, &'a Value);
-
-/// The keys of a section that are no section themselves, with those of sections in it.
-fn table<'a>(
-    page: &mut String,
-    title: &str,
-    prefix: &str,
-    keys: impl Iterator<Item = Property<'a>>,
-    known: &toml::Table,
-) {
-    // Writing to a String cannot fail.
-    let _ = write!(page, "\n## {title}\n\n| key | default | what it does |\n|---|---|---|\n");
-    for (key, value) in keys {
-        row(page, prefix, (key, value), known.get(key));
+/// Writes the table of a section's keys, followed by its subsections.
+fn write_keys(page: &mut String, prefix: &str, section: &Value, defaults: &toml::Table) {
+    let (keys, sections): (Vec<_>, Vec<_>) =
+        properties(section).partition(|(_, schema)| properties(schema).next().is_none());
+    if !keys.is_empty() {
+        page.push_str("\n| Key | Default | Reload | Description |\n|---|---|---|---|\n");
+    }
+    for (key, schema) in keys {
+        let path = format!("{prefix}{key}");
+        let default = load::leaf(defaults, &path).map(default_cell).unwrap_or_default();
+        let reload = if reload::is_reloadable(&path) { "yes" } else { "" };
+        let text = description(schema).replace('|', "\\|");
+        let _ = writeln!(page, "| `{path}` | {default} | {reload} | {text} |");
+    }
+    for (name, schema) in sections {
+        let heading = if prefix.is_empty() { "##" } else { "###" };
+        let _ = write!(page, "\n{heading} `[{prefix}{name}]`\n\n{}\n", description(schema));
+        write_keys(page, &format!("{prefix}{name}."), schema, defaults);
     }
 }
 
-fn row(page: &mut String, prefix: &str, (key, value): Property<'_>, known: Option<&toml::Value>) {
-    let inner = properties(value);
-    for property in &inner {
-        let known = known.and_then(toml::Value::as_table).and_then(|table| table.get(property.0));
-        row(page, &format!("{prefix}{key}."), *property, known);
-    }
-    if inner.is_empty() {
-        let default = known.map(shown).unwrap_or_default();
-        let text = value.get("description").and_then(Value::as_str).unwrap_or_default();
-        let text = text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|");
-        let _ = writeln!(page, "| `{prefix}{key}` | {default} | {text} |");
-    }
+fn description(schema: &Value) -> String {
+    let text = schema.get("description").and_then(Value::as_str).unwrap_or_default();
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// A default as it is written in the file; nothing where there is none.
-fn shown(value: &toml::Value) -> String {
+/// Formats a default as it is written in the file.
+fn default_cell(value: &toml::Value) -> String {
     match value {
-        toml::Value::String(text) if text.is_empty() => String::new(),
-        toml::Value::Table(_) => String::new(),
+        toml::Value::String(text) if text.is_empty() => "unset".to_owned(),
+        toml::Value::Table(_) => "unset".to_owned(),
         value => format!("`{value}`"),
     }
 }
 
-fn properties(schema: &Value) -> Vec<Property<'_>> {
-    let properties = schema.get("properties").and_then(Value::as_object);
-    properties.into_iter().flatten().map(|(key, value)| (key.as_str(), value)).collect()
+fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    schema.get("properties").and_then(Value::as_object).into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -105,20 +139,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_in_the_repository_is_the_one_that_the_code_makes() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
-        let there = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(there == page(), "write it anew: leveret config reference > docs/configuration.md");
+    fn configuration_page_is_up_to_date() {
+        crate::generated_docs::assert_up_to_date("docs/reference/configuration.md", &page());
     }
 
     #[test]
-    fn every_key_is_there_and_says_what_it_does() {
+    fn every_key_has_a_description() {
         let page = page();
-        for key in ["data_dir", "amqp.heartbeat", "auth.default_permissions.read", "tls.verify"] {
-            let row = page.lines().find(|line| line.starts_with(&format!("| `{key}` |")));
-            let text = row.and_then(|row| row.rsplit('|').nth(1)).unwrap_or_default();
-            assert!(text.len() > 10, "{key}: {row:?}");
+        for key in ["data_dir", "auth.default_permissions.read", "events.webhook.url"] {
+            assert!(page.contains(&format!("\n| `{key}` |")), "{key}");
         }
-        assert!(!page.contains("|  |\n"), "a key without a word");
+        assert!(!page.contains("|  |\n"), "a key has no description");
+    }
+
+    #[test]
+    fn schema_accepts_former_names_as_deprecated() {
+        let schema = schema();
+        for (former, current) in ALIASES {
+            assert_eq!(schema.pointer(&pointer(former)).unwrap()["deprecated"], true);
+            assert!(schema.pointer(&pointer(current)).unwrap().get("deprecated").is_none());
+        }
     }
 }

@@ -3,7 +3,8 @@
 //! nothing.
 
 use crate::admin::control::ConfigChange;
-use crate::config::{Config, ConfigError};
+use crate::config::load::merge;
+use crate::config::{Config, ConfigError, aliases};
 use crate::monitor::alarms::Thresholds;
 use crate::monitor::logging::{LogControl, LogError};
 use crate::monitor::resources;
@@ -75,22 +76,16 @@ pub(crate) fn change(server: &mut Server, log: &LogControl, change: ConfigChange
 }
 
 /// Returns `current` with `values` applied. Fails if one of them needs a restart.
-fn changed(current: &Config, values: Table) -> Result<Config, String> {
+fn changed(current: &Config, mut values: Table) -> Result<Config, String> {
+    for warning in aliases::normalize(&mut values) {
+        warn!("{warning}");
+    }
     let mut table = Table::try_from(current).map_err(|error| error.to_string())?;
     merge(&mut table, values);
     let new: Config = table.try_into().map_err(|error| error.to_string())?;
     match &*Changes::between(current, &new).need_restart {
         [] => Ok(new),
         keys => Err(format!("cannot be changed without a restart: {}", keys.join(", "))),
-    }
-}
-
-fn merge(into: &mut Table, values: Table) {
-    for (key, value) in values {
-        match (into.get_mut(&key), value) {
-            (Some(Value::Table(own)), Value::Table(more)) => merge(own, more),
-            (_, value) => drop(into.insert(key, value)),
-        }
     }
 }
 
@@ -174,7 +169,8 @@ impl Changes {
     }
 }
 
-fn is_reloadable(path: &str) -> bool {
+/// Returns whether a key takes effect without a restart.
+pub(super) fn is_reloadable(path: &str) -> bool {
     RELOADABLE.iter().any(|live| {
         path.strip_prefix(live).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     })
@@ -194,6 +190,15 @@ mod tests {
         assert_eq!(new.amqp, current.amqp, "other values are unchanged");
         assert!(change("amqp.listen = ['[::]:1']").unwrap_err().contains("amqp.listen"));
         assert!(change("log.loudness = 3").unwrap_err().contains("loudness"));
+    }
+
+    #[test]
+    fn former_names_are_compared_under_their_current_names() {
+        let current = Config::default();
+        let change = |text: &str| changed(&current, text.parse().unwrap());
+        assert_eq!(change("traces.share = 1.0\nnotices.webhook.url = ''"), Ok(current.clone()));
+        let error = change("traces.share = 0.5\nnotices.webhook.url = 'u'").unwrap_err();
+        assert!(error.ends_with("restart: events.webhook.url, traces.sample_ratio"), "{error}");
     }
 
     #[test]

@@ -6,10 +6,10 @@ use std::io::Write as _;
 use std::path::Path;
 
 /// A temporary file that is removed on drop.
-struct TempFile(PathBuf);
+pub(super) struct TempFile(pub(super) PathBuf);
 
 impl TempFile {
-    fn new(name: &str, text: &str) -> Self {
+    pub(super) fn new(name: &str, text: &str) -> Self {
         let path = std::env::temp_dir().join(format!("leveret-{}-{name}.toml", std::process::id()));
         std::fs::File::create(&path).unwrap().write_all(text.as_bytes()).unwrap();
         Self(path)
@@ -26,7 +26,7 @@ fn variables(list: &[(&str, &str)]) -> Vec<(String, String)> {
     list.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
 }
 
-fn with(
+pub(super) fn with(
     file: Option<&Path>,
     environment: &[(&str, &str)],
     flags: &Flags,

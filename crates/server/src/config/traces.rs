@@ -19,6 +19,7 @@ pub struct Traces {
     pub cacertfile: PathBuf,
     /// Fraction of the traces sampled by their publishers that get broker spans, from 0 to 1. Spans
     /// beyond 10000 per second are dropped.
+    #[serde(rename = "sample_ratio", alias = "share")]
     pub share: f64,
 }
 
