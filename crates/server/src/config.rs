@@ -418,7 +418,7 @@ impl Default for Cluster {
             secret_file: String::new(),
             seeds: Vec::new(),
             seed_nodes: 3,
-            node_timeout: leveret_cluster::replication::FENCE_AFTER_MS,
+            node_timeout: leveret_cluster::liveness::FENCE_AFTER_MS,
             role: ClusterRole::default(),
             feature_level_max: u8::MAX,
             tls: ClusterTls::default(),

@@ -9,7 +9,7 @@ use hyper::{Method, Request};
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{DecodingKey, Validation, decode, decode_header};
 use leveret_engine::Timestamp;
-use leveret_engine::auth::{Grant, TokenError, Tokens, User};
+use leveret_engine::auth::{Grant, TokenError, TokenValidator, User};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -202,7 +202,7 @@ impl Keys {
     }
 }
 
-impl Tokens for Keys {
+impl TokenValidator for Keys {
     fn user(&self, token: &str, now: Timestamp) -> Result<User, TokenError> {
         let claims = self.claims(token)?;
         let expires_at = self.check(&claims, now)?;
@@ -210,8 +210,8 @@ impl Tokens for Keys {
         let further = self.config.additional_scopes_key.iter().map(String::as_str);
         let scopes = ["scope"].into_iter().chain(further).flat_map(|key| words(claims.get(key)));
         let ours = scopes.filter_map(|scope| scope.strip_prefix(&*self.prefix));
-        let (grant, tags) = Grant::of(ours, expires_at);
-        Ok(User::of_token(Arc::from(name), tags, grant))
+        let (grant, tags) = Grant::from_scopes(ours, expires_at);
+        Ok(User::from_token(Arc::from(name), tags, grant))
     }
 }
 

@@ -184,7 +184,7 @@ impl Server {
 
     /// Applies `cluster.feature_level_max`.
     pub(crate) fn set_feature_level_max(&self, max: u8) {
-        self.raft.consensus.set_feature_level_max(leveret_cluster::replication::FeatureLevel(max));
+        self.raft.consensus.set_feature_level_max(leveret_cluster::metadata::FeatureLevel(max));
     }
 
     /// Waits until the broker needs a restart to join or leave a cluster.
@@ -227,7 +227,7 @@ impl Server {
         // Acknowledged metadata changes are on disk. Pending ones fail.
         self.raft.consensus.shutdown();
         if let Some(transport) = &self.transport {
-            transport.end();
+            transport.shutdown();
         }
         left
     }

@@ -25,7 +25,7 @@ use std::task::{Wake, Waker};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
-use leveret_node::{Load, Node, Sealed};
+use leveret_node::{ChunkLoad, Node, SealedGroup};
 use leveret_store::{Gcn, MessageStore, ReadError, RocksStore, failpoint};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -89,7 +89,7 @@ struct Stages {
     /// Held to fsync the written groups and confirm their publishes.
     sync: Mutex<()>,
     /// The groups waiting for an fsync, oldest first, each with whether it wrote any data.
-    written: Mutex<Vec<(Sealed, bool)>>,
+    written: Mutex<Vec<(SealedGroup, bool)>>,
 }
 
 impl Storage {
@@ -163,7 +163,7 @@ impl Shared {
         &self,
         waker: &Waker,
         flush_thread: &mut Option<JoinHandle<()>>,
-    ) -> Option<Sealed> {
+    ) -> Option<SealedGroup> {
         loop {
             // Read the flag before sealing, so that no write that preceded it is missed. At
             // shutdown, first finish the other threads' work, which may produce more writes.
@@ -172,7 +172,7 @@ impl Shared {
                 _ = flush_thread.take().map(JoinHandle::join);
                 self.sync_written(&self.stages.sync.lock());
             }
-            if let Err(failed) = self.node.serve_copies(&*self.store, self.clock.now()) {
+            if let Err(failed) = self.node.serve_replicas(&*self.store, self.clock.now()) {
                 exit_on_failure(&failed);
             }
             if let Some(group) = self.seal(waker) {
@@ -204,21 +204,22 @@ impl Shared {
         }
     }
 
-    fn seal(&self, waker: &Waker) -> Option<Sealed> {
+    fn seal(&self, waker: &Waker) -> Option<SealedGroup> {
         let group = self.node.seal(waker, &mut || self.store.allocate_slot());
         group.unwrap_or_else(|failed| exit_on_failure(&failed))
     }
 
     /// Writes a group and fsyncs it. If another thread is in an fsync, that thread syncs this group
     /// next, together with all others written by then.
-    fn commit(&self, mut group: Sealed, mut guard: MutexGuard<'_, Option<JoinHandle<()>>>) {
-        for replica in
-            group.old_copies(&*self.store).unwrap_or_else(|failed| exit_on_failure(&failed))
+    fn commit(&self, mut group: SealedGroup, mut guard: MutexGuard<'_, Option<JoinHandle<()>>>) {
+        for replica in group
+            .quarantined_replicas(&*self.store)
+            .unwrap_or_else(|failed| exit_on_failure(&failed))
         {
             set_aside::save(&self.data_dir, replica)
                 .unwrap_or_else(|failed| exit_on_failure(&failed));
         }
-        let chunks = self.node.divide(&mut group);
+        let chunks = self.node.split_checkpoints(&mut group);
         let is_written = self.write_group(&mut group);
         if let Some(chunks) = chunks {
             *guard = Some(self.clone().spawn_flush(chunks));
@@ -245,17 +246,17 @@ impl Shared {
 
     /// Writes the part of a group that no confirm waits for on a new thread. Spawning is cheap
     /// compared with the write.
-    fn spawn_flush(self, mut chunks: Sealed) -> JoinHandle<()> {
+    fn spawn_flush(self, mut chunks: SealedGroup) -> JoinHandle<()> {
         let flush = move || {
             let is_written = self.write_group(&mut chunks);
             self.sync_groups([chunks], is_written);
-            self.node.filed();
+            self.node.checkpoints_synced();
         };
         spawn("store-file", flush).unwrap_or_else(|failed| exit_on_failure(&failed))
     }
 
     /// Writes a group's batch. Returns `false` if it was empty.
-    fn write_group(&self, group: &mut Sealed) -> bool {
+    fn write_group(&self, group: &mut SealedGroup) -> bool {
         let batch = std::mem::take(&mut group.batch);
         if batch.is_empty() {
             return false;
@@ -265,7 +266,7 @@ impl Shared {
         true
     }
 
-    fn sync_groups(&self, groups: impl IntoIterator<Item = Sealed>, is_written: bool) {
+    fn sync_groups(&self, groups: impl IntoIterator<Item = SealedGroup>, is_written: bool) {
         let confirm = || {
             for group in groups {
                 self.node.synced(group, self.clock.now());
@@ -282,7 +283,7 @@ impl Shared {
     /// Runs the collector, which incrementally reclaims the disk space of deleted chunks.
     fn run_collector(self) {
         while !self.stopping.load(Ordering::Acquire) {
-            let mut done = self.store.collect(COLLECT_BYTES).map(|_| ());
+            let mut done = self.store.collect_garbage(COLLECT_BYTES).map(|_| ());
             if done.is_ok() && self.node.has_alarm() {
                 // Otherwise spare files could keep the disk alarm active although the queues are
                 // empty.
@@ -304,11 +305,11 @@ impl Shared {
         }
     }
 
-    fn read_chunk(&self, load: Load) {
+    fn read_chunk(&self, load: ChunkLoad) {
         let (chunk, read) = (load.key, self.store.read_chunk(&load.key));
         let load = match &read {
             Err(ReadError::Store(failed)) => exit_on_failure(failed),
-            Err(ReadError::Damaged { .. }) => self.node.mend(load, self.clock.now()),
+            Err(ReadError::Damaged { .. }) => self.node.repair_replica(load, self.clock.now()),
             Ok(_) | Err(ReadError::Missing { .. }) => Some(load),
         };
         let Some(load) = load else {

@@ -5,11 +5,11 @@ use crate::admin::internal_client::redrive::Redrives;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::vhost_defaults::VhostDefaults;
-use leveret_engine::auth::{LogIn, User};
+use leveret_engine::auth::{LoginRequest, User};
 use leveret_engine::command::Outcome;
 use leveret_engine::view::{
-    BoxFuture, DeleteOnly, HandGet, HandGot, HandPeek, HandPublish, HandPublished, HandRefused,
-    Propose, PutMessage, Redrive, RedriveView, Registry,
+    AdminError, AdminGet, AdminMessage, AdminPeek, AdminPublish, AdminPublishOutcome, BoxFuture,
+    DeleteConditions, Proposer, PutMessage, Redrive, RedriveView, Registry,
 };
 use leveret_engine::{AuthError, BrokerError, Command, ConnectionId, QueueId, Timestamp};
 use leveret_node::Node;
@@ -65,7 +65,7 @@ impl AdminBackend {
             // The request may have been dropped.
             let _ = sender.send(outcome);
         });
-        self.node.propose_known(command, self.clock.now(), done);
+        self.node.propose_acked(command, self.clock.now(), done);
         let outcome = async { receiver.await.unwrap_or(Err(BrokerError::ShuttingDown)) };
         if self.node.membership().is_none() {
             return outcome.await;
@@ -76,7 +76,7 @@ impl AdminBackend {
 
     /// Applies a command. If it creates a vhost, also applies the `new_vhosts` defaults.
     async fn change(&self, command: Command) -> Result<Outcome, BrokerError> {
-        let vhost = match command.deed() {
+        let vhost = match command.inner() {
             Command::PutVhost(spec) => Some(Arc::clone(&spec.name)),
             _ => None,
         };
@@ -104,7 +104,7 @@ impl AdminBackend {
         &self,
         vhost: &str,
         name: &str,
-        only: DeleteOnly,
+        only: DeleteConditions,
         user: &Arc<str>,
     ) -> Result<u64, BrokerError> {
         let queue = self.node.find_queue(vhost, name)?;
@@ -119,8 +119,8 @@ impl AdminBackend {
         let command = Command::DeleteQueue { vhost, name, id: Some(queue.id) };
         let (node, clock) = (Arc::clone(&self.node), Arc::clone(&self.clock));
         let on_error = move || {
-            if only != DeleteOnly::default() {
-                node.spare(queue.id, clock.now());
+            if only != DeleteConditions::default() {
+                node.abort_deletion(queue.id, clock.now());
             }
         };
         self.propose_and_wait_or(command.by(user), on_error).await?;
@@ -128,13 +128,13 @@ impl AdminBackend {
     }
 }
 
-impl Propose for AdminBackend {
-    fn log_in(&self, login: &LogIn<'_>) -> Result<Arc<User>, AuthError> {
+impl Proposer for AdminBackend {
+    fn log_in(&self, login: &LoginRequest<'_>) -> Result<Arc<User>, AuthError> {
         self.node.log_in(login, self.clock.now())
     }
 
     fn forget_login_counts(&self) {
-        self.node.forget_login_counts();
+        self.node.reset_login_counts();
     }
 
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<Outcome, BrokerError>> {
@@ -145,7 +145,7 @@ impl Propose for AdminBackend {
         &'a self,
         vhost: &'a str,
         name: &'a str,
-        only: DeleteOnly,
+        only: DeleteConditions,
         user: &'a Arc<str>,
     ) -> BoxFuture<'a, Result<u64, BrokerError>> {
         Box::pin(self.delete(vhost, name, only, user))
@@ -163,15 +163,18 @@ impl Propose for AdminBackend {
         self.node.cancel_delayed(queue, id, self.clock.now())
     }
 
-    fn publish(&self, message: HandPublish) -> BoxFuture<'_, Result<HandPublished, HandRefused>> {
+    fn publish(
+        &self,
+        message: AdminPublish,
+    ) -> BoxFuture<'_, Result<AdminPublishOutcome, AdminError>> {
         Box::pin(internal_client::publish(&self.node, &self.clock, message))
     }
 
-    fn get(&self, wanted: HandGet) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
+    fn get(&self, wanted: AdminGet) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
         Box::pin(internal_client::get(&self.node, &self.clock, wanted))
     }
 
-    fn peek(&self, wanted: HandPeek) -> BoxFuture<'_, Result<Vec<HandGot>, HandRefused>> {
+    fn peek(&self, wanted: AdminPeek) -> BoxFuture<'_, Result<Vec<AdminMessage>, AdminError>> {
         Box::pin(internal_client::peek(&self.node, &self.clock, wanted))
     }
 
@@ -180,7 +183,7 @@ impl Propose for AdminBackend {
         vhost: &'a str,
         queue: &'a str,
         messages: Vec<PutMessage>,
-    ) -> BoxFuture<'a, Result<(), HandRefused>> {
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
         Box::pin(internal_client::put(&self.node, &self.clock, vhost, queue, messages))
     }
 

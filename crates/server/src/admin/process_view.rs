@@ -7,7 +7,7 @@ use crate::monitor::resources::{self, Readings};
 use crate::net::tls::Certificates;
 use leveret_cluster::RaftConsensus;
 use leveret_engine::view::{
-    AgreementView, Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, Registry, Resources,
+    Alarm, CertificateView, ListenerView, NodeView, PeerAlarm, RaftView, Registry, Resources,
     StoreView,
 };
 use leveret_engine::{QueueKind, Timestamp};
@@ -138,8 +138,8 @@ impl NodeView for ProcessView {
         })
     }
 
-    fn agreement(&self) -> Option<AgreementView> {
-        Some(self.meta.figures())
+    fn agreement(&self) -> Option<RaftView> {
+        Some(self.meta.stats())
     }
 
     fn product_version(&self) -> &str {

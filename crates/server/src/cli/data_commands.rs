@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use clap::Args;
 use leveret_ctl::control_api::{BACKUP, BackupDone, BackupRequest};
 use leveret_ctl::{Target, progress};
-use leveret_store::{MetaError, RocksMeta, StoreId, check_folder, repair};
+use leveret_store::{MetaError, RocksMeta, StoreId, check_directory, repair};
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -54,13 +54,13 @@ fn default_data_dir() -> anyhow::Result<PathBuf> {
 /// Runs `leveret check`. Prints a report and exits with a failure if anything is corrupt.
 pub(crate) fn check(args: &DataArgs) -> anyhow::Result<ExitCode> {
     let dir = args.lock()?;
-    let report = check_folder(&dir.path().join(MESSAGES))?;
+    let report = check_directory(&dir.path().join(MESSAGES))?;
     show(&report)?;
     let meta = RocksMeta::check(&dir.path().join(META));
     if let Err(error) = &meta {
         show(error)?;
     }
-    if !report.is_whole() || meta.as_ref().is_err_and(MetaError::is_damage) {
+    if !report.is_intact() || meta.as_ref().is_err_and(MetaError::is_corruption) {
         show(&"corruption found: copy the directory, then run `leveret repair` on it")?;
     } else if meta.is_ok() {
         show(&"no corruption found: all data reads back as it was written")?;
@@ -73,9 +73,9 @@ pub(crate) fn check(args: &DataArgs) -> anyhow::Result<ExitCode> {
 pub(crate) fn repair_data_dir(args: &DataArgs) -> anyhow::Result<ExitCode> {
     let dir = args.lock()?;
     let messages = dir.path().join(MESSAGES);
-    if RocksMeta::check(&dir.path().join(META)).is_err_and(|error| error.is_damage()) {
+    if RocksMeta::check(&dir.path().join(META)).is_err_and(|error| error.is_corruption()) {
         repair_metadata(&dir)?;
-        if check_folder(&messages).is_ok_and(|report| report.is_whole()) {
+        if check_directory(&messages).is_ok_and(|report| report.is_intact()) {
             show(&"the message store is intact and was not modified")?;
             return Ok(ExitCode::SUCCESS);
         }

@@ -8,8 +8,9 @@
 
 use crate::startup::{MESSAGES, META};
 use crate::storage::data_dir::write_atomically;
-use leveret_cluster::replication::wire::ClusterId;
-use leveret_cluster::replication::{NodeId, NodeRole};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::NodeRole;
+use leveret_cluster::wire::ClusterId;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;

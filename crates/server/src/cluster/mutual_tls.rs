@@ -2,7 +2,7 @@
 
 use crate::config::ClusterTls;
 use crate::net::tls::{TlsError, certificates, private_key};
-use leveret_cluster::transport::{BoxFuture, Stream, Wrap};
+use leveret_cluster::transport::{BoxFuture, Stream, TlsWrapper};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ fn with_tls_hint(error: &io::Error) -> io::Error {
     )
 }
 
-impl Wrap for MutualTls {
+impl TlsWrapper for MutualTls {
     fn connect(&self, address: &str, socket: TcpStream) -> BoxFuture<io::Result<Stream>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());

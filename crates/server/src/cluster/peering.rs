@@ -2,9 +2,9 @@
 
 use crate::clock::Clock;
 use leveret_cluster::RaftConsensus;
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::{Incarnation, NodeId};
-use leveret_cluster::transport::Frames;
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::transport::FrameHandler;
+use leveret_cluster::wire::Frame;
 use leveret_engine::Timestamp;
 use leveret_node::Node;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub(crate) struct PeerHandler {
     pub(crate) clock: Arc<Clock>,
 }
 
-impl Frames for PeerHandler {
+impl FrameHandler for PeerHandler {
     fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
         self.take_for(waker, &|_| true)
     }
@@ -68,7 +68,7 @@ impl Frames for PeerHandler {
     }
 
     fn frame(&self, from: NodeId, frame: Frame) {
-        self.node.frame(from, frame, self.clock.now());
+        self.node.receive_frame(from, frame, self.clock.now());
     }
 
     fn up(&self, node: NodeId, incarnation: Incarnation) {

@@ -9,9 +9,10 @@ use axum::extract::{Json, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use leveret_cluster::replication::{ClusterCommand, FeatureLevel, NodeId, NodeRole, Reply};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::{ClusterCommand, ClusterReply, FeatureLevel, NodeRole};
 use leveret_cluster::transport::Transport;
-use leveret_cluster::{LevelBlocker, MetaConsensus as _, NotDecided, RaftConsensus};
+use leveret_cluster::{ClusterCommandError, LevelBlocker, MetaConsensus as _, RaftConsensus};
 use leveret_ctl::control_api::{FORGET, INIT, JOIN, LEAVE, Named, STATUS, Seed, TRANSFER};
 use leveret_engine::view::Registry as _;
 use leveret_node::Node;
@@ -107,7 +108,7 @@ async fn leave(State(control): State<ClusterControl>) -> Result<Json<Value>, Rej
         }
         Ok(metadata.queues().filter(|(_, queue)| queue.in_sync().eq([me])).count())
     })?;
-    if control.consensus.standing().voters == [me] {
+    if control.consensus.status().voters == [me] {
         return reject(
             "this is the only Raft voter, so the other nodes cannot continue without it: \
              let a third node join and wait for three voters (`leveret cluster status`), or remove \
@@ -126,7 +127,7 @@ async fn leave(State(control): State<ClusterControl>) -> Result<Json<Value>, Rej
     control.decide(ClusterCommand::Fence { node: me, incarnation, lease_over: false }).await?;
     control.decide(ClusterCommand::Forget { node: me }).await?;
     let removed = async {
-        while control.consensus.standing().voters.contains(&me) {
+        while control.consensus.status().voters.contains(&me) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -159,17 +160,17 @@ async fn transfer(
 ) -> Result<Json<Value>, Rejection> {
     control.require_member()?;
     let node = control.find(&named.node)?;
-    if !control.consensus.standing().voters.contains(&node) {
+    if !control.consensus.status().voters.contains(&node) {
         return reject(format!("node {node} is not a Raft voter and cannot become the leader"));
     }
     let leads = async {
         let mut last_leader = None;
-        while let leader = control.consensus.standing().leader
+        while let leader = control.consensus.status().leader
             && leader != Some(node)
         {
             // A third node may win the election, so repeat the request for each new leader.
             if std::mem::replace(&mut last_leader, leader) != leader && leader.is_some() {
-                control.consensus.transfer(node);
+                control.consensus.transfer_leader(node);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -236,7 +237,7 @@ impl ClusterControl {
         })
     }
 
-    async fn decide(&self, command: ClusterCommand) -> Result<Reply, Rejection> {
+    async fn decide(&self, command: ClusterCommand) -> Result<ClusterReply, Rejection> {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |decided| {
             // The request may have been dropped.
@@ -244,7 +245,9 @@ impl ClusterControl {
         });
         self.consensus.decide(command, self.clock.now(), done);
         match receiver.await {
-            Ok(Err(NotDecided::Refused(refusal))) => reject(describe_refusal(&self.node, &refusal)),
+            Ok(Err(ClusterCommandError::Refused(refusal))) => {
+                reject(describe_refusal(&self.node, &refusal))
+            }
             Ok(decided) => decided.map_err(|error| Rejection(error.to_string())),
             Err(_) => reject("the broker is shutting down"),
         }
@@ -259,14 +262,14 @@ impl ClusterControl {
             let name = name_of(&self.node, *id);
             json!({"node": id.0, "name": name, "reason": blocker.to_string()})
         };
-        let standing = self.consensus.standing();
+        let status = self.consensus.status();
         let connected =
             self.transport.as_ref().map(|transport| transport.connected()).unwrap_or_default();
         let me = record.node();
         let nodes: Vec<_> = self.node.with_metadata(|metadata| {
-            let of = |(id, node): (NodeId, &leveret_cluster::replication::NodeRecord)| {
+            let of = |(id, node): (NodeId, &leveret_cluster::metadata::NodeInfo)| {
                 let (is_voter, is_leader) =
-                    (standing.voters.contains(&id), standing.leader == Some(id));
+                    (status.voters.contains(&id), status.leader == Some(id));
                 json!({
                     "node": id.0,
                     "name": node.name,
@@ -289,7 +292,7 @@ impl ClusterControl {
         json!({
             "cluster": record.cluster().to_string(),
             "node": me.0,
-            "leader": standing.leader.map(|leader| leader.0),
+            "leader": status.leader.map(|leader| leader.0),
             "feature_level": self.node.feature_level().0,
             "feature_level_supported": FeatureLevel::SUPPORTED.0,
             "feature_level_blockers": blockers.iter().map(blocker).collect::<Vec<_>>(),

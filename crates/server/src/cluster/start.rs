@@ -6,10 +6,11 @@ use crate::clock::Clock;
 use crate::config::{ClusterRole, ClusterTls, Config};
 use crate::net::listener::{self, ListenError, address};
 use crate::net::tls::TlsError;
-use leveret_cluster::replication::wire::{ClusterId, Refused};
-use leveret_cluster::replication::{Incarnation, NodeId, NodeRole, StoreMark};
-use leveret_cluster::transport::{GreetError, Identity, Transport, Wrap};
-use leveret_cluster::{Join, JoinError, Member, join};
+use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
+use leveret_cluster::metadata::NodeRole;
+use leveret_cluster::transport::{HandshakeError, Identity, TlsWrapper, Transport};
+use leveret_cluster::wire::{ClusterId, HandshakeRefusal};
+use leveret_cluster::{JoinError, JoinRequest, MemberConfig, join};
 use leveret_node::Membership;
 use leveret_store::{MessageStore as _, RocksStore};
 use std::path::Path;
@@ -78,15 +79,15 @@ pub(crate) struct ClusterEndpoint {
 
 impl ClusterEndpoint {
     /// Returns the Raft configuration of this node, or `None` if it is not a member.
-    pub(crate) fn member(&self, store: &Arc<RocksStore>) -> Option<Member> {
+    pub(crate) fn member(&self, store: &Arc<RocksStore>) -> Option<MemberConfig> {
         let record = self.record.as_ref()?;
         let disk = Arc::clone(store);
-        Some(Member {
+        Some(MemberConfig {
             transport: Arc::clone(&self.transport),
             address: Arc::clone(&self.settings.address),
             role: self.settings.role,
             others: record.peers(),
-            store: StoreMark(store.id().0),
+            store: DataDirId(store.id().0),
             durable: Arc::new(move || disk.durable().0),
         })
     }
@@ -139,7 +140,7 @@ pub(crate) async fn open(
         waiting.listen(tokio::net::TcpListener::from_std(duplicate).map_err(failed)?);
         let found = discover(&settings).await;
         membership::schedule_join(data_dir, &found)?;
-        waiting.end();
+        waiting.shutdown();
         record = membership::apply_pending(data_dir)?;
         tokio::net::TcpListener::from_std(std).map_err(failed)?
     } else {
@@ -199,7 +200,7 @@ fn settings(config: &Config, clock: &Arc<Clock>) -> Result<ClusterSettings, Clus
 }
 
 /// Returns the TLS layer for peer connections if any `cluster.tls` file is set.
-fn tls_wrapper(tls: &ClusterTls) -> Result<Option<Arc<dyn Wrap>>, ClusterError> {
+fn tls_wrapper(tls: &ClusterTls) -> Result<Option<Arc<dyn TlsWrapper>>, ClusterError> {
     let wanted = [&tls.certfile, &tls.keyfile, &tls.cacertfile].iter().any(|file| file.is_some());
     Ok(if wanted { Some(Arc::new(MutualTls::new(tls)?)) } else { None })
 }
@@ -221,7 +222,7 @@ impl ClusterSettings {
     /// Joins the cluster that `seed` belongs to.
     pub(crate) async fn join(&self, seed: &str) -> Result<MemberRecord, JoinError> {
         let (name, address) = (Arc::clone(&self.identity.name), Arc::clone(&self.address));
-        let request = Join { name, address, role: self.role };
+        let request = JoinRequest { name, address, role: self.role };
         let non_member = Identity {
             cluster: ClusterId::default(),
             node: NodeId::default(),
@@ -307,8 +308,8 @@ async fn discover(settings: &ClusterSettings) -> MemberRecord {
                     info!(%seed, node = %record.node(), "joined the cluster");
                     return record;
                 }
-                Err(JoinError::Greet(GreetError::Refused {
-                    refused: Refused::NoCluster { .. },
+                Err(JoinError::Greet(HandshakeError::Refused {
+                    refused: HandshakeRefusal::NoCluster { .. },
                     ..
                 })) => n_without_cluster += 1,
                 Err(error) => {

@@ -2,7 +2,8 @@
 //! that its peers do not have to wait for a failure timeout.
 
 use crate::clock::Clock;
-use leveret_cluster::replication::{ClusterCommand, NodeId, NodeState};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::{ClusterCommand, NodeState};
 use leveret_cluster::{MetaConsensus as _, RaftConsensus};
 use leveret_node::{Membership, Node};
 use std::sync::Arc;
@@ -34,19 +35,19 @@ impl GracefulStop {
 
     /// Transfers Raft leadership to another voter, which avoids an election timeout.
     pub(crate) async fn transfer_raft_leadership(&self) {
-        let (me, standing) = (self.me.node, self.consensus.standing());
-        if standing.leader != Some(me) {
+        let (me, status) = (self.me.node, self.consensus.status());
+        if status.leader != Some(me) {
             return;
         }
         let next = self.node.with_metadata(|metadata| {
             let is_up =
                 |id: &NodeId| metadata.node(*id).is_some_and(|it| it.state == NodeState::Up);
-            standing.voters.into_iter().find(|id| *id != me && is_up(id))
+            status.voters.into_iter().find(|id| *id != me && is_up(id))
         });
         let Some(next) = next else { return };
-        self.consensus.transfer(next);
+        self.consensus.transfer_leader(next);
         let handed_over = async {
-            while self.consensus.standing().leader.is_none_or(|leader| leader == me) {
+            while self.consensus.status().leader.is_none_or(|leader| leader == me) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };

@@ -8,14 +8,15 @@ use axum::body::{Body, to_bytes};
 use hyper::client::conn::http1;
 use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
-use leveret_cluster::replication::{
-    ClusterCommand, NodeId, NodeRecord, NodeRole, NodeState, Refusal, SyncMode,
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::{
+    ClusterCommand, MetadataError, NodeInfo, NodeRole, NodeState, SyncMode,
 };
-use leveret_cluster::transport::{Stream, Streams, Transport};
-use leveret_cluster::{MetaConsensus as _, NotDecided, RaftConsensus};
+use leveret_cluster::transport::{Stream, StreamHandler, Transport};
+use leveret_cluster::{ClusterCommandError, MetaConsensus as _, RaftConsensus};
 use leveret_engine::view::{
-    BoxFuture, Cluster, CopiesChange, CopiesView, CopyView, LeaderView, MemberState, MemberView,
-    NotChanged, Question, Told, Unanswered,
+    BoxFuture, Cluster, LeaderView, MemberState, MemberView, PeerRequest, PeerRequestError,
+    PeerResponse, ReplicaChange, ReplicaChangeError, ReplicaSetView, ReplicaView,
 };
 use leveret_engine::{BrokerError, QueueId};
 use leveret_management::Client;
@@ -47,39 +48,41 @@ pub(super) fn name_of(node: &Node, id: NodeId) -> Option<Arc<str>> {
 }
 
 /// Describes a rejected cluster command for operators, with node names instead of ids.
-pub(super) fn describe_refusal(node: &Node, refusal: &Refusal) -> String {
+pub(super) fn describe_refusal(node: &Node, refusal: &MetadataError) -> String {
     let name = |id: &NodeId| name_of(node, *id).unwrap_or_else(|| id.to_string().into());
     match refusal {
-        Refusal::NoSuchQueue(_) => "the queue is not durable and cannot be replicated".to_owned(),
-        Refusal::Outdated(_) => {
+        MetadataError::NoSuchQueue(_) => {
+            "the queue is not durable and cannot be replicated".to_owned()
+        }
+        MetadataError::Outdated(_) => {
             "the queue changed concurrently; check its state and retry".to_owned()
         }
-        Refusal::NoCopy { node, .. } => {
+        MetadataError::NoCopy { node, .. } => {
             format!("node '{}' has no replica of the queue", name(node))
         }
-        Refusal::HasCopy { node, .. } => {
+        MetadataError::HasCopy { node, .. } => {
             format!("node '{}' already has a replica of the queue", name(node))
         }
-        Refusal::LeadsQueue { node, .. } => format!(
+        MetadataError::LeadsQueue { node, .. } => format!(
             "node '{}' leads the queue; move the leader first with `leveret ctl transfer_queue_leader`",
             name(node)
         ),
-        Refusal::CannotLead { node, .. } => {
+        MetadataError::CannotLead { node, .. } => {
             format!("node '{}' has no in-sync, online replica of the queue", name(node))
         }
-        Refusal::HasLeader(_) => {
+        MetadataError::HasLeader(_) => {
             "the queue has an in-sync replica that leads it or is about to".to_owned()
         }
-        Refusal::IsWitness(node) => {
+        MetadataError::IsWitness(node) => {
             format!("node '{}' is a witness and holds no messages", name(node))
         }
-        Refusal::NodeIsUp(node) => {
+        MetadataError::NodeIsUp(node) => {
             format!(
                 "node '{}' is up; stop it first, or run `leveret cluster leave` on it",
                 name(node)
             )
         }
-        Refusal::OnlyCopies { node, n_queues } => format!(
+        MetadataError::OnlyCopies { node, n_queues } => format!(
             "node '{}' has the only replica of {n_queues} queues, which would be lost: run it until \
              other nodes have in-sync replicas, or delete the queues first",
             name(node)
@@ -90,37 +93,37 @@ pub(super) fn describe_refusal(node: &Node, refusal: &Refusal) -> String {
 
 impl ClusterView {
     /// Converts a requested replica change to a cluster command.
-    fn command(&self, change: CopiesChange) -> Result<ClusterCommand, NotChanged> {
+    fn command(&self, change: ReplicaChange) -> Result<ClusterCommand, ReplicaChangeError> {
         let find = |name: Arc<str>| {
             let found =
                 self.node.with_metadata(|metadata| metadata.node_named(&name).map(|(id, _)| id));
-            let unknown = || NotChanged::Refused(format!("there is no node '{name}'"));
+            let unknown = || ReplicaChangeError::Refused(format!("there is no node '{name}'"));
             found.ok_or_else(unknown)
         };
         Ok(match change {
-            CopiesChange::Sync(queue) => ClusterCommand::SetSync { queue, mode: SyncMode::Copy },
-            CopiesChange::CancelSync(queue) => {
+            ReplicaChange::Sync(queue) => ClusterCommand::SetSync { queue, mode: SyncMode::Copy },
+            ReplicaChange::CancelSync(queue) => {
                 ClusterCommand::SetSync { queue, mode: SyncMode::Natural }
             }
-            CopiesChange::Add { queue, node } => {
+            ReplicaChange::Add { queue, node } => {
                 ClusterCommand::AddReplica { queue, node: find(node)? }
             }
-            CopiesChange::Drop { queue, node } => {
+            ReplicaChange::Drop { queue, node } => {
                 ClusterCommand::DropReplica { queue, node: find(node)? }
             }
-            CopiesChange::Lead { queue, node } => {
+            ReplicaChange::Lead { queue, node } => {
                 let epoch =
                     self.node.with_metadata(|metadata| metadata.queue(queue).map(|one| one.epoch));
                 let epoch = epoch.unwrap_or_default();
                 ClusterCommand::Transfer { queue, to: find(node)?, epoch, stopped: false }
             }
-            CopiesChange::Promote { queue, node } => {
+            ReplicaChange::Promote { queue, node } => {
                 ClusterCommand::PromoteStale { queue, node: find(node)? }
             }
         })
     }
 
-    async fn decide(&self, command: ClusterCommand) -> Result<(), NotChanged> {
+    async fn decide(&self, command: ClusterCommand) -> Result<(), ReplicaChangeError> {
         let (sender, response) = oneshot::channel();
         let done = Box::new(move |decided| {
             // The request may have been dropped.
@@ -129,24 +132,24 @@ impl ClusterView {
         self.consensus.decide(command, self.clock.now(), done);
         match response.await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(NotDecided::Refused(refusal))) => {
-                Err(NotChanged::Refused(describe_refusal(&self.node, &refusal)))
+            Ok(Err(ClusterCommandError::Refused(refusal))) => {
+                Err(ReplicaChangeError::Refused(describe_refusal(&self.node, &refusal)))
             }
-            Ok(Err(NotDecided::NotAgreed(error))) => Err(error.into()),
+            Ok(Err(ClusterCommandError::NotAgreed(error))) => Err(error.into()),
             Err(_) => Err(BrokerError::ShuttingDown.into()),
         }
     }
 
-    async fn forward(&self, node: &str, question: Question) -> Result<Told, String> {
+    async fn forward(&self, node: &str, question: PeerRequest) -> Result<PeerResponse, String> {
         let found = self.node.with_metadata(|metadata| metadata.node_named(node).map(|(id, _)| id));
         let id = found.ok_or("not a member of the cluster")?;
         let transport = self.transport.as_ref().ok_or("this node is standalone")?;
-        let stream = transport.open(id).await.map_err(|error| error.to_string())?;
+        let stream = transport.open_stream(id).await.map_err(|error| error.to_string())?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
         // The connection task ends when `sender` is dropped. Its errors surface in the request.
         tokio::spawn(connection);
-        let Question { method, path, headers, body } = question;
+        let PeerRequest { method, path, headers, body } = question;
         let mut request =
             Request::builder().method(&*method).uri(path).header(header::HOST, "node");
         if !body.is_empty() {
@@ -159,17 +162,17 @@ impl ClusterView {
         let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
         let status = response.status().as_u16();
         let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
-        Ok(Told { status, body: body.map_err(|error| error.to_string())?.into() })
+        Ok(PeerResponse { status, body: body.map_err(|error| error.to_string())?.into() })
     }
 }
 
 impl Cluster for ClusterView {
     fn members(&self) -> Vec<MemberView> {
         let Some(me) = self.node.membership() else { return Vec::new() };
-        let standing = self.consensus.standing();
+        let status = self.consensus.status();
         let connected =
             self.transport.as_ref().map(|transport| transport.connected()).unwrap_or_default();
-        let view = |(id, node): (NodeId, &NodeRecord)| MemberView {
+        let view = |(id, node): (NodeId, &NodeInfo)| MemberView {
             number: id.0,
             name: Arc::clone(&node.name),
             address: node.addresses.first().cloned().unwrap_or_else(|| "".into()),
@@ -177,8 +180,8 @@ impl Cluster for ClusterView {
             state: state(node.state),
             here: id == me.node,
             connected: id == me.node || connected.contains(&id),
-            votes: standing.voters.contains(&id),
-            leads_agreement: standing.leader == Some(id),
+            votes: status.voters.contains(&id),
+            leads_agreement: status.leader == Some(id),
             leads: node.n_leaders,
             copies: node.n_replicas,
         };
@@ -195,15 +198,15 @@ impl Cluster for ClusterView {
         }
     }
 
-    fn copies(&self, queue: QueueId) -> Option<CopiesView> {
+    fn copies(&self, queue: QueueId) -> Option<ReplicaSetView> {
         self.node.with_metadata(|metadata| {
             let record = metadata.queue(queue)?;
             let name = |id: NodeId| metadata.node(id).map(|node| Arc::clone(&node.name));
             let copies = record.replicas.iter().filter_map(|replica| {
                 let (in_sync, online) = (replica.is_in_sync(), metadata.is_live(replica.node));
-                Some(CopyView { node: name(replica.node)?, in_sync, online })
+                Some(ReplicaView { node: name(replica.node)?, in_sync, online })
             });
-            Some(CopiesView {
+            Some(ReplicaSetView {
                 leader: record.leader.and_then(|leader| name(leader.node)),
                 copies: copies.collect(),
                 min_in_sync: record.min_in_sync,
@@ -218,7 +221,7 @@ impl Cluster for ClusterView {
 
     fn trouble(&self) -> Option<String> {
         let me = self.node.membership()?;
-        if self.consensus.standing().leader.is_none() {
+        if self.consensus.status().leader.is_none() {
             return Some("no majority of the cluster's nodes is connected".to_owned());
         }
         let state = self.node.with_metadata(|metadata| metadata.node(me.node).map(|own| own.state));
@@ -226,7 +229,7 @@ impl Cluster for ClusterView {
             Some(NodeState::Up) if self.consensus.lease_until() <= self.clock.now() => {
                 Some("this node's lease has expired: it cannot reach the Raft leader".to_owned())
             }
-            Some(NodeState::Up) if !self.node.has_met_others() => {
+            Some(NodeState::Up) if !self.node.is_synced_with_peers() => {
                 Some("this node is still connecting to its peers".to_owned())
             }
             Some(NodeState::Up) => None,
@@ -238,14 +241,14 @@ impl Cluster for ClusterView {
         }
     }
 
-    fn change(&self, change: CopiesChange) -> BoxFuture<'_, Result<(), NotChanged>> {
+    fn change(&self, change: ReplicaChange) -> BoxFuture<'_, Result<(), ReplicaChangeError>> {
         Box::pin(async move {
             let command = self.command(change)?;
             self.decide(command).await
         })
     }
 
-    fn rebalance(&self) -> BoxFuture<'_, Result<u64, NotChanged>> {
+    fn rebalance(&self) -> BoxFuture<'_, Result<u64, ReplicaChangeError>> {
         Box::pin(async {
             let moves = self.node.with_metadata(|metadata| metadata.rebalance(MOVES_MAX));
             let mut moved = 0;
@@ -253,7 +256,7 @@ impl Cluster for ClusterView {
                 // Skip a queue that has changed in the meantime.
                 match self.decide(command).await {
                     Ok(()) => moved += 1,
-                    Err(NotChanged::Refused(_)) => {}
+                    Err(ReplicaChangeError::Refused(_)) => {}
                     Err(error) => return Err(error),
                 }
             }
@@ -262,21 +265,22 @@ impl Cluster for ClusterView {
     }
 
     fn notices(&self) -> Vec<(&'static str, u64)> {
-        let counts = self.node.notice_counts().into_iter();
+        let counts = self.node.cluster_event_counts().into_iter();
         counts.map(|(event, count)| (event.name(), count)).collect()
     }
 
     fn ask<'a>(
         &'a self,
         node: &'a str,
-        question: Question,
-    ) -> BoxFuture<'a, Result<Told, Unanswered>> {
+        question: PeerRequest,
+    ) -> BoxFuture<'a, Result<PeerResponse, PeerRequestError>> {
         Box::pin(async move {
             let response =
                 tokio::time::timeout(RESPONSE_TIMEOUT, self.forward(node, question)).await;
             let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
-            response
-                .map_err(|reason| Unanswered(format!("node '{node}' did not respond: {reason}")))
+            response.map_err(|reason| {
+                PeerRequestError(format!("node '{node}' did not respond: {reason}"))
+            })
         })
     }
 }
@@ -297,7 +301,7 @@ pub(crate) struct PeerHttpService {
     pub(crate) closing: watch::Receiver<bool>,
 }
 
-impl Streams for PeerHttpService {
+impl StreamHandler for PeerHttpService {
     fn serve(&self, from: NodeId, stream: Stream) {
         let (router, closing) = (self.router.clone(), self.closing.clone());
         tokio::spawn(http::serve(stream, Client::Node(from.0), router, closing));

@@ -415,7 +415,7 @@ pub(super) fn host_name() -> String {
 /// The valid range of `cluster.node_timeout`. A shorter timeout could fence a node whose lease is
 /// still valid.
 const NODE_TIMEOUT_MS: std::ops::RangeInclusive<u64> =
-    leveret_cluster::replication::FENCE_AFTER_MS..=3_600_000;
+    leveret_cluster::liveness::FENCE_AFTER_MS..=3_600_000;
 
 /// Validates ranges and combinations of values.
 fn validate(config: &Config) -> Result<(), ConfigError> {

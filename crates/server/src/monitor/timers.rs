@@ -39,7 +39,7 @@ pub(crate) async fn deadlines(node: Arc<Node>, clock: Arc<Clock>) {
 
 /// Collects the samples from which the management API computes rates. Runs until it is dropped.
 pub(crate) async fn samples(state: leveret_management::State, clock: Arc<Clock>) {
-    let mut interval = tokio::time::interval(leveret_management::ROUND_EVERY);
+    let mut interval = tokio::time::interval(leveret_management::SAMPLE_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;

@@ -8,7 +8,7 @@ use crate::net::http_client::{Address, AddressError};
 use crate::startup::random;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request};
-use leveret_engine::TraceShare;
+use leveret_engine::TraceSampler;
 use leveret_node::{Node, Span, Spans, Step};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub enum TracesError {
 pub(crate) struct Exporter {
     address: Address,
     header: Option<(HeaderName, HeaderValue)>,
-    share: TraceShare,
+    share: TraceSampler,
 }
 
 impl Exporter {
@@ -61,7 +61,7 @@ impl Exporter {
         Ok(Some(Self {
             address,
             header: header.transpose()?,
-            share: TraceShare::new(config.share),
+            share: TraceSampler::new(config.share),
         }))
     }
 

@@ -4,7 +4,7 @@
 use crate::config::Webhook;
 use crate::net::http_client::{Address, AddressError};
 use hyper::{Method, Request, header};
-use leveret_node::{Node, Taken, Untold};
+use leveret_node::{ClusterEventBatch, Node, PendingClusterEvent};
 use serde_json::{Value, json};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -59,11 +59,11 @@ impl WebhookClient {
     }
 
     /// Posts an event with retries, unless another node has delivered it.
-    async fn deliver(&self, notice: &Untold, node: &Node) {
+    async fn deliver(&self, notice: &PendingClusterEvent, node: &Node) {
         let body = body(notice);
         let mut pause = PAUSE_MIN;
         for attempt in 1..=ATTEMPTS_MAX {
-            if !node.is_untold(notice) {
+            if !node.is_event_pending(notice) {
                 return;
             }
             let posted = tokio::time::timeout(ATTEMPT_TIMEOUT, self.post(&body)).await;
@@ -71,7 +71,7 @@ impl WebhookClient {
                 if attempt > 1 {
                     info!(url = %self.address.uri, "event webhook recovered");
                 }
-                return node.notified(notice);
+                return node.mark_event_sent(notice);
             };
             if attempt == 1 {
                 warn!(url = %self.address.uri, %reason, "event webhook failed; retrying");
@@ -80,7 +80,7 @@ impl WebhookClient {
             pause = (pause * 2).min(PAUSE_MAX);
         }
         warn!(url = %self.address.uri, notice = %body, "event webhook kept failing; dropping the event");
-        node.notified(notice);
+        node.mark_event_sent(notice);
     }
 }
 
@@ -88,10 +88,10 @@ impl WebhookClient {
 pub(crate) async fn run(webhook: WebhookClient, node: Arc<Node>) {
     loop {
         let taken = poll_fn(|context| {
-            let taken = node.take_notices(context.waker());
+            let taken = node.take_cluster_events(context.waker());
             if taken.notices.is_empty() { Poll::Pending } else { Poll::Ready(taken) }
         });
-        let Taken { notices, dropped } = taken.await;
+        let ClusterEventBatch { notices, dropped } = taken.await;
         if dropped > 0 {
             warn!(dropped, "event buffer overflowed; some events are not posted to the webhook");
         }
@@ -101,7 +101,7 @@ pub(crate) async fn run(webhook: WebhookClient, node: Arc<Node>) {
     }
 }
 
-fn body(pending: &Untold) -> Value {
+fn body(pending: &PendingClusterEvent) -> Value {
     let notice = &pending.notice;
     let (vhost, queue) = notice.queue.as_ref().map(|(vhost, name)| (&**vhost, &**name)).unzip();
     json!({

@@ -84,7 +84,7 @@ pub(crate) fn check(config: &Config) -> Result<Vec<PathBuf>, DefinitionsError> {
         if has_data {
             assume_referenced_objects(&mut topology, &bytes);
         }
-        topology = leveret_management::rehearse_definitions(topology, &bytes)
+        topology = leveret_management::dry_run_definitions(topology, &bytes)
             .map_err(|reason| DefinitionsError::Refused { path: path.clone(), reason })?;
         paths.push(path);
     }

@@ -6,8 +6,9 @@ use super::settings::limit;
 use crate::clock::Clock;
 use crate::config::vhost_defaults::VhostDefaults;
 use crate::config::{Config, Permissions};
-use leveret_cluster::replication::{FeatureLevel, Incarnation};
-use leveret_cluster::{AgreedState, Member, OpenError, Opened, Opening, RaftConsensus};
+use leveret_cluster::ids::Incarnation;
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::{MemberConfig, OpenError, OpenedRaft, RaftConsensus, RaftOptions, RaftState};
 use leveret_engine::auth::{PasswordHash, SALT_BYTES};
 use leveret_engine::command::PermissionSpec;
 use leveret_engine::limits::TopologyLimits;
@@ -39,7 +40,7 @@ impl Drop for RaftHandle {
 
 /// The recovered metadata and the running Raft instance.
 pub(super) struct OpenedMetadata {
-    pub(super) state: AgreedState,
+    pub(super) state: RaftState,
     /// The incarnation of this process, if it is a cluster node.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) raft: RaftHandle,
@@ -50,11 +51,11 @@ pub(super) struct OpenedMetadata {
 pub(super) fn open(
     config: &Config,
     data_dir: &Path,
-    member: Option<Member>,
+    member: Option<MemberConfig>,
     now: Timestamp,
 ) -> Result<OpenedMetadata, StartError> {
     let store = Arc::new(RocksMeta::open(&data_dir.join(FOLDER))?);
-    let opening = Opening {
+    let opening = RaftOptions {
         config: topology_config(config, store.starts()),
         store: Arc::clone(&store) as _,
         first: initial_commands(config),
@@ -69,7 +70,7 @@ pub(super) fn open(
         other => StartError::Agreement(other),
     })?;
     opened.consensus.set_node_timeout(config.cluster.node_timeout);
-    let Opened { state, consensus, incarnation } = opened;
+    let OpenedRaft { state, consensus, incarnation } = opened;
     Ok(OpenedMetadata { state, incarnation, raft: RaftHandle { consensus, store } })
 }
 

@@ -9,7 +9,7 @@ use crate::cluster::{self, PeerHandler};
 use crate::config::Config;
 use crate::storage::Storage;
 use crate::storage::data_dir::DataDir;
-use leveret_cluster::{AgreedState, Member};
+use leveret_cluster::{MemberConfig, RaftState};
 use leveret_engine::Timestamp;
 use leveret_node::{Membership, Node, NodeConfig};
 use leveret_store::RocksStore;
@@ -45,7 +45,7 @@ pub(super) async fn recover(
     let storage = messages::start(data_dir, &store, &node, clock)?;
     if let (Some(cluster), Some(incarnation)) = (&cluster, incarnation) {
         let handler = PeerHandler { node: Arc::clone(&node), clock: Arc::clone(clock) };
-        cluster.transport.exchange(incarnation, Arc::new(handler));
+        cluster.transport.start_frames(incarnation, Arc::new(handler));
     }
     Ok(RecoveredNode { storage, node, raft, store, cluster })
 }
@@ -54,7 +54,7 @@ pub(super) async fn recover(
 async fn open_metadata(
     config: &Arc<Config>,
     data_dir: &DataDir,
-    member: Option<Member>,
+    member: Option<MemberConfig>,
     now: Timestamp,
 ) -> Result<OpenedMetadata, StartError> {
     let (config, data_dir) = (Arc::clone(config), data_dir.path().to_owned());
@@ -67,7 +67,7 @@ async fn open_metadata(
 
 fn new_node(
     config: &Config,
-    state: AgreedState,
+    state: RaftState,
     membership: Option<Membership>,
     raft: &RaftHandle,
     now: Timestamp,
@@ -85,7 +85,7 @@ fn new_node(
         keeps_messages: true,
     };
     let node = Node::new(config, now);
-    node.set_slow_work(run_blocking);
+    node.set_blocking_runner(run_blocking);
     node
 }
 

@@ -24,7 +24,7 @@ use crate::storage::backup::BackupSources;
 use crate::storage::data_dir::DataDir;
 use crate::storage::paging;
 use axum::Router;
-use leveret_management::{Hashing, State};
+use leveret_management::{PasswordHasher, State};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -161,7 +161,7 @@ impl Server {
             self.background.spawn(traces::run(exporter, Arc::clone(&self.node), name));
         }
         if let Some(webhook) = webhook {
-            self.node.expect_sender();
+            self.node.expect_event_sender();
             self.background.spawn(webhook::run(webhook, Arc::clone(&self.node)));
         }
     }
@@ -190,7 +190,7 @@ impl Server {
             }),
             samples: Arc::default(),
             body_bytes_max: config.management.max_body_size.0 as usize,
-            hashing: Hashing::new(config.auth.password_hashing.algorithm(), random),
+            hashing: PasswordHasher::new(config.auth.password_hashing.algorithm(), random),
         }
     }
 
@@ -209,7 +209,7 @@ impl Server {
         if let Some(transport) = &self.transport {
             let router = leveret_management::router(state.clone());
             let closing = self.closing.subscribe();
-            transport.serve_with(Arc::new(PeerHttpService { router, closing }));
+            transport.set_stream_handler(Arc::new(PeerHttpService { router, closing }));
         }
     }
 

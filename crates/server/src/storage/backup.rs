@@ -9,7 +9,7 @@ use crate::startup::{MESSAGES, META};
 use crate::storage::data_dir::DataDir;
 use anyhow::Context as _;
 use leveret_store::{
-    CheckReport, Draft, MetaError, RocksMeta, RocksStore, StoreError, StoreId, restore,
+    CheckReport, MetaError, RocksMeta, RocksStore, StagingDir, StoreError, StoreId, restore,
 };
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -48,7 +48,7 @@ impl BackupSources {
         if target.exists() {
             return Err(BackupError::Exists(target.to_owned()));
         }
-        let draft = Draft::of(target)?;
+        let draft = StagingDir::create(target)?;
         let report = self.messages.backup(&draft.path().join(MESSAGES))?;
         self.meta.backup(&draft.path().join(META))?;
         draft.finish()?;
@@ -78,7 +78,7 @@ pub(crate) fn restore_to(from: &Path, target: &Path, id: StoreId) -> anyhow::Res
         .and_then(|report| {
             // Restore the metadata last: a broker refuses to start with messages but no metadata.
             let copied = || -> anyhow::Result<()> {
-                let draft = Draft::of(&meta)?;
+                let draft = StagingDir::create(&meta)?;
                 draft.copy_from(&from.join(META))?;
                 RocksMeta::check(draft.path())?;
                 Ok(draft.finish()?)

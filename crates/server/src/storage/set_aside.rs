@@ -7,7 +7,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use leveret_management::message_json;
-use leveret_node::OldCopy;
+use leveret_node::QuarantinedReplica;
 use tracing::warn;
 
 /// The maximum number of characters of the queue name in a file name. File systems allow 255 bytes.
@@ -22,7 +22,10 @@ pub(super) struct QuarantineError {
 }
 
 /// Writes a replica's messages to a file and fsyncs it. After a crash, the same file is rewritten.
-pub(super) fn save(data_dir: &Path, replica: OldCopy<'_>) -> Result<(), QuarantineError> {
+pub(super) fn save(
+    data_dir: &Path,
+    replica: QuarantinedReplica<'_>,
+) -> Result<(), QuarantineError> {
     let (vhost, queue) = replica.names();
     let plain = |c: char| if c.is_ascii_alphanumeric() || "-.".contains(c) { c } else { '_' };
     let name: String = queue.chars().map(plain).take(NAME_CHARS_MAX).collect();
@@ -46,7 +49,7 @@ pub(super) fn save(data_dir: &Path, replica: OldCopy<'_>) -> Result<(), Quaranti
 }
 
 /// Writes one line per message and returns their number.
-fn write_lines(file: &File, replica: OldCopy<'_>) -> io::Result<u64> {
+fn write_lines(file: &File, replica: QuarantinedReplica<'_>) -> io::Result<u64> {
     let (mut out, mut n) = (BufWriter::new(file), 0);
     for message in replica {
         writeln!(out, "{}", message_json(&message.map_err(io::Error::other)?))?;
