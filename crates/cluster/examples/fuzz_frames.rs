@@ -1,11 +1,11 @@
-//! Damaged frames of the protocol between nodes, on a stable toolchain.
+//! Fuzzes the peer protocol decoder with corrupted frames, on a stable toolchain.
 //!
-//! `cargo run --release -p leveret-cluster --example fuzz_frames -- [SECONDS] [SEED]`: runs for SECONDS (20). It panics
-//! where bytes that can be read cannot be written again.
+//! Run `cargo run --release -p leveret-cluster --example fuzz_frames -- [SECONDS] [SEED]`. SECONDS
+//! defaults to 20. The example panics if a decoded frame does not survive a round trip.
 
 #![expect(clippy::print_stdout, reason = "the counts are the output")]
-#![expect(clippy::disallowed_methods, reason = "it runs for a time that its user names")]
-#![expect(clippy::expect_used, reason = "it reports by panicking")]
+#![expect(clippy::disallowed_methods, reason = "the run is limited by wall-clock time")]
+#![expect(clippy::expect_used, reason = "failures are reported by panicking")]
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use leveret_cluster::wire::{Frame, HEADER_BYTES, fuzz_frames, samples};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Frames between two looks at the clock.
+/// Inputs between two reads of the clock.
 const BATCH: u64 = 1_000;
 
 fn main() {
@@ -38,7 +38,7 @@ fn main() {
     println!("frames: {n} inputs, seed {seed}");
 }
 
-/// Prints its bytes when it is dropped by a panic.
+/// Prints the input when it is dropped during a panic.
 struct PrintOnPanic<'a>(&'a [u8]);
 
 impl Drop for PrintOnPanic<'_> {
@@ -49,8 +49,8 @@ impl Drop for PrintOnPanic<'_> {
     }
 }
 
-/// A frame or two with some bytes changed, cut or added; mostly with a length and a checksum that are right again, so that
-/// what is behind them is reached.
+/// Returns one or two frames with some bytes changed, cut or inserted. Length and checksum are
+/// usually recomputed, so that the input reaches the payload decoder.
 fn corrupt_frames(frames: &[Vec<u8>], random: &mut StdRng) -> Vec<u8> {
     let mut bytes = frames[random.random_range(0..frames.len())].clone();
     for _ in 0..random.random_range(0..5) {
@@ -62,7 +62,7 @@ fn corrupt_frames(frames: &[Vec<u8>], random: &mut StdRng) -> Vec<u8> {
         }
     }
     if random.random_bool(0.9) && bytes.len() > HEADER_BYTES {
-        let n = u32::try_from(bytes.len() - HEADER_BYTES).expect("they are short");
+        let n = u32::try_from(bytes.len() - HEADER_BYTES).expect("sample frames are small");
         bytes[..4].copy_from_slice(&n.to_be_bytes());
         let (header, payload) = bytes.split_at(HEADER_BYTES);
         let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..HEADER_BYTES - 4]), payload);
@@ -76,6 +76,6 @@ fn corrupt_frames(frames: &[Vec<u8>], random: &mut StdRng) -> Vec<u8> {
 
 fn bytes_of(frame: &Frame) -> Vec<u8> {
     let mut out = Vec::new();
-    frame.encode(7, &mut out).expect("it is small");
+    frame.encode(7, &mut out).expect("sample frames are small");
     out
 }

@@ -1,63 +1,64 @@
-//! Bugs that tests plant, one for each rule: a checker that does not find them proves nothing. Outside of tests there
-//! are none, and what asks for them is compiled away.
+//! Fault injection for mutation testing. Each [`Bug`] breaks one replication rule, and the model
+//! checker or a simulator must detect it. Without the `planted-bugs` feature the checks compile to
+//! nothing.
 
-/// A rule that is not kept. M1 and so on are the names of the mutations in the protocol's model.
+/// A deliberately broken rule. M1 to M14 are the numbers of the mutations in the protocol's model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Bug {
-    /// M1: a mirror that is about to be removed no longer counts.
+    /// M1: the leader stops waiting for a follower before its removal from the ISR is committed.
     ShrinksBeforeAgreed,
-    /// M2: a mirror that is about to be added does not count yet.
+    /// M2: the leader does not wait for a follower whose addition to the ISR is pending.
     IgnoresAdditions,
-    /// M3: what was received counts as durable.
+    /// M3: received entries are acknowledged as durable before the fsync.
     AcksBeforeSynced,
-    /// M4: a mirror is added whatever has become of it since.
+    /// M4: a follower joins the ISR even if it has restarted or been fenced since it caught up.
     AddsWithoutCheck,
-    /// M5: a mirror may join without the start of the epoch.
+    /// M5: a follower joins the ISR without the first entry of the current epoch.
     JoinsWithoutEpochStart,
-    /// M6: a mirror may join whatever it has.
+    /// M6: a follower joins the ISR whatever its log contains.
     JoinsUnconditionally,
-    /// M7: what a deposed leader sends is accepted.
+    /// M7: a follower accepts messages from a deposed leader.
     AcceptsLowerEpochs,
-    /// M8: a node that was started again leads in the same epoch.
+    /// M8: a restarted node keeps leading in the same epoch.
     LeadsAfterRestart,
-    /// M9: a node with another disk stays in sync.
+    /// M9: a node with a replaced disk stays in the ISR.
     TrustsNewDisk,
-    /// M10: any copy may be elected.
+    /// M10: a replica outside the ISR can be elected.
     ElectsAnybody,
-    /// M11: entries are taken without looking at what is before them.
+    /// M11: a follower appends entries without the log matching check.
     SkipsLogMatching,
-    /// M14: a node takes part before it has registered.
+    /// M14: a process takes part in replication before it has registered.
     ActsUnregistered,
-    /// A publish that is sent again is appended again.
+    /// A resent publish is appended a second time.
     AppendsResentPublishes,
-    /// Publishes are taken although some before them are missing.
+    /// Publishes are accepted after a gap in the producer's sequence.
     AcceptsGaps,
-    /// A mirror that has only what is new joins while there is something old.
+    /// A follower with manual sync joins the ISR while older messages remain.
     JoinsIncomplete,
-    /// Publishes are confirmed when they are written here.
+    /// Publishes are confirmed once they are on the leader's disk alone.
     ConfirmsAlone,
-    /// A mirror that was copied to forgets which publishes it knows.
+    /// A follower discards the producer state that comes with a snapshot.
     LosesSessions,
     /// A leader delivers without a lease.
     DeliversWithoutLease,
-    /// A checkpoint is written before what it says is committed.
+    /// A checkpoint is written before its contents are committed.
     CheckpointsEarly,
 }
 
 #[cfg(any(test, feature = "planted-bugs"))]
 thread_local! {
-    /// A simulation runs in one thread.
+    /// Thread-local, because each simulation runs on one thread.
     static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
 impl Bug {
-    /// Plants a bug in this thread, in the place of the one before.
+    /// Plants a bug on this thread, replacing any earlier one.
     #[cfg(any(test, feature = "planted-bugs"))]
     pub fn plant(bug: Option<Self>) {
         PLANTED.set(bug);
     }
 
-    /// The one that was planted.
+    /// Returns the bug that is planted on this thread.
     #[inline]
     #[must_use]
     pub fn planted() -> Option<Self> {
@@ -67,7 +68,7 @@ impl Bug {
         None
     }
 
-    /// Whether it is this one.
+    /// Returns whether this bug is planted on this thread.
     #[inline]
     #[must_use]
     pub fn is_planted(self) -> bool {

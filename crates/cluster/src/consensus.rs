@@ -1,4 +1,5 @@
-//! The door through which every durable change of topology goes, and every change of what nodes agree on besides it.
+//! The interface to Raft. Every durable change of the topology or the cluster metadata goes through
+//! [`MetaConsensus`] and is applied by a [`StateMachine`].
 
 mod encoding;
 mod local;
@@ -19,40 +20,41 @@ pub use raft::{
 };
 pub use state::{ApplyResult, MetadataEntry, RaftState, StateSnapshot};
 
-/// What a proposal came to.
+/// The result of a proposed topology command.
 pub type ProposalResult = Result<Outcome, BrokerError>;
 
-/// Told of the outcome of a proposal that was not applied at once.
+/// Receives the result of a topology command that was not applied at once.
 pub type ProposalCallback = Box<dyn FnOnce(ProposalResult) + Send>;
 
-/// What a proposal that concerns nodes and copies came to.
+/// The result of a proposed [`ClusterCommand`].
 pub type ClusterResult = Result<ClusterReply, ClusterCommandError>;
 
-/// Told of that.
+/// Receives the result of a proposed [`ClusterCommand`].
 pub type ClusterCallback = Box<dyn FnOnce(ClusterResult) + Send>;
 
-/// Why a change of nodes and copies was not made.
+/// Why a [`ClusterCommand`] did not take effect.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ClusterCommandError {
-    /// It does not fit what was agreed on before.
+    /// The command was committed, and the state machine rejected it.
     #[error(transparent)]
     Refused(#[from] MetadataError),
-    /// It could not be agreed on.
+    /// The command is not known to be committed, for example because there is no majority.
     #[error("{0}")]
     NotAgreed(BrokerError),
 }
 
-/// A command that was applied, and what has to be agreed on before its proposer is answered.
+/// The result of an applied topology command, and the follow-up commands that must be applied
+/// before the proposer gets that result.
 #[derive(Debug)]
 pub struct TopologyOutcome {
-    /// The answer.
+    /// The result for the proposer.
     pub outcome: ProposalResult,
-    /// The commands that follow from it.
+    /// The follow-up commands, such as the deletion of an auto-delete exchange.
     pub next: Vec<Command>,
 }
 
 impl TopologyOutcome {
-    /// The result of a deletion that is [superseded](Metadata::supersedes).
+    /// Returns the result of a deletion that is [superseded](Metadata::supersedes).
     #[must_use]
     pub fn skipped() -> Self {
         Self { outcome: Ok(Outcome::Deleted { existed: false }), next: Vec::new() }
@@ -71,58 +73,63 @@ impl From<Result<Applied, BrokerError>> for TopologyOutcome {
     }
 }
 
-/// The deterministic machine that commands change.
+/// The deterministic state machine that Raft drives.
 ///
 /// # Contract
-/// - The same agreed changes in the same order lead to the same durable state on every node, whatever
-///   else there is: `apply` reads no clock and no randomness but its arguments.
-/// - Both methods act on what changed (queues created, consumers cancelled) before they return.
+/// - The same committed entries in the same order produce the same durable state on every node,
+///   whatever the transient state is. `apply` uses no clock or randomness except its arguments.
+/// - `offer` and `apply` carry out the side effects of a change (creating queues, cancelling
+///   consumers) before they return.
 pub trait StateMachine: Send + Sync {
-    /// Takes a command from this node, at the time `now`. `None`: it has to be agreed on. Otherwise it
-    /// was refused, or it concerned this node alone and has been applied.
+    /// Validates a command from this node. Returns `None` if it has to go through Raft. Otherwise
+    /// the command was rejected, or it was transient and has been applied.
     fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome>;
 
-    /// Applies an agreed change that was proposed on the node `from`, at the time that the proposer stamped on it.
-    fn apply(&self, agreed: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult;
+    /// Applies a committed entry. `from` is the proposing node and `now` is the proposer's
+    /// timestamp.
+    fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult;
 
-    /// What makes the durable state again.
+    /// Returns a snapshot of the durable state.
     fn snapshot(&self) -> StateSnapshot;
 
-    /// Replaces the durable state, on a node that was away for so long that the log no longer has what it missed. `now` is
-    /// the time of the last change that was applied.
+    /// Replaces the durable state with a snapshot, on a node that has fallen behind the compacted
+    /// log. `now` is the timestamp of the last applied entry.
     fn restore(&self, state: &StateSnapshot, now: Timestamp);
 
-    /// Like [`StateMachine::restore`], and checks the result.
+    /// Like [`StateMachine::restore`], but verifies the result.
     ///
     /// # Errors
-    /// The difference, if the durable state is not the snapshot's afterwards. The node has to stop then.
+    /// Returns the difference if the durable state does not equal the snapshot afterwards. The node
+    /// must then stop.
     fn try_restore(&self, state: &StateSnapshot, now: Timestamp) -> Result<(), String> {
         self.restore(state, now);
         Ok(())
     }
 
-    /// The log is applied up to and including the entry `index`. Called after each entry and snapshot, and once on attaching.
+    /// Reports that the log is applied up to and including `index`. Called after each entry and
+    /// snapshot, and once on attaching.
     fn entry_applied(&self, _index: u64, _now: Timestamp) {}
 
-    /// Looks at nodes and copies.
-    fn with_metadata(&self, look: &mut dyn FnMut(&Metadata));
+    /// Calls `read` with the cluster metadata.
+    fn with_metadata(&self, read: &mut dyn FnMut(&Metadata));
 }
 
-/// Agreement on the order of changes.
+/// Orders and replicates metadata changes.
 ///
 /// # Contract
-/// - What has to be agreed on is applied in one order, the same on every node, and not before it is
-///   kept by as many nodes as it takes: what was answered survives any crash.
-/// - `Some(outcome)`: the command has been applied (or refused) already and `done` is dropped.
-/// - `None`: `done` is called exactly once, later, from any thread, once the command is applied
-///   here or is known never to be.
-/// - It never blocks the calling thread on a disk or on another node.
+/// - Durable commands are applied in the same order on every node, and only after a majority has
+///   stored them. An acknowledged command survives any crash.
+/// - If `propose` returns `Some`, the command has already been applied or rejected and `done` is
+///   dropped.
+/// - If it returns `None`, `done` is called exactly once, later and from any thread, when the
+///   command has been applied on this node or has failed.
+/// - No method blocks the calling thread on a disk or a peer.
 pub trait MetaConsensus: Send + Sync {
-    /// Names the machine that commands are offered to and applied to from now on. It usually owns this
-    /// value, hence the weak reference.
+    /// Sets the state machine that commands are offered and applied to. The reference is weak
+    /// because the state machine usually owns this value.
     fn attach(&self, machine: Weak<dyn StateMachine>);
 
-    /// Proposes `command`, stamped with `now`.
+    /// Proposes a topology command, stamped with `now`.
     fn propose(
         &self,
         command: Command,
@@ -130,6 +137,6 @@ pub trait MetaConsensus: Send + Sync {
         done: ProposalCallback,
     ) -> Option<ProposalResult>;
 
-    /// Proposes a change of nodes and copies, stamped with `now`. `done` is called exactly once.
+    /// Proposes a cluster command, stamped with `now`. `done` is called exactly once.
     fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback);
 }

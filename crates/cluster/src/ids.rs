@@ -1,4 +1,4 @@
-//! The identities of a cluster: nodes, their starts, copies, epochs. Numbers with a type each; none is ever given twice.
+//! Typed identifiers for nodes, processes, replicas, epochs and producers. No value is ever reused.
 
 use leveret_engine::OpIndex;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ macro_rules! numbers {
             pub struct $name(pub u64);
 
             impl $name {
-                /// The one after this.
+                /// Returns the next value.
                 #[must_use]
                 pub const fn next(self) -> Self {
                     Self(self.0 + 1)
@@ -31,51 +31,55 @@ macro_rules! numbers {
 }
 
 numbers! {
-    /// A node. The log gives the numbers, from 1 on; a node that comes back after it was forgotten has another.
+    /// Identifies a node. Raft assigns ids from 1; a node that was forgotten and joins again gets a
+    /// new one.
     NodeId;
-    /// One start of a node's process, counted over the whole cluster.
+    /// Identifies one run of a node's process. Incarnations increase across the whole cluster.
     Incarnation;
-    /// One life of a copy of a queue: a copy that is dropped and added again has another.
+    /// Identifies one replica of a queue. A replica that is dropped and added again, or rebuilt,
+    /// gets a new id.
     ReplicaId;
-    /// One reign of a leader of a queue. What stands in a queue's log carries the epoch it was written in; 0 is before
-    /// all of them.
+    /// The leader epoch of a queue, comparable to a Raft term. Every log entry carries the epoch in
+    /// which it was written; 0 precedes all epochs.
     Epoch;
-    /// The number of a queue's record; it grows with every change of it.
+    /// The version of a [`QueueAssignment`](crate::metadata::QueueAssignment). It increases with
+    /// every change.
     ConfigVersion;
 }
 
 impl Epoch {
-    /// How many reigns there were before it.
+    /// Returns the number of earlier epochs.
     #[must_use]
     pub const fn before(self) -> u64 {
         self.0.saturating_sub(1)
     }
 }
 
-/// The name of a data directory, made when it was: a node that comes with another one has lost its disk.
+/// The random id that a data directory gets when it is created. A node that registers with a
+/// different id has lost its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DataDirId(pub u128);
 
-/// Who publishes to a queue: a channel on one start of a node. Its publishes to one queue are numbered, so that one that
-/// is sent again is known.
+/// Identifies a publisher on one incarnation of its origin node. Its publishes are numbered per
+/// queue, so that a leader can deduplicate those that are resent.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct ProducerId {
-    /// The start of the node that the client is connected to.
+    /// The incarnation of the origin node.
     pub incarnation: Incarnation,
-    /// The channel, never the same twice in that start.
+    /// The id of the client connection (not an AMQP channel number), unique within the incarnation.
     pub channel: u64,
 }
 
-/// A place in the log of a queue: the index of an entry and the epoch it was written in. Two logs that have the same
-/// place are the same up to there.
+/// A position in a queue's log: an entry's index and the epoch in which it was written. Two logs
+/// that contain the same position are identical up to it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Position {
     /// The epoch of the entry.
     pub epoch: Epoch,
-    /// Its index; 0 is before the first.
+    /// The index of the entry; 0 precedes the first entry.
     pub index: OpIndex,
 }

@@ -1,11 +1,24 @@
-//! leveret-cluster: how what is durable and not a message is agreed on, and how queues are kept on several nodes.
+//! Clustering for leveret: Raft for metadata, primary-backup replication for queues, and the peer
+//! protocol.
 //!
-//! Every durable change of topology is one [`Command`](leveret_engine::Command) that goes through
-//! [`MetaConsensus`]. It is kept on disk by [`RaftConsensus`], on a node that is alone as in a group, and applied once it is
-//! kept by as many nodes as it takes. What concerns one node alone is applied at once. The caller cannot tell: an answer may always
-//! come later.
+//! Every durable topology change is a [`Command`](leveret_engine::Command) proposed through
+//! [`MetaConsensus`]. [`RaftConsensus`] applies it once a majority of voters has it on disk; a
+//! standalone broker is a Raft group of one. Transient changes are applied at once, but callers
+//! must always be ready for an asynchronous result.
 //!
-//! [`transport`] has the connections between nodes. [`replication`] is the pure core of clusters: what nodes agree on besides topology, and the copies of queues. It does no IO.
+//! Each module imports only from the rows above it:
+//!
+//! | Module | Contents | IO |
+//! |---|---|---|
+//! | [`ids`], [`bugs`] | identifiers; fault injection for tests | no |
+//! | [`metadata`] | members, queue leaders, in-sync replicas (ISR), placement | no |
+//! | [`liveness`] | leases, failure detection and fencing | no |
+//! | [`replication`] | the leader and follower state machines of one queue | no |
+//! | [`wire`] | frames of the peer protocol | no |
+//! | [`transport`] | TCP connections between nodes | network |
+//! | `consensus` (exported here) | Raft, on openraft | disk, network |
+//!
+//! `docs/internals/replication.md` describes the protocols and lists the safety rules R1 to R14.
 //!
 //! *Invariant:* this crate does not speak AMQP.
 #![forbid(unsafe_code)]

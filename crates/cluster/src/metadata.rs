@@ -1,13 +1,12 @@
-//! What the nodes of a cluster agree on besides the topology: the nodes themselves, and for every durable queue its
-//! leader, its epoch, its copies and which of them are in sync. Deterministic: the same commands in the same order give
-//! the same state.
+//! The cluster metadata in Raft: the member nodes, and each durable queue's leader, epoch, replicas
+//! and in-sync replica set (ISR). It is deterministic and does no IO.
 //!
-//! It stands beside the [`Topology`](leveret_engine::Topology) and not in it, since the engine knows nothing of nodes: one
-//! agreed command goes to one of the two, and what a command of the topology changed of queues is told here
-//! ([`Metadata::follow`]) before anything else is applied. Everything that makes a change valid is looked at when it is
-//! applied, whatever was looked at when it was proposed.
+//! [`Metadata`] is separate from the [`Topology`] because the engine knows nothing about nodes.
+//! Each committed command goes to one of the two. The queue changes of a topology command are
+//! passed to [`Metadata::apply_topology_changes`] before the next command is applied. Every
+//! precondition is checked at apply time, whatever was checked at proposal time.
 //!
-//! A node that is alone has no nodes in here and no records: it leads all its queues.
+//! A standalone broker has no nodes or assignments here, and leads all its queues.
 
 mod command;
 mod elections;
@@ -35,17 +34,17 @@ pub use records::{
     ReplicaRole, SyncMode,
 };
 
-/// Nodes of a cluster, at most. Every node sends to every other one, and placement looks at all of them.
+/// The most nodes in a cluster. Nodes form a full mesh, and placement scans all of them.
 pub const NODES_MAX: usize = 64;
 
-/// Copies of one queue, at most: each confirm waits for all of them.
+/// The most replicas of one queue. Each confirm waits for all in-sync replicas.
 pub const REPLICAS_MAX: usize = 16;
 
-/// The agreed state.
+/// The nodes and queue assignments, as replicated by Raft.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Metadata {
     nodes: BTreeMap<NodeId, NodeInfo>,
-    /// Shared with the copies of the queues here.
+    /// The assignments are shared with the local replicas.
     queues: BTreeMap<QueueId, Arc<QueueAssignment>>,
     last_node: NodeId,
     last_incarnation: Incarnation,
@@ -56,50 +55,51 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// A node.
+    /// Returns a node by id.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&NodeInfo> {
         self.nodes.get(&id)
     }
 
-    /// Whether a node was here and is no more.
+    /// Returns whether a node was a member and has been removed.
     #[must_use]
     pub fn is_forgotten(&self, id: NodeId) -> bool {
         id <= self.last_node && !self.nodes.contains_key(&id)
     }
 
-    /// A node by its name.
+    /// Returns a node by name.
     #[must_use]
     pub fn node_named(&self, name: &str) -> Option<(NodeId, &NodeInfo)> {
         self.nodes().find(|(_, node)| &*node.name == name)
     }
 
-    /// All nodes.
+    /// Returns all nodes, in order of id.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeInfo)> {
         self.nodes.iter().map(|(id, node)| (*id, node))
     }
 
-    /// The record of a queue; none if the node is alone or the queue is nobody else's business.
+    /// Returns a queue's assignment. Transient queues and the queues of a standalone broker have
+    /// none.
     #[must_use]
     pub fn queue(&self, id: QueueId) -> Option<&Arc<QueueAssignment>> {
         self.queues.get(&id)
     }
 
-    /// The records of all queues.
+    /// Returns all queue assignments.
     pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueAssignment)> {
         self.queues.iter().map(|(id, queue)| (*id, &**queue))
     }
 
-    /// Whether a node is there and heard of.
+    /// Returns whether a node is a member that is up or draining.
     #[must_use]
     pub fn is_live(&self, id: NodeId) -> bool {
         self.nodes.get(&id).is_some_and(NodeInfo::is_live)
     }
 
-    /// Applies an agreed command. What it changed is added to `changes`.
+    /// Applies a committed command, and adds its effects to `changes`.
     ///
     /// # Errors
-    /// [`Refusal`] when it does not fit what the commands before it have made; then nothing has changed.
+    /// [`MetadataError`] if the command is invalid in the current state, which is then unchanged.
     pub fn apply(
         &mut self,
         command: &ClusterCommand,
@@ -137,8 +137,8 @@ impl Metadata {
         }
     }
 
-    /// Applies an agreed command where the topology is at hand: with the first node that registers, the queues that were
-    /// there before there was a cluster get their records.
+    /// Like [`Metadata::apply`]. A registration also assigns the durable queues that have no
+    /// assignment, such as those that predate the cluster.
     ///
     /// # Errors
     /// As [`Metadata::apply`].
@@ -158,24 +158,24 @@ impl Metadata {
         Ok(reply)
     }
 
-    /// Follows what a command of the topology changed: a new queue gets its copies, one under another policy gets others,
-    /// one that is gone has none. `from` is the node on which the command was given.
+    /// Updates the assignments after a topology command: places new queues, follows policy changes
+    /// and drops deleted queues. `from` is the node that proposed the command.
     pub fn apply_topology_changes(
         &mut self,
-        of: &[Change],
+        topology_changes: &[Change],
         from: NodeId,
         changes: &mut MetadataChanges,
     ) {
         if self.nodes.is_empty() {
             return;
         }
-        for change in of {
+        for change in topology_changes {
             match change {
                 Change::QueueAdded(queue) => self.queue_added(queue, from, changes),
                 Change::QueueChanged(queue) => self.queue_changed(queue, changes),
                 Change::QueueRemoved(queue) => {
-                    if let Some(record) = self.queues.remove(&queue.id) {
-                        self.adjust_node_counts(&record, -1);
+                    if let Some(assignment) = self.queues.remove(&queue.id) {
+                        self.adjust_node_counts(&assignment, -1);
                         changes.touch(queue.id);
                     }
                 }
@@ -184,7 +184,8 @@ impl Metadata {
         }
     }
 
-    /// Makes a record for a queue that has none: for one that is new, or that was there before its node had a cluster.
+    /// Assigns replicas to a durable queue that has no assignment: a new queue, or one that
+    /// predates the cluster.
     pub fn queue_added(&mut self, queue: &QueueMeta, from: NodeId, changes: &mut MetadataChanges) {
         if !queue.durable || self.queues.contains_key(&queue.id) {
             return;
@@ -194,17 +195,19 @@ impl Metadata {
         let Some((first, _)) = chosen.split_first() else { return };
         let leader = self.leader_ref(*first);
         let replicas = chosen.iter().map(|node| self.initial_replica(*node)).collect();
-        let mut record = QueueAssignment::new(leader, replicas, placement);
-        record.recount_majority();
-        self.adjust_node_counts(&record, 1);
-        self.queues.insert(queue.id, Arc::new(record));
+        let mut assignment = QueueAssignment::new(leader, replicas, placement);
+        assignment.recount_majority();
+        self.adjust_node_counts(&assignment, 1);
+        self.queues.insert(queue.id, Arc::new(assignment));
         changes.touch(queue.id);
     }
 
     fn queue_changed(&mut self, queue: &QueueMeta, changes: &mut MetadataChanges) {
         let placement = Placement::of(queue);
-        if self.queues.get(&queue.id).is_some_and(|record| record.placement != placement) {
-            self.update_assignment(queue.id, changes, |record, _| record.placement = placement);
+        if self.queues.get(&queue.id).is_some_and(|assignment| assignment.placement != placement) {
+            self.update_assignment(queue.id, changes, |assignment, _| {
+                assignment.placement = placement
+            });
             self.converge(queue.id, changes);
         }
     }
@@ -214,46 +217,47 @@ impl Metadata {
         self.last_replica
     }
 
-    /// The one door through which a record changes: the counts of nodes follow, and `cfg` grows.
+    /// Modifies an assignment. If it changed, this bumps its config version, updates the per-node
+    /// counts and records events.
     fn update_assignment<R>(
         &mut self,
         queue: QueueId,
         changes: &mut MetadataChanges,
-        work: impl FnOnce(&mut QueueAssignment, &mut Self) -> R,
+        update: impl FnOnce(&mut QueueAssignment, &mut Self) -> R,
     ) -> Option<R> {
         let before = self.queues.remove(&queue)?;
-        let mut record = QueueAssignment::clone(&before);
-        let out = work(&mut record, self);
-        if record == *before {
+        let mut assignment = QueueAssignment::clone(&before);
+        let out = update(&mut assignment, self);
+        if assignment == *before {
             self.queues.insert(queue, before);
             return Some(out);
         }
-        record.cfg = before.cfg.next();
-        record.recount_majority();
+        assignment.cfg = before.cfg.next();
+        assignment.recount_majority();
         self.adjust_node_counts(&before, -1);
-        self.adjust_node_counts(&record, 1);
-        changes.record_events(queue, &before, &record);
-        self.queues.insert(queue, Arc::new(record));
+        self.adjust_node_counts(&assignment, 1);
+        changes.record_events(queue, &before, &assignment);
+        self.queues.insert(queue, Arc::new(assignment));
         Some(out)
     }
 
-    /// Makes everything outdated that was asked for so far.
+    /// Bumps an assignment's config version, which invalidates all pending ISR changes.
     fn bump_config_version(&mut self, queue: QueueId, changes: &mut MetadataChanges) {
-        if let Some(record) = self.queues.get_mut(&queue) {
-            let record = Arc::make_mut(record);
-            record.cfg = record.cfg.next();
+        if let Some(assignment) = self.queues.get_mut(&queue) {
+            let assignment = Arc::make_mut(assignment);
+            assignment.cfg = assignment.cfg.next();
             changes.touch(queue);
         }
     }
 
-    /// Counts the copies and leaderships of a record in, or out again.
-    fn adjust_node_counts(&mut self, record: &QueueAssignment, by: i64) {
-        for replica in &record.replicas {
+    /// Adds `by` to the replica and leader counts of the assignment's nodes.
+    fn adjust_node_counts(&mut self, assignment: &QueueAssignment, by: i64) {
+        for replica in &assignment.replicas {
             if let Some(node) = self.nodes.get_mut(&replica.node) {
                 node.n_replicas = node.n_replicas.saturating_add_signed(by);
             }
         }
-        if let Some(node) = record.leader.and_then(|leader| self.nodes.get_mut(&leader.node)) {
+        if let Some(node) = assignment.leader.and_then(|leader| self.nodes.get_mut(&leader.node)) {
             node.n_leaders = node.n_leaders.saturating_add_signed(by);
         }
     }

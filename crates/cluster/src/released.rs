@@ -1,6 +1,7 @@
-//! The formats of 0.1.0 (peer protocol 3, feature level 0): the released bytes decode to the expected values, and the same
-//! values still encode to the released bytes. The sample lists are frozen with the golden files, so they name the variants
-//! of that release only; a later release gets lists and files of its own.
+//! The formats of 0.1.0 (peer protocol 3, feature level 0): the released bytes decode to the
+//! expected values, and the same values still encode to the released bytes. The sample lists are
+//! frozen with the golden files, so they name the variants of that release only; a later release
+//! gets lists and files of its own.
 
 mod engine_types;
 mod frames;
@@ -33,7 +34,8 @@ const RELEASED_NAMES: [(&str, &str, &str); 10] = [
     ("raft-responses", "NotLeader", "NotLeading"),
 ];
 
-/// Asserts that `samples` encode to the lines of the golden `file`, and that those lines decode to `samples`.
+/// Asserts that `samples` encode to the lines of the golden `file`, and that those lines decode to
+/// `samples`.
 pub(crate) fn check<T: Debug>(
     file: &str,
     samples: &[T],
@@ -51,7 +53,7 @@ pub(crate) fn check<T: Debug>(
     }
 }
 
-/// The same for a type that is embedded in frames or log entries as plain postcard.
+/// Like [`check`], for a type that is embedded in frames or log entries as plain postcard.
 fn check_embedded<T: Debug + Serialize + DeserializeOwned>(file: &str, samples: &[T]) {
     let decode = |bytes: &[u8]| {
         let (value, rest) = postcard::take_from_bytes(bytes).unwrap();

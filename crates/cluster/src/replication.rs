@@ -1,22 +1,19 @@
-//! How a queue is kept on several nodes, without IO: what the nodes agree on, and what the copies of one queue say to
-//! each other.
+//! Primary-backup replication of one queue's log, without IO.
 //!
-//! Data goes from the leader of a queue to its mirrors; *who* leads and which copies are in sync is decided only by the
-//! state that all nodes agree on ([`Metadata`]). So no two nodes ever lead at the same time, and a copy that is out of
-//! date is never promoted unless the policy says so.
+//! The queue's leader sends log entries to its followers. An entry is committed once every in-sync
+//! replica (ISR) has it on disk. The leader and the ISR are decided only through Raft, in
+//! [`Metadata`](crate::metadata::Metadata). So an epoch has at most one leader, and an out-of-sync
+//! replica is promoted only by policy or by an operator.
 //!
-//! - [`Metadata`] is the agreed part: nodes and, for every replicated queue, its leader, epoch, copies and which of them
-//!   are in sync. It changes by [`ClusterCommand`]s alone and stands beside the topology in one state machine: a
-//!   command of the topology is applied first, and what it changed of queues follows here
-//!   ([`Metadata::follow`]).
-//! - [`Replica`] is one copy of one queue on this node: the log of its ops, as leader or as mirror.
-//! - [`Lease`] and [`Controller`] tell who is alive: a node from its own side, and the node that leads the agreement
-//!   about all others.
-//! - [`stored`] has the bytes of what a disk keeps of a copy.
-//! - [`wire`] has the bytes of what nodes send each other.
+//! - [`Replica`] is the state machine of one replica, as leader or follower. It takes inputs and
+//!   the time, and returns [`Effects`].
+//! - [`OpLog`] is its log, and [`ReplicaMessage`] is the protocol between replicas.
+//! - [`ProducerState`] deduplicates publishes that are resent after a failover.
+//! - [`stored`] has the disk formats.
 //!
-//! Everything takes `now` and inputs and gives effects. The rules that make it safe are named where they are kept, from
-//! R1 to R14; `docs/decisions/009-replication.md` lists them. Tests break them one at a time and see a message lost.
+//! The safety rules R1 to R14 are cited where they are enforced, and
+//! `docs/internals/replication.md` lists them. Tests break the rules one at a time
+//! ([`crate::bugs`]) and check that the violation is detected.
 
 mod effects;
 mod follower;

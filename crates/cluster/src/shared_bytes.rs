@@ -1,4 +1,4 @@
-//! How shared bytes are written down: as one run, not one by one.
+//! Serde adapter that encodes an `Arc<[u8]>` as one byte string instead of element by element.
 
 use serde::de::{Error, Visitor};
 use serde::{Deserializer, Serializer};

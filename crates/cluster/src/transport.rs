@@ -1,14 +1,16 @@
-//! How nodes reach each other: connections, greetings, and frames on their way. One of the two modules with IO.
+//! TCP connections between nodes: handshake, calls, frames and streams. This module and `consensus`
+//! are the only ones that do IO.
 //!
-//! Each node calls each other one, twice: one connection for *calls* (agreement and heartbeats: a question and its answer),
-//! one for *frames* (copies of queues and clients' work), so that no bulk delays a heartbeat. Whoever was called only
-//! answers; what it has to say by itself goes over its own connections. What a person asks of all nodes goes over a
-//! *stream* that is opened for it and closed after it; what is said there is not the transport's business.
+//! Each node dials every peer twice, so that bulk traffic never delays a heartbeat. The *call*
+//! connection carries requests and responses (Raft and heartbeats). The *frame* connection carries
+//! one-way messages (replication and proxied clients). The accepting side only responds; it sends
+//! its own traffic over the connections that it dials. A *stream* is a short-lived connection with
+//! opaque contents, used for cluster-wide management requests.
 //!
 //! ```text
-//!   Transport::call ──► peer: one task ──► socket ──► listener ──► Calls::call
-//!   Frames::take    ──► peer: one task ──► socket ──► listener ──► Frames::frame
-//!   Transport::open ──► socket ─────────────────────► listener ──► Streams::serve
+//! Transport::call        ──► peer task ──► socket ──► listener ──► CallHandler::call
+//! FrameHandler::take     ──► peer task ──► socket ──► listener ──► FrameHandler::frame
+//! Transport::open_stream ────────────────► socket ──► listener ──► StreamHandler::serve
 //! ```
 
 mod calls;
@@ -43,34 +45,34 @@ pub use crate::renamed::transport::*;
 pub use calls::CallError;
 pub use handshake::HandshakeError;
 
-/// A future of any kind.
+/// A boxed future.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What a node is to the others.
+/// A node's identity and credentials for the handshake.
 #[derive(Clone)]
 pub struct Identity {
-    /// Its cluster; 0 before it has one.
+    /// The cluster id; 0 before the node has joined one.
     pub cluster: ClusterId,
-    /// Its number; 0 before it has one.
+    /// The node id; 0 before the node has joined a cluster.
     pub node: NodeId,
-    /// Its name.
+    /// The node name.
     pub name: Arc<str>,
-    /// What all nodes of the cluster know and nobody else.
+    /// The cluster secret.
     pub secret: Arc<[u8]>,
-    /// Encrypts connections, and makes sure that other nodes have certificates; none: what nodes say can be read on the way.
+    /// The TLS layer, which also verifies peer certificates; `None` for plaintext.
     pub wrap: Option<Arc<dyn TlsWrapper>>,
-    /// The time.
+    /// The wall clock.
     pub clock: Clock,
-    /// What is drawn for each connection; it must not be guessed.
+    /// Generates the nonce for a connection. It must be unpredictable.
     pub draw: fn() -> [u8; 32],
 }
 
-/// Gives the time.
+/// A source of the current time.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 impl Identity {
-    /// A greeting of this node, in a start of its process; 0 before it has registered. `log` is how far it has that of the
-    /// agreement.
+    /// Builds this node's hello. `incarnation` is 0 before registration, and `log` is the last Raft
+    /// log index.
     fn hello(&self, incarnation: Incarnation, log: u64) -> Hello {
         Hello {
             oldest: VERSION,
@@ -86,15 +88,15 @@ impl Identity {
     }
 }
 
-/// Who answers other nodes.
+/// Handles calls from peers.
 pub trait CallHandler: Send + Sync {
-    /// Why not to talk to a node of the cluster that has greeted, if there is a reason.
+    /// Returns the reason to refuse a member's handshake, if there is one.
     fn refuses(&self, theirs: &Hello) -> Option<HandshakeRefusal>;
 
-    /// Answers a call of a node; of node 0, which belongs to no cluster yet, with the right secret.
+    /// Handles a call. `from` is 0 for an authenticated node that has not joined a cluster.
     fn call(&self, from: NodeId, frame: Frame) -> BoxFuture<Option<Frame>>;
 
-    /// Like [`Calls::call`], with the protocol version of the caller's connection.
+    /// Like [`CallHandler::call`], with the protocol version of the caller's connection.
     fn call_in_version(
         &self,
         from: NodeId,
@@ -105,60 +107,62 @@ pub trait CallHandler: Send + Sync {
     }
 }
 
-/// Who sends frames to other nodes, and takes theirs.
+/// Supplies the outgoing frames and receives the incoming ones.
 pub trait FrameHandler: Send + Sync {
-    /// What is to be sent, in order per node; the waker is woken when there is more.
+    /// Returns the frames to send, in order for each node. `waker` is woken when there are more.
     fn take(&self, waker: &Waker) -> Vec<(NodeId, Frame)>;
 
-    /// Like [`Frames::take`], but holds back the frames of nodes whose connections have no room.
-    /// The transport calls it again when they have. The default holds nothing back.
+    /// Like [`FrameHandler::take`], but holds back the frames for nodes whose connections are full
+    /// (backpressure). The transport calls it again when they have room. The default holds nothing
+    /// back.
     fn take_for(&self, waker: &Waker, _has_room: &dyn Fn(NodeId) -> bool) -> Vec<(NodeId, Frame)> {
         self.take(waker)
     }
 
-    /// A frame of a node, in the order in which it was sent.
+    /// Receives a frame. The frames of one node arrive in order.
     fn frame(&self, from: NodeId, frame: Frame);
 
-    /// No frames come from a node any more, until it connects again.
+    /// Reports that the inbound connection from a node has closed.
     fn silent(&self, node: NodeId);
 
-    /// Frames reach a node from now on.
+    /// Reports that the outbound connection to a node is established.
     fn up(&self, node: NodeId, incarnation: Incarnation);
 
-    /// What was sent to a node since it was up may be lost.
+    /// Reports that the outbound connection to a node has closed. Frames sent since
+    /// [`FrameHandler::up`] may be lost.
     fn down(&self, node: NodeId);
 }
 
-/// Bytes in both directions, from a node or to one.
+/// A bidirectional byte stream to a peer.
 pub type Stream = Box<dyn ReadWrite>;
 
-/// Reads and writes.
+/// A stream that can be read and written.
 pub trait ReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ReadWrite for T {}
 
-/// Encrypts a connection between two nodes before anything is said on it.
+/// Wraps a peer connection in TLS, before the handshake.
 pub trait TlsWrapper: Send + Sync {
-    /// As the one that has called the node at `address`.
+    /// Wraps an outbound connection to `address`.
     fn connect(&self, address: &str, socket: TcpStream) -> BoxFuture<std::io::Result<Stream>>;
 
-    /// As the one that was called.
+    /// Wraps an inbound connection.
     fn accept(&self, socket: TcpStream) -> BoxFuture<std::io::Result<Stream>>;
 }
 
-/// Who talks to other nodes by streams.
+/// Handles streams that peers open.
 pub trait StreamHandler: Send + Sync {
-    /// Talks to a node that has opened one; returns at once.
+    /// Takes over a new stream. It must not block.
     fn serve(&self, from: NodeId, stream: Stream);
 }
 
-/// The connections of a node.
+/// A node's connections to its peers.
 pub struct Transport {
     identity: Identity,
     runtime: Handle,
-    /// This start of the process, once it has registered.
+    /// This process's incarnation, once it has registered.
     incarnation: OnceLock<Incarnation>,
-    /// How far it has the log of the agreement.
+    /// This node's last Raft log index.
     log: OnceLock<Arc<AtomicU64>>,
     calls: OnceLock<Arc<dyn CallHandler>>,
     frames: OnceLock<Arc<dyn FrameHandler>>,
@@ -171,13 +175,14 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Connections on the runtime in which this is called; nobody is called or answered yet.
+    /// Creates a transport on the current tokio runtime. It neither dials nor listens yet.
     #[must_use]
     pub fn new(identity: Identity) -> Arc<Self> {
         Self::offering(identity, VERSION_MAX)
     }
 
-    /// Like [`Transport::new`], but offers no protocol version above `version_max`, as an older release does.
+    /// Like [`Transport::new`], but offers no protocol version above `version_max`, as an older
+    /// release does.
     pub(crate) fn offering(identity: Identity, version_max: u16) -> Arc<Self> {
         Arc::new(Self {
             identity,
@@ -194,41 +199,41 @@ impl Transport {
         })
     }
 
-    /// Who this node is.
+    /// Returns this node's identity.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Answers who connects there, from now on.
+    /// Starts to accept peer connections on `listener`.
     pub fn listen(self: &Arc<Self>, listener: TcpListener) {
         let task = self.runtime.spawn(listen::run(Arc::downgrade(self), listener));
         self.tasks.lock().push(task);
     }
 
-    /// Names the place where it is told how far this node has the log of the agreement; others want to know before they talk
-    /// to it.
+    /// Sets the source of this node's last Raft log index. Peers check it in the handshake to
+    /// detect a rollback.
     pub fn set_last_log_index(&self, last: Arc<AtomicU64>) {
-        // The first stays.
+        // Later calls are ignored.
         let _ = self.log.set(last);
     }
 
-    /// Names who answers calls. Until then they are not answered.
+    /// Sets the call handler. A member neither dials nor accepts peers before that.
     pub fn set_call_handler(&self, calls: Arc<dyn CallHandler>) {
-        // The first stays.
+        // Later calls are ignored.
         let _ = self.calls.set(calls);
     }
 
-    /// Names who talks to nodes that open a stream. Until then streams end at once.
+    /// Sets the stream handler. Until then, incoming streams are closed at once.
     pub fn set_stream_handler(&self, streams: Arc<dyn StreamHandler>) {
-        // The first stays.
+        // Later calls are ignored.
         let _ = self.streams.set(streams);
     }
 
-    /// Opens a stream to a node that is connected.
+    /// Opens a stream to a connected peer.
     ///
     /// # Errors
-    /// [`CallError`]; what went wrong in detail the connection for calls tells in the log.
+    /// [`CallError`]. The call connection logs the details.
     pub async fn open_stream(&self, node: NodeId) -> Result<Stream, CallError> {
         let address = {
             let peers = self.peers.lock();
@@ -247,7 +252,7 @@ impl Transport {
         stream.ok_or(CallError::NotConnected(node))
     }
 
-    /// Whether the node that has greeted is the one that is called, and belongs to the cluster.
+    /// Returns a check that the responding node is `node` and is still a member.
     fn peer_check(&self, node: NodeId) -> impl FnOnce(&Hello) -> Result<(), PeerMismatch> + use<> {
         let calls = self.calls.get().cloned();
         move |theirs| {
@@ -259,9 +264,10 @@ impl Transport {
         }
     }
 
-    /// The process has registered: frames are exchanged from now on.
+    /// Starts to exchange frames, once this process has registered.
     pub fn start_frames(self: &Arc<Self>, incarnation: Incarnation, frames: Arc<dyn FrameHandler>) {
-        // Locked first: a node that is reached meanwhile would be sent to twice, and each connection would end the other.
+        // Lock first. Otherwise a peer that is added concurrently would get two frame connections,
+        // which would keep replacing each other.
         let mut peers = self.peers.lock();
         let _ = self.incarnation.set(incarnation);
         if self.frames.set(Arc::clone(&frames)).is_err() {
@@ -275,7 +281,7 @@ impl Transport {
         self.tasks.lock().push(task);
     }
 
-    /// Says where a node is reached; it is called from now on.
+    /// Starts to dial a node, or changes its address.
     pub fn add_peer(self: &Arc<Self>, node: NodeId, address: &str) {
         if node == self.identity.node || address.is_empty() {
             return;
@@ -291,15 +297,15 @@ impl Transport {
         peers.insert(node, peer);
     }
 
-    /// Nodes that are gone for ever are no longer called.
+    /// Stops dialling the nodes for which `is_gone` returns `true`.
     pub fn remove_peers(&self, is_gone: impl Fn(NodeId) -> bool) {
         self.peers.lock().retain(|node, _| !is_gone(*node));
     }
 
-    /// Asks a node, and waits for its answer, but not longer than `within`.
+    /// Sends a request to a node and waits for the response, for at most `within`.
     ///
     /// # Errors
-    /// [`CallError`]; the question may have been heard all the same.
+    /// [`CallError`]. The peer may still have handled the request.
     pub async fn call(
         &self,
         node: NodeId,
@@ -311,7 +317,7 @@ impl Transport {
         calls::request(&requests, node, frame, within).await
     }
 
-    /// Nodes to which there is a connection for calls.
+    /// Returns the nodes that have an established call connection.
     #[must_use]
     pub fn connected(&self) -> Vec<NodeId> {
         let peers = self.peers.lock();
@@ -322,13 +328,14 @@ impl Transport {
             .collect()
     }
 
-    /// Whether the machine of a node says that nobody listens there: a process that has ended, or a firewall.
+    /// Returns whether a node's host refuses connections, because the process has exited or a
+    /// firewall rejects them.
     #[must_use]
     pub fn is_gone(&self, node: NodeId) -> bool {
         self.peers.lock().get(&node).is_some_and(|peer| peer.is(Reachability::ConnectionRefused))
     }
 
-    /// Ends all connections.
+    /// Closes all connections.
     pub fn shutdown(&self) {
         self.tasks.lock().drain(..).for_each(|task| task.abort());
         self.incoming.lock().drain(..).for_each(|(_, task)| task.abort());
@@ -348,10 +355,11 @@ impl Drop for Transport {
     }
 }
 
-/// Asks a node once, as one that belongs to no cluster: the answer, and the cluster.
+/// Makes one call as a node that is not in a cluster. Returns the response and the peer's cluster
+/// id.
 ///
 /// # Errors
-/// When it is not reached, refuses, or does not answer.
+/// If the peer is unreachable, refuses the handshake or does not respond.
 pub async fn call_as_non_member(
     identity: &Identity,
     address: &str,

@@ -1,12 +1,13 @@
-//! The bytes between nodes: frames with a header, a checksum and a limit, and what the first of them say.
+//! The peer protocol's frames: header, checksum, size limits and payloads.
 //!
 //! ```text
 //! | payload bytes u32 | kind u8 | flags u8 | version u16 | stream u32 | crc32c u32 | payload |
 //! ```
 //!
-//! Integers of the header are big-endian; the checksum covers the header before it and the payload. What a payload
-//! holds is postcard; the bytes of ops are in it as they are. A greeting has version 0 for ever, so that nodes of any two
-//! versions understand why they do not talk. Nothing in here does IO, and no bytes make it panic.
+//! Header integers are big-endian. The checksum covers the preceding header fields and the payload.
+//! Payloads are postcard, with ops embedded unchanged, so never reorder variants or fields.
+//! Handshake frames always have version 0, so that any two releases can tell each other why they
+//! are incompatible. This module does no IO, and no input makes it panic.
 
 mod auth;
 pub mod dedup;
@@ -29,70 +30,71 @@ pub use auth::{AuthProof, Nonce, Side};
 pub use handshake::{CLOCK_SKEW_MAX_MS, ClusterId, HandshakeRefusal, Hello};
 pub use versions::{VERSION, VERSION_MAX};
 
-/// Bytes of a payload, at most: the largest message that RabbitMQ takes, 128 MiB, and what goes with it.
+/// The largest payload: RabbitMQ's maximum message size of 128 MiB, plus 1 MiB of overhead.
 // rabbitmq: max_message_size
 pub const PAYLOAD_BYTES_MAX: usize = (128 << 20) + (1 << 20);
 
-/// Bytes of a payload of a peer that has not proved who it is, at most.
+/// The largest payload from a peer that has not authenticated yet.
 pub const HANDSHAKE_BYTES_MAX: usize = 1 << 10;
 
-/// The kinds of frames are 1 to this.
+/// The highest frame kind. Kinds start at 1.
 const KINDS: u8 = 18;
 
-/// Bytes of the header of a frame.
+/// The size of a frame header.
 pub const HEADER_BYTES: usize = 16;
 
-/// What one node tells another.
+/// A message between two nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Frame {
-    /// The first of each side.
+    /// Each side's first handshake frame.
     Hello(Hello),
-    /// The second of each side: it knows the secret.
+    /// Each side's second handshake frame, which proves that it has the cluster secret.
     Proof(AuthProof),
-    /// The last: why there will be no more.
+    /// Rejects the handshake. It is the last frame of its connection.
     Refused(HandshakeRefusal),
-    /// A node is alive.
+    /// A node's heartbeat to the Raft leader, or a keepalive on a frame connection.
     Heartbeat {
-        /// Its number.
+        /// The heartbeat's sequence number.
         number: u64,
-        /// The start of the node.
+        /// The sender's incarnation.
         incarnation: Incarnation,
-        /// The last group commit that it has on disk.
+        /// The sender's last fsynced group commit.
         durable: u64,
     },
-    /// A heartbeat was heard by a node that leads the agreement.
+    /// Acknowledges a keepalive.
     Heard {
-        /// Its number.
+        /// The sequence number of the acknowledged heartbeat.
         number: u64,
     },
-    /// From copies of queues to copies of the same queues on the other node.
+    /// Replication messages between the two nodes' replicas.
     Copies(Vec<ReplicaMessage>),
-    /// The leader of a queue asks the leader of the agreement for a change.
+    /// A queue leader's ISR change, for the Raft leader.
     Alter(IsrChange),
-    /// The node of a client asks the leader of a queue, which it knows in this epoch.
+    /// A proxy request from an origin node to a queue's leader, with the epoch that the sender
+    /// knows.
     Ask(Epoch, proxy::ProxyRequest),
-    /// The leader of a queue tells the node of a client.
+    /// A proxy event from a queue's leader to an origin node.
     Tell(proxy::ProxyEvent),
-    /// What a node has that is not durable.
+    /// The sender's transient topology, at feature level 0.
     Transient(proxy::TransientUpdate),
-    /// What nodes ask each other about agreement, and what they answer.
+    /// An encoded Raft request or response.
     Agreement(OpaqueBytes),
-    /// What operators have been told: nobody else need tell it.
+    /// Events that the sender has reported to operators, so that no other node needs to.
     Notified(Vec<TimedEvent>),
-    /// Why a node cannot take much more, such as `low on disk`; none when it can again.
+    /// The sender's resource alarm, such as `low on disk`; `None` when it has cleared.
     Alarm(Option<Arc<str>>),
-    /// How far a node knows what the other one has told it of what is not durable.
+    /// Acknowledges the receiver's [`Frame::Transient`] updates.
     Knows {
-        /// The number of the last of that.
+        /// The number of the last applied update.
         upto: u64,
     },
     /// Asks a node which feature level it allows.
     LevelQuery,
-    /// The answer to [`Frame::LevelQuery`].
+    /// The response to [`Frame::LevelQuery`].
     LevelReport(LevelReport),
     /// The keys of deduplication exchanges.
     Dedup(dedup::DedupMessage),
-    /// Non-durable queues, exchanges and bindings, from feature level 1 on.
+    /// Transient queues, exchanges and bindings, from feature level 1 on.
     Routing(routing::Routing),
 }
 
@@ -107,7 +109,7 @@ pub struct LevelReport {
     pub max: FeatureLevel,
 }
 
-/// Bytes that are somebody else's to understand.
+/// Bytes that a higher layer encodes and decodes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpaqueBytes(#[serde(with = "crate::shared_bytes")] Arc<[u8]>);
 
@@ -131,37 +133,37 @@ impl<T: Into<Arc<[u8]>>> From<T> for OpaqueBytes {
     }
 }
 
-/// Bytes that are no frame. The connection is closed.
+/// Why a frame cannot be encoded or decoded. The connection is then closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// The payload is larger than allowed.
-    #[error("a frame of {bytes} bytes; the limit is {limit}")]
+    /// The payload exceeds the limit.
+    #[error("frame of {bytes} bytes exceeds the limit of {limit}")]
     TooLarge {
-        /// Its payload.
+        /// The payload size.
         bytes: usize,
-        /// What is allowed.
+        /// The limit.
         limit: usize,
     },
-    /// The bytes were changed on the way.
-    #[error("a frame with a wrong checksum")]
+    /// The checksum does not match.
+    #[error("frame checksum mismatch")]
     Checksum,
-    /// The frame is of another version than was agreed on.
-    #[error("a frame of version {0}, which was not agreed on")]
+    /// The frame's version is not the negotiated one.
+    #[error("frame has protocol version {0}, which was not negotiated")]
     Version(u16),
-    /// There is no such kind of frame.
-    #[error("a frame of the unknown kind {0}")]
+    /// The frame kind is unknown.
+    #[error("unknown frame kind {0}")]
     Kind(u8),
-    /// The payload is not what its kind says.
-    #[error("a malformed frame of kind {0}")]
+    /// The payload is not valid for the frame kind.
+    #[error("malformed frame of kind {0}")]
     Malformed(u8),
     /// The frame is too new for the connection. Its sender did not check the cluster feature level.
     #[error(
-        "a frame of kind {kind} that needs protocol version {needs}, on a connection of version {version}"
+        "frame of kind {kind} needs protocol version {needs}, but the connection uses version {version}"
     )]
     NeedsVersion {
         /// The kind of the frame.
         kind: u8,
-        /// Its [`Frame::min_version`].
+        /// The frame's [`Frame::min_version`].
         needs: u16,
         /// The version of the connection.
         version: u16,
@@ -192,12 +194,13 @@ impl Frame {
         }
     }
 
-    /// The version in the header of a frame on a connection of `version`.
+    /// Returns the header version of a frame kind on a connection of `version`. Handshake frames
+    /// use 0.
     fn header_version(kind: u8, version: u16) -> u16 {
         if kind <= 3 { 0 } else { version }
     }
 
-    /// Whether a connection of `version` can carry the frame.
+    /// Checks that a connection of `version` can carry the frame.
     fn fits(&self, version: u16) -> Result<(), WireError> {
         if version < VERSION_MAX && version < self.min_version() {
             let (kind, needs) = (self.kind(), self.min_version());
@@ -206,10 +209,11 @@ impl Frame {
         Ok(())
     }
 
-    /// Adds the frame's bytes to `out`, in the oldest version that can carry it. `stream` tells apart what shares a connection.
+    /// Appends the frame to `out`, in the oldest version that can carry it. `stream` distinguishes
+    /// the exchanges that share a connection.
     ///
     /// # Errors
-    /// [`WireError::TooLarge`], with nothing added.
+    /// [`WireError::TooLarge`]; `out` is then unchanged.
     pub fn encode(&self, stream: u32, out: &mut Vec<u8>) -> Result<(), WireError> {
         self.encode_as(self.min_version(), stream, out)
     }
@@ -217,7 +221,7 @@ impl Frame {
     /// Like [`Frame::encode`], for a connection that has negotiated `version`.
     ///
     /// # Errors
-    /// [`WireError::TooLarge`] and [`WireError::NeedsVersion`], with nothing added.
+    /// [`WireError::TooLarge`] and [`WireError::NeedsVersion`]; `out` is then unchanged.
     pub fn encode_as(&self, version: u16, stream: u32, out: &mut Vec<u8>) -> Result<(), WireError> {
         self.fits(version)?;
         let (start, kind) = (out.len(), self.kind());
@@ -242,8 +246,9 @@ impl Frame {
         Ok(())
     }
 
-    /// Takes the first frame from `bytes`: the frame, its stream and how many bytes it took. `None`: there is not all of it
-    /// yet. A payload beyond `limit` is refused by its header, before it is waited for. Any version of this build is accepted.
+    /// Decodes the first frame of `bytes`, in any version that this build supports. Returns the
+    /// frame, its stream and its length, or `None` if it is incomplete. A payload above `limit` is
+    /// rejected as soon as the header has arrived.
     ///
     /// # Errors
     /// [`WireError`].
@@ -255,7 +260,8 @@ impl Frame {
         Self::decode_as(version.clamp(VERSION, VERSION_MAX), bytes, limit)
     }
 
-    /// Like [`Frame::decode`], for a connection that has negotiated `version`: a frame of another version is refused.
+    /// Like [`Frame::decode`], for a connection that has negotiated `version`: a frame of another
+    /// version is refused.
     ///
     /// # Errors
     /// [`WireError`].
@@ -295,20 +301,21 @@ impl Frame {
     }
 }
 
-/// Reads whatever comes, for fuzzing: what is read is written as the same bytes again.
+/// The fuzz target: decodes arbitrary bytes, and checks that every decoded frame survives a round
+/// trip.
 ///
 /// # Panics
-/// When it is not.
+/// If a frame does not.
 #[cfg(any(test, feature = "testing"))]
 pub fn fuzz_frames(mut bytes: &[u8]) {
     while let Ok(Some((frame, stream, n))) = Frame::decode(bytes, PAYLOAD_BYTES_MAX) {
         let mut again = Vec::new();
-        assert_eq!(frame.encode(stream, &mut again), Ok(()), "what was read can be written");
+        assert_eq!(frame.encode(stream, &mut again), Ok(()), "a decoded frame must encode");
         let (read, ..) = Frame::decode(&again, PAYLOAD_BYTES_MAX)
             .ok()
             .flatten()
-            .unwrap_or_else(|| panic!("what was written can be read: {frame:?}"));
-        assert_eq!(read, frame, "the same frame");
+            .unwrap_or_else(|| panic!("an encoded frame must decode: {frame:?}"));
+        assert_eq!(read, frame, "the round trip changed the frame");
         bytes = &bytes[n..];
     }
 }

@@ -1,9 +1,9 @@
-//! The bytes of what is kept: entries of the log, votes, snapshots. They are our own, so that another
-//! version of openraft reads them as well.
+//! The stored formats of Raft log entries, votes and snapshots. They do not use openraft's types,
+//! so they survive an openraft upgrade.
 //!
-//! Every value starts with the version of its format. What follows is postcard: integers of variable
-//! length, enums by the number of their variant, nothing that describes itself. A change of a type
-//! in here is a new version, and the old one stays readable.
+//! Every value starts with a format version byte, followed by postcard: varints, enum variants by
+//! position, no self-description. Changing a type here requires a new version, and the old version
+//! must stay readable.
 
 use std::sync::Arc;
 
@@ -14,63 +14,66 @@ use serde::{Deserialize, Serialize};
 use super::state::{MetadataEntry, StateSnapshot};
 use crate::metadata::{ClusterCommand, FeatureLevel, Metadata};
 
-/// The version of all formats in here but snapshots.
+/// The format version of everything except snapshots.
 const VERSION: u8 = 1;
 
-/// The version of an entry that raises the feature level. Its layout is that of [`VERSION`]; the number makes 0.1.0 report a
-/// later format instead of damaged bytes.
+/// The version of an entry that raises the feature level. The layout is that of [`VERSION`]; the
+/// different number makes 0.1.0 report a newer format instead of corruption.
 const ENTRY_WITH_LEVEL: u8 = 2;
 
-/// The version of snapshots above feature level 0: the level, followed by the layout of [`SNAPSHOT_VERSION`].
+/// The version of snapshots above feature level 0: the level, followed by the layout of
+/// [`SNAPSHOT_VERSION`].
 const SNAPSHOT_WITH_LEVEL: u8 = 4;
 
-/// The version of snapshots at feature level 0. Those of version 1 are commands of the topology and nothing else; those of version 2 do not say
-/// how far nodes had the log.
+/// The version of snapshots at feature level 0. Version 1 has only topology commands, and version 2
+/// lacks the log watermarks.
 const SNAPSHOT_VERSION: u8 = 3;
 const SNAPSHOT_WITHOUT_WATERMARKS: u8 = 2;
 
-/// Bytes that are not what they should be.
+/// Why stored bytes cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FormatError {
-    /// They were written by a later leveret.
+    /// A later release wrote them.
     #[error(
         "version {0} of the format is not known: a later release of leveret wrote it, so run that release"
     )]
     Version(u8),
-    /// They belong to a cluster whose feature level is above that of this build.
+    /// The cluster's feature level is higher than this build supports.
     #[error(
         "the cluster is at feature level {0}, and this release of leveret supports levels up to {max}: run a later release",
         max = FeatureLevel::SUPPORTED
     )]
     Level(FeatureLevel),
-    /// They are no value of the type.
+    /// They are not a valid encoding of the type.
     #[error("malformed bytes: {0}")]
     Malformed(#[from] postcard::Error),
-    /// Something follows the value, or nothing is there.
+    /// They are empty, or have trailing bytes.
     #[error("malformed bytes: wrong length")]
     Length,
 }
 
-/// A change and the time at which it was proposed.
+/// A change with its proposer's timestamp.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct StampedEntry {
     pub(super) at: Timestamp,
     pub(super) change: MetadataEntry,
 }
 
-/// Who has proposed a batch. A batch may stand in the log twice, since its proposer sends it again when it does not hear
-/// what became of it: what a proposer has numbered lower than what was applied of it is not applied.
+/// Identifies a batch, for deduplication. A proposer resends a batch whose outcome it does not
+/// know, so the log may contain it twice. A batch is skipped unless its id is higher than the last
+/// one applied for that node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BatchId {
-    /// The node.
+    /// The proposing node.
     pub(super) node: u64,
-    /// Counts the starts of its process.
+    /// The start count of that node's process.
     pub(super) start: u64,
-    /// Counts the batches of that start, from 1 on; 0 is not counted.
+    /// The batch's sequence number within that start, from 1. Batches with number 0 are never
+    /// deduplicated.
     pub(super) number: u64,
 }
 
-/// Changes that are agreed on together, and their bytes.
+/// The changes of one Raft log entry, with their encoded form.
 #[derive(Clone, Debug)]
 pub(super) struct Batch {
     batch_id: BatchId,
@@ -78,7 +81,7 @@ pub(super) struct Batch {
     bytes: Arc<[u8]>,
 }
 
-/// A place in the log.
+/// A Raft log id: the leader's term and node, and the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredLogId {
     pub(super) term: u64,
@@ -86,7 +89,7 @@ pub(super) struct StoredLogId {
     pub(super) index: u64,
 }
 
-/// Whom a node has voted for, and whether a majority has.
+/// A node's Raft vote. `committed` means that a majority has granted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredVote {
     pub(super) term: u64,
@@ -94,16 +97,16 @@ pub(super) struct StoredVote {
     pub(super) committed: bool,
 }
 
-/// Who takes part.
+/// The Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredMembers {
-    /// The voters; two groups while membership changes.
+    /// The voters; two sets during joint consensus.
     pub(super) voters: Vec<Vec<u64>>,
-    /// Everybody with an address.
+    /// All voters and learners, with their addresses.
     pub(super) nodes: Vec<(u64, String)>,
 }
 
-/// What an entry of the log says.
+/// The payload of a log entry.
 #[derive(Clone, Debug)]
 pub(super) enum EntryBody {
     Blank,
@@ -111,36 +114,36 @@ pub(super) enum EntryBody {
     Members(StoredMembers),
 }
 
-/// What a snapshot holds besides the commands of the topology.
+/// The contents of a snapshot other than the topology commands.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct SnapshotExtras {
-    /// Nodes and copies.
+    /// The cluster metadata.
     pub(super) metadata: Metadata,
-    /// The last batch of each node that was applied.
+    /// The last applied batch of each node.
     pub(super) applied: Vec<BatchId>,
 }
 
-/// By node, an entry of the log that it had.
+/// Pairs of a node id and a log index that the node is known to have stored.
 pub(super) type WatermarkList = Vec<(u64, u64)>;
 
-/// What a snapshot is a snapshot of.
+/// The log position and membership of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SnapshotHeader {
-    /// The last entry that is in it.
+    /// The last entry that the snapshot includes.
     pub(super) last: Option<StoredLogId>,
-    /// The entry that made the members.
+    /// The entry that set `members`.
     pub(super) members_at: Option<StoredLogId>,
     pub(super) members: StoredMembers,
 }
 
 const BLANK: u8 = 0;
-/// Commands of the topology alone: what was written before there were clusters.
+/// A legacy entry kind with only topology commands. It is read but never written.
 const COMMANDS: u8 = 1;
 const MEMBERS: u8 = 2;
 const CHANGES: u8 = 3;
 
 impl Batch {
-    /// Takes changes from `waiting`, but not more than `changes_max`, and not many more bytes than
+    /// Takes at most `changes_max` changes from `waiting`, and stops once the batch has reached
     /// `bytes_max`.
     pub(super) fn collect(
         batch_id: BatchId,
@@ -157,7 +160,7 @@ impl Batch {
         Ok(Self { batch_id, changes: changes.into(), bytes: bytes.into() })
     }
 
-    /// A batch from its bytes.
+    /// Decodes a batch.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let (batch_id, rest) = postcard::take_from_bytes(bytes)?;
         let batch = Self { batch_id, changes: decode_sequence(rest)?.into(), bytes: bytes.into() };
@@ -165,7 +168,7 @@ impl Batch {
         Ok(batch)
     }
 
-    /// A batch from the bytes of one that was written before there were clusters.
+    /// Decodes a legacy batch of the kind [`COMMANDS`].
     fn decode_commands(bytes: &[u8]) -> Result<Self, FormatError> {
         let commands: Vec<(Timestamp, Command)> = decode_sequence(bytes)?;
         let stamped = |(at, command)| StampedEntry { at, change: MetadataEntry::Topology(command) };
@@ -181,24 +184,24 @@ impl Batch {
         &self.changes
     }
 
-    /// Whether it only notes how far nodes have the log.
+    /// Returns whether the batch only records log watermarks.
     pub(super) fn has_only_watermarks(&self) -> bool {
-        let note = |one: &StampedEntry| {
+        let is_watermark = |one: &StampedEntry| {
             matches!(one.change, MetadataEntry::Cluster(ClusterCommand::NoteLog { .. }))
         };
-        self.changes.iter().all(note)
+        self.changes.iter().all(is_watermark)
     }
 
-    /// Whether it adds or registers a node.
+    /// Returns whether the batch adds or registers a node.
     pub(super) fn adds_or_registers_node(&self) -> bool {
         use ClusterCommand::{AddNode, Register};
-        let arrives = |one: &StampedEntry| {
+        let adds_node = |one: &StampedEntry| {
             matches!(one.change, MetadataEntry::Cluster(AddNode { .. } | Register { .. }))
         };
-        self.changes.iter().any(arrives)
+        self.changes.iter().any(adds_node)
     }
 
-    /// The feature level that it raises the cluster to, if it does.
+    /// Returns the feature level that the batch raises the cluster to, if any.
     fn raises_to(&self) -> Option<FeatureLevel> {
         let level = |one: &StampedEntry| match one.change {
             MetadataEntry::Cluster(ClusterCommand::RaiseFeatureLevel { level, .. }) => Some(level),
@@ -216,7 +219,7 @@ fn supported(level: FeatureLevel) -> Result<FeatureLevel, FormatError> {
     if level <= FeatureLevel::SUPPORTED { Ok(level) } else { Err(FormatError::Level(level)) }
 }
 
-/// Values until the bytes end.
+/// Decodes values until the input ends.
 fn decode_sequence<T: DeserializeOwned>(mut rest: &[u8]) -> Result<Vec<T>, FormatError> {
     let mut values = Vec::new();
     while !rest.is_empty() {
@@ -227,11 +230,11 @@ fn decode_sequence<T: DeserializeOwned>(mut rest: &[u8]) -> Result<Vec<T>, Forma
     Ok(values)
 }
 
-/// The bytes of an entry.
-pub(super) fn entry(stored_log_id: StoredLogId, body: &EntryBody) -> Result<Vec<u8>, FormatError> {
+/// Encodes a log entry.
+pub(super) fn entry(log_id: StoredLogId, body: &EntryBody) -> Result<Vec<u8>, FormatError> {
     let raises = matches!(body, EntryBody::Changes(batch) if batch.raises_to().is_some());
     let version = if raises { ENTRY_WITH_LEVEL } else { VERSION };
-    let mut out = postcard::to_extend(&stored_log_id, vec![version])?;
+    let mut out = postcard::to_extend(&log_id, vec![version])?;
     match body {
         EntryBody::Blank => out.push(BLANK),
         EntryBody::Changes(batch) => {
@@ -249,7 +252,7 @@ pub(super) fn entry(stored_log_id: StoredLogId, body: &EntryBody) -> Result<Vec<
 pub(super) fn read_entry(bytes: &[u8]) -> Result<(StoredLogId, EntryBody), FormatError> {
     let bytes =
         strip_version(bytes, ENTRY_WITH_LEVEL).or_else(|_| strip_version(bytes, VERSION))?;
-    let (stored_log_id, rest): (StoredLogId, _) = postcard::take_from_bytes(bytes)?;
+    let (log_id, rest): (StoredLogId, _) = postcard::take_from_bytes(bytes)?;
     let (kind, rest) = rest.split_first().ok_or(FormatError::Length)?;
     let body = match *kind {
         BLANK if rest.is_empty() => EntryBody::Blank,
@@ -258,10 +261,10 @@ pub(super) fn read_entry(bytes: &[u8]) -> Result<(StoredLogId, EntryBody), Forma
         MEMBERS => EntryBody::Members(decode_exact(rest)?),
         _ => return Err(FormatError::Length),
     };
-    Ok((stored_log_id, body))
+    Ok((log_id, body))
 }
 
-/// The bytes of a small value.
+/// Encodes a small value, such as a vote.
 pub(super) fn value<T: Serialize>(value: &T) -> Result<Vec<u8>, FormatError> {
     Ok(postcard::to_extend(value, vec![VERSION])?)
 }
@@ -270,7 +273,7 @@ pub(super) fn read_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatE
     decode_exact(strip_version(bytes, VERSION)?)
 }
 
-/// The bytes of what makes the state again.
+/// Encodes a snapshot.
 pub(super) fn snapshot(
     state: &StateSnapshot,
     applied: &[BatchId],
@@ -289,7 +292,7 @@ pub(super) fn snapshot(
     Ok(out)
 }
 
-/// What makes the state again, the last batch of each node that is in it, and how far nodes had the log.
+/// Decodes a snapshot into the state, each node's last applied batch, and the log watermarks.
 pub(super) fn read_snapshot(
     bytes: &[u8],
 ) -> Result<(StateSnapshot, Vec<BatchId>, WatermarkList), FormatError> {
@@ -299,7 +302,7 @@ pub(super) fn read_snapshot(
             level = supported(FeatureLevel(*found))?;
             postcard::take_from_bytes(rest)?
         }
-        // Written before there were clusters.
+        // Version 1 has only topology commands.
         Some((&VERSION, rest)) => (<(SnapshotExtras, WatermarkList)>::default(), rest),
         Some((&SNAPSHOT_WITHOUT_WATERMARKS, rest)) => {
             let (extras, rest) = postcard::take_from_bytes(rest)?;

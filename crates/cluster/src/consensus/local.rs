@@ -1,4 +1,4 @@
-//! Agreement of a node with itself, kept nowhere: for tests and simulations.
+//! An in-memory, single-node [`MetaConsensus`] for tests and simulations.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -11,10 +11,10 @@ use super::{
 use crate::ids::NodeId;
 use crate::metadata::ClusterCommand;
 
-/// The number of a node that is alone.
+/// The id of a standalone node.
 const STANDALONE_NODE: NodeId = NodeId(1);
 
-/// Every command is applied at once.
+/// Applies every command at once and stores nothing.
 #[derive(Default)]
 pub struct LocalConsensus {
     machine: OnceLock<Weak<dyn StateMachine>>,
@@ -28,7 +28,7 @@ impl LocalConsensus {
 
 impl MetaConsensus for LocalConsensus {
     fn attach(&self, machine: Weak<dyn StateMachine>) {
-        // The first machine stays; a node attaches itself once.
+        // A node attaches once; later calls are ignored.
         let _ = self.machine.set(machine);
     }
 

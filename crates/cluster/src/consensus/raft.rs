@@ -1,6 +1,7 @@
-//! Agreement by openraft, on a thread of its own. Nothing outside this folder sees openraft's types.
+//! Raft, implemented with openraft on a dedicated thread. openraft's types do not leave this
+//! module.
 //!
-//! A node that is alone is a group of one in the same format as a larger one.
+//! A standalone broker is a Raft group of one, with the same storage format as a cluster.
 
 mod barrier;
 mod handler;
@@ -51,93 +52,94 @@ pub use messages::{JoinRequest, JoinResponse};
 pub use proposals::RaftStatus;
 pub use registration::{JoinError, join};
 
-/// The number of a node that is alone, and of the one that founds a cluster. Numbers are given by the log, never twice.
+/// The id of a standalone node and of a cluster's first node. Later ids are assigned through the
+/// log and never reused.
 const FOUNDER: u64 = 1;
 
-/// How often who leads the agreement says so, and how long it is not heard before another one wants to lead, in
-/// milliseconds. openraft's defaults are for machines that do not also wait for disks; no message waits for this.
+/// The Raft heartbeat interval and the election timeout range, in milliseconds. openraft's defaults
+/// are too short for nodes that also wait for fsync. No publish waits for these timers.
 const RAFT_HEARTBEAT_MS: u64 = 250;
 const ELECTION_TIMEOUT_MS: (u64, u64) = (1_000, 2_000);
 
-/// Entries that are sent to another node at a time, at most. An entry can have a megabyte, and all of them have to be there
-/// within [`LEADS_EVERY_MS`].
+/// The most entries in one `AppendEntries` request. An entry can be 1 MiB, and the request must
+/// complete within [`RAFT_HEARTBEAT_MS`].
 const APPEND_ENTRIES_MAX: u64 = 16;
 
-/// How often openraft looks at its clock. A node that is alone has nobody to send heartbeats to, and it
-/// is told when to elect itself, so this is as good as never.
+/// The timer interval of a standalone node: effectively never. It sends no heartbeats, and its
+/// election is triggered explicitly.
 const STANDALONE_TICK_MS: u64 = 3_600_000;
 
-const PANICKED: &str = "agreement has panicked";
+const PANICKED: &str = "the Raft thread panicked";
 
-/// Entries that stay in the log when a snapshot has them.
+/// The number of entries that stay in the log although a snapshot covers them.
 const ENTRIES_KEPT_AFTER_SNAPSHOT: u64 = 64;
 
-/// Why what is kept cannot be opened.
+/// Why [`RaftConsensus::open`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// It cannot be read, or it is damaged.
+    /// A storage error: the Raft log or snapshot is unreadable or corrupt.
     #[error("{0}")]
     Kept(String),
-    /// What a new node begins with is refused.
+    /// One of the bootstrap commands ([`RaftOptions::first`]) was rejected.
     #[error("the default user and vhost cannot be created: {0}")]
     First(BrokerError),
-    /// The cluster does not want this node.
+    /// The cluster rejected this node's registration.
     #[error("the cluster refuses this node: {0}")]
     Cluster(String),
-    /// The system gives no thread.
+    /// The Raft thread or its runtime could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(String),
 }
 
-/// What was kept, opened.
+/// The result of [`RaftConsensus::open`].
 pub struct OpenedRaft {
-    /// What was agreed on so far.
+    /// The state after replaying the log.
     pub state: RaftState,
-    /// The agreement that changes it from now on.
+    /// The handle for proposing further changes.
     pub consensus: Arc<RaftConsensus>,
-    /// This start of the process, in a cluster.
+    /// This process's incarnation; `None` on a standalone broker.
     pub incarnation: Option<Incarnation>,
 }
 
-/// What to open.
+/// The arguments of [`RaftConsensus::open`].
 pub struct RaftOptions {
-    /// Where it is kept.
+    /// The storage for the log, the vote and snapshots.
     pub store: Arc<dyn MetaStore>,
-    /// The settings of the topology.
+    /// The topology settings.
     pub config: TopologyConfig,
-    /// What a node begins with on which nothing was ever agreed.
+    /// The bootstrap commands, applied only if nothing has ever been committed.
     pub first: Vec<Command>,
-    /// Now.
+    /// The current time.
     pub now: Timestamp,
-    /// What this node is in its cluster; none if it is alone.
+    /// This node's cluster settings; `None` on a standalone broker.
     pub member: Option<MemberConfig>,
-    /// Told once if agreement ends by itself, with the reason. The node has to end then: nothing durable
-    /// can be changed any more.
+    /// Called once, with the reason, if Raft fails. The node must then stop, because no durable
+    /// change is possible any more.
     pub failed: Box<dyn FnOnce(String) + Send>,
 }
 
-/// What a node is in its cluster.
+/// The settings of a cluster member.
 #[derive(Clone)]
 pub struct MemberConfig {
-    /// The way to the others; it says which node this is.
+    /// The connections to peers. Its identity has this node's id.
     pub transport: Arc<Transport>,
-    /// Where the others reach this node.
+    /// The address that this node advertises to peers.
     pub address: Arc<str>,
-    /// What this node does.
+    /// Whether this is a data node or a witness.
     pub role: NodeRole,
-    /// Where others are reached, as far as it is known without them.
+    /// The peer addresses that are known before the cluster is contacted.
     pub others: Vec<(NodeId, Arc<str>)>,
-    /// The name of its message store.
+    /// The id of this node's message store.
     pub store: DataDirId,
-    /// The last group commit that the store has on disk.
+    /// Returns the number of the last group commit that the message store has fsynced.
     pub durable: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
-/// Agreement that is kept.
+/// The durable [`MetaConsensus`], backed by Raft.
 pub struct RaftConsensus {
     proposals: Arc<Proposals>,
     shared: Arc<Shared>,
-    /// Until when this node may deliver from replicated queues, in ms.
+    /// The expiry of this node's lease, in milliseconds.
     lease: Arc<AtomicU64>,
     machine: OnceLock<Weak<dyn StateMachine>>,
     /// The connections to the other members; none on a standalone broker.
@@ -147,8 +149,8 @@ pub struct RaftConsensus {
 }
 
 impl RaftConsensus {
-    /// Reads what was kept and agrees on the first commands where nothing was. Blocks until all of it is
-    /// done, for as long as the disk takes.
+    /// Replays the log, commits the bootstrap commands on a new node, and registers a cluster
+    /// member. Blocks until that is done, which for a member requires a majority.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -156,7 +158,8 @@ impl RaftConsensus {
         Self::open_with_level_max(opening, FeatureLevel::SUPPORTED)
     }
 
-    /// Like [`RaftConsensus::open`], with the limit of [`RaftConsensus::set_feature_level_max`] in force from the start.
+    /// Like [`RaftConsensus::open`], with the limit of [`RaftConsensus::set_feature_level_max`] in
+    /// force from the start.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -171,7 +174,7 @@ impl RaftConsensus {
         let transport = member.as_ref().map(|member| Arc::downgrade(&member.transport));
         let proposals = Arc::new(Proposals::default());
         let lease = Arc::default();
-        let (opened, when_opened) = mpsc::sync_channel(1);
+        let (opened, open_result) = mpsc::sync_channel(1);
         let raft_thread = RaftThread {
             me,
             shared: Arc::clone(&shared),
@@ -187,7 +190,7 @@ impl RaftConsensus {
             .spawn(run)
             .map_err(|error| OpenError::Thread(error.to_string()))?;
         let started =
-            when_opened.recv().unwrap_or_else(|_| Err(OpenError::Kept(PANICKED.into())))?;
+            open_result.recv().unwrap_or_else(|_| Err(OpenError::Kept(PANICKED.into())))?;
         let Started { state, incarnation } = started;
         let thread_id = thread.thread().id();
         let machine = OnceLock::new();
@@ -197,12 +200,14 @@ impl RaftConsensus {
         Ok(OpenedRaft { state, consensus, incarnation })
     }
 
-    /// Keeps the cluster feature level from rising above `max` while this node is a member. It never lowers the level.
+    /// Keeps the cluster feature level from rising above `max` while this node is a member. It
+    /// never lowers the level.
     pub fn set_feature_level_max(&self, max: FeatureLevel) {
         self.shared.level.set_max(max);
     }
 
-    /// The members that keep the feature level below [`FeatureLevel::SUPPORTED`]. Asks each of them, for up to a second.
+    /// Returns the members that keep the feature level below [`FeatureLevel::SUPPORTED`]. Queries
+    /// each member, with a timeout of one second.
     pub async fn feature_level_blockers(&self) -> Vec<(NodeId, LevelBlocker)> {
         let Some(transport) = self.transport.as_ref().and_then(Weak::upgrade) else {
             return Vec::new();
@@ -210,46 +215,48 @@ impl RaftConsensus {
         Survey::take(&self.shared, &transport).await.unwrap_or_default().blockers
     }
 
-    /// Another node is to lead the agreement, if it is there.
+    /// Starts to transfer Raft leadership to `to`. Nothing changes if that node is unreachable.
     pub fn transfer_leader(&self, to: NodeId) {
         self.proposals.transfer_leader(to);
     }
 
-    /// Until when this node may deliver from replicated queues (rule R14).
+    /// Returns the expiry of this node's lease. Rule R14: a node without a lease delivers nothing.
     pub fn lease_until(&self) -> Timestamp {
         Timestamp(self.lease.load(Ordering::Acquire))
     }
 
-    /// Sets how long a node may be silent before it is fenced, while this node is the Raft leader. A time below
-    /// [`FENCE_AFTER_MS`](crate::liveness::FENCE_AFTER_MS) counts as that.
+    /// Sets how long a node may be silent before it is fenced, while this node is the Raft leader.
+    /// The minimum is [`FENCE_AFTER_MS`](crate::liveness::FENCE_AFTER_MS).
     pub fn set_node_timeout(&self, timeout_ms: u64) {
         self.shared.node_timeout_ms.store(timeout_ms, Ordering::Relaxed);
     }
 
-    /// How long a node may be silent before it is fenced, in milliseconds.
+    /// Returns how long a node may be silent before it is fenced, in milliseconds.
     pub fn node_timeout_ms(&self) -> u64 {
         let timeout_ms = self.shared.node_timeout_ms.load(Ordering::Relaxed);
         timeout_ms.max(crate::liveness::FENCE_AFTER_MS)
     }
 
-    /// Who leads the agreement and who votes.
+    /// Returns the Raft leader and the voters.
     pub fn status(&self) -> RaftStatus {
         self.proposals.status()
     }
 
-    /// How far agreement is, for management.
+    /// Returns the Raft statistics for the management API.
     pub fn stats(&self) -> AgreementView {
         self.proposals.stats()
     }
 
-    /// Ends: what has been written is answered, what waits is refused. Blocks until the store is let go.
+    /// Stops Raft. Written proposals get their result and queued ones fail. Blocks until the store
+    /// is released.
     pub fn shutdown(&self) {
         self.proposals.close();
         self.shared.detach();
         let thread = self.thread.lock().take();
-        // An answer may own the last reference to this value, and then this is that thread.
+        // A proposal callback may drop the last reference, so this can run on the Raft thread
+        // itself.
         if let Some(thread) = thread.filter(|_| std::thread::current().id() != self.thread_id) {
-            // A panic in it has been told as a failure.
+            // A panic on that thread has already been reported as a failure.
             let _ = thread.join();
         }
     }
@@ -264,7 +271,7 @@ impl Drop for RaftConsensus {
 impl MetaConsensus for RaftConsensus {
     fn attach(&self, machine: Weak<dyn StateMachine>) {
         self.shared.attach(Weak::clone(&machine));
-        // The first machine stays; a node attaches itself once.
+        // A node attaches once; later calls are ignored.
         let _ = self.machine.set(machine);
     }
 
@@ -285,13 +292,13 @@ impl MetaConsensus for RaftConsensus {
     }
 }
 
-/// What a node begins with.
+/// The commands that initialise a new node.
 struct Bootstrap {
     commands: Vec<Command>,
     now: Timestamp,
 }
 
-/// Tells of a failure, once; of a panic by itself.
+/// Reports a Raft failure at most once. It also reports when it is dropped during a panic.
 struct FailureReporter(Option<Box<dyn FnOnce(String) + Send>>);
 
 impl FailureReporter {
@@ -310,13 +317,13 @@ impl Drop for FailureReporter {
     }
 }
 
-/// What a node goes on with once it is open.
+/// The result of a successful start of the Raft thread.
 struct Started {
     state: RaftState,
     incarnation: Option<Incarnation>,
 }
 
-/// The thread that agrees.
+/// The state of the Raft thread.
 struct RaftThread {
     me: u64,
     shared: Arc<Shared>,
@@ -333,7 +340,7 @@ impl RaftThread {
         opened: &mpsc::SyncSender<Result<Started, OpenError>>,
         mut reporter: FailureReporter,
     ) {
-        // One thread is enough: openraft waits for each write before it goes on.
+        // One thread is enough, because openraft waits for each write anyway.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let runtime = runtime.map_err(|error| OpenError::Thread(error.to_string()));
         let started = runtime.and_then(|runtime| {
@@ -342,7 +349,7 @@ impl RaftThread {
         });
         let (runtime, leader) = match started {
             Ok((runtime, (leader, started))) => {
-                // The opener waits for this.
+                // `open` is blocked on the receiver.
                 let _ = opened.send(Ok(started));
                 (runtime, leader)
             }
@@ -351,14 +358,14 @@ impl RaftThread {
                 return;
             }
         };
-        let ended = runtime.block_on(async {
-            let ended = self.proposals.run(&leader, &self.shared).await;
-            // What it could still say is in `ended`.
+        let result = runtime.block_on(async {
+            let result = self.proposals.run(&leader, &self.shared).await;
+            // Any error is already in `result`.
             let _ = leader.raft.shutdown().await;
-            ended
+            result
         });
         self.proposals.refuse();
-        if let Err(reason) = ended {
+        if let Err(reason) = result {
             reporter.report(reason);
         }
     }
@@ -398,15 +405,16 @@ impl RaftThread {
             None => None,
         };
         let state = self.shared.take_state();
-        let state = state.ok_or_else(|| storage_error("the topology is taken already"))?;
+        let state = state.ok_or_else(|| storage_error("the replayed state was already taken"))?;
         Ok((leader, Started { state, incarnation }))
     }
 
-    /// Whether nobody else votes. A broker without a cluster whose log is that of a node, which has an address, is to stand
-    /// alone first, whoever voted there.
+    /// Returns whether this node is the only voter. Returns `false` for a standalone broker whose
+    /// membership has addresses: that log belonged to a cluster member and must be converted first,
+    /// whatever its voters were.
     async fn is_sole_voter(&self, leader: &LeaderClient) -> Result<bool, OpenError> {
         if !leader.raft.is_initialized().await.map_err(storage_error)? {
-            // Whoever joins is told by the others who they are.
+            // A joining node receives the membership from its peers.
             return Ok(self.member.as_ref().is_none_or(|member| member.others.is_empty()));
         }
         let metrics = leader.raft.metrics();
@@ -421,7 +429,8 @@ impl RaftThread {
         Ok(members.voter_ids().eq([self.me]))
     }
 
-    /// A node that has no others leads by itself, and begins with something.
+    /// Elects this sole voter, replays the log, and commits the bootstrap commands if the state is
+    /// empty.
     async fn bootstrap(
         &self,
         leader: &LeaderClient,
@@ -435,16 +444,19 @@ impl RaftThread {
         } else if raft.current_leader().await != Some(self.me) {
             raft.trigger().elect().await.map_err(storage_error)?;
         }
-        raft.wait(None).current_leader(self.me, "this node leads").await.map_err(storage_error)?;
         raft.wait(None)
-            .applied_index_at_least(last, "the log is read")
+            .current_leader(self.me, "this node is the leader")
+            .await
+            .map_err(storage_error)?;
+        raft.wait(None)
+            .applied_index_at_least(last, "the log is replayed")
             .await
             .map_err(storage_error)?;
         if self.shared.is_empty() {
             let commands = first.commands.iter().cloned().map(MetadataEntry::Topology).collect();
-            let answers = proposals::commit_now(leader, &self.shared, commands, first.now);
-            for answer in answers.await.map_err(OpenError::Kept)? {
-                answer.into_topology().outcome.map_err(OpenError::First)?;
+            let results = proposals::commit_now(leader, &self.shared, commands, first.now);
+            for result in results.await.map_err(OpenError::Kept)? {
+                result.into_topology().outcome.map_err(OpenError::First)?;
             }
         }
         Ok(())
@@ -480,7 +492,7 @@ fn cluster_config() -> openraft::Config {
 fn common_config() -> openraft::Config {
     openraft::Config {
         cluster_name: "leveret".into(),
-        // `Shared::snapshot_is_due` says when.
+        // `Shared::snapshot_is_due` triggers snapshots instead.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: ENTRIES_KEPT_AFTER_SNAPSHOT,
         ..openraft::Config::default()

@@ -1,4 +1,5 @@
-//! What is agreed on: one log for changes of the topology and for those of nodes and copies, one state of two halves.
+//! The Raft log's entries and state. One log orders the changes of both the topology and the
+//! cluster metadata.
 
 use leveret_engine::{BrokerError, Command, Timestamp, Topology, TopologyConfig};
 use serde::{Deserialize, Serialize};
@@ -7,82 +8,85 @@ use super::{ClusterCommandError, ClusterResult, TopologyOutcome};
 use crate::ids::NodeId;
 use crate::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataChanges, MetadataError};
 
-/// One change. What is written down has the variants by their number: new ones go to the end.
+/// One change in the Raft log. Variants are encoded by position, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum MetadataEntry {
-    /// Of the topology.
+    /// A change of the topology.
     Topology(Command),
-    /// Of nodes and copies.
+    /// A change of the cluster metadata.
     Cluster(ClusterCommand),
 }
 
-/// What came of one.
+/// The result of applying a [`MetadataEntry`].
 #[derive(Debug)]
 pub enum ApplyResult {
-    /// Of a change of the topology.
+    /// The result of a topology command.
     Topology(TopologyOutcome),
-    /// Of a change of nodes and copies.
+    /// The result of a cluster command.
     Cluster(Result<ClusterReply, MetadataError>),
 }
 
 impl ApplyResult {
-    /// What a change of the topology came to.
+    /// Returns the result of a topology command.
     pub(super) fn into_topology(self) -> TopologyOutcome {
         match self {
-            Self::Topology(settled) => settled,
+            Self::Topology(outcome) => outcome,
             Self::Cluster(_) => Err(wrong_kind()).into(),
         }
     }
 
-    /// What a change of nodes and copies came to.
+    /// Returns the result of a cluster command.
     pub(super) fn into_cluster(self) -> ClusterResult {
         match self {
-            Self::Cluster(decided) => decided.map_err(ClusterCommandError::from),
+            Self::Cluster(result) => result.map_err(ClusterCommandError::from),
             Self::Topology(_) => Err(ClusterCommandError::NotAgreed(wrong_kind())),
         }
     }
 }
 
 fn wrong_kind() -> BrokerError {
-    BrokerError::Internal("a change was applied as one of another kind".into())
+    BrokerError::Internal("the result of a Raft entry has the wrong kind".into())
 }
 
-/// What makes the durable state again.
+/// A snapshot of the durable state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StateSnapshot {
-    /// The topology, from nothing.
+    /// The commands that rebuild the topology from an empty one.
     pub commands: Vec<Command>,
-    /// Nodes and copies.
+    /// The cluster metadata.
     pub metadata: Metadata,
 }
 
-/// A command of a snapshot that this build refuses. Going on without it would drop a queue and then its messages.
+/// A snapshot command that this build rejects. Skipping it would drop a queue and then its
+/// messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "command {number} of the Raft snapshot is refused ({reason}); run the release of leveret that wrote the snapshot"
 )]
 pub(super) struct SnapshotRefused {
-    /// Its position, from 1. The command itself may contain a password hash.
+    /// The command's position, from 1. The command is not included because it may contain a
+    /// password hash.
     number: usize,
     reason: String,
 }
 
 impl Metadata {
-    /// Whether a command is a deletion that an earlier leader of its queue decided on. Applying it changes nothing.
+    /// Returns whether `command` is a queue deletion decided by a leader of an earlier epoch. Such
+    /// a command is skipped.
     #[must_use]
     pub fn supersedes(&self, command: &Command) -> bool {
         let Command::InEpoch { epoch, command } = command else { return false };
         let Command::DeleteQueue { id: Some(queue), .. } = **command else { return false };
-        self.queue(queue).is_some_and(|record| record.epoch.0 > *epoch)
+        self.queue(queue).is_some_and(|assignment| assignment.epoch.0 > *epoch)
     }
 }
 
-/// Both halves of the state, for whoever has both.
+/// The state that the Raft log produces: topology and cluster metadata.
 #[derive(Debug)]
 pub struct RaftState {
     /// The topology.
     pub topology: Topology,
-    /// Nodes and copies.
+    /// The cluster metadata.
     pub metadata: Metadata,
 }
 
@@ -91,7 +95,7 @@ impl RaftState {
         Self { topology: Topology::new(config), metadata: Metadata::default() }
     }
 
-    /// The state that was kept.
+    /// Rebuilds the state from a snapshot.
     pub(super) fn from_snapshot(
         config: TopologyConfig,
         state: &StateSnapshot,
@@ -105,10 +109,11 @@ impl RaftState {
         Ok(Self { topology, metadata: state.metadata.clone() })
     }
 
-    /// Applies a change. What it changed of queues is followed before the next.
-    pub fn apply(&mut self, agreed: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
+    /// Applies a committed entry. Queue assignments are updated for a topology change before the
+    /// next entry is applied.
+    pub fn apply(&mut self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
         let mut changes = MetadataChanges::default();
-        match agreed {
+        match entry {
             MetadataEntry::Topology(command) if self.metadata.supersedes(command) => {
                 ApplyResult::Topology(TopologyOutcome::skipped())
             }
@@ -125,7 +130,7 @@ impl RaftState {
         }
     }
 
-    /// What makes it again.
+    /// Returns a snapshot of the durable state.
     #[must_use]
     pub fn snapshot(&self) -> StateSnapshot {
         let (commands, metadata) = (self.topology.snapshot_commands(), self.metadata.clone());

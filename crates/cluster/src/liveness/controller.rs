@@ -1,41 +1,44 @@
-//! Who is alive, as the node that leads the agreement sees it: it fences nodes that are not heard of, and takes them back.
+//! The failure detector on the Raft leader. It fences nodes whose heartbeats stop, and unfences
+//! them when they return.
 //!
-//! What it decides are commands like any other. Two nodes that both believe they lead the agreement do no harm: only one of
-//! them can have a command agreed on.
+//! Its decisions are ordinary Raft commands. Two nodes that both believe they are the leader do no
+//! harm, because only one of them can commit.
 
 use crate::ids::{Incarnation, NodeId};
 use crate::metadata::{ClusterCommand, Metadata, NodeState};
 use leveret_engine::Timestamp;
 use std::collections::BTreeMap;
 
-/// How often every node sends a heartbeat, in milliseconds.
+/// The heartbeat interval of every node, in milliseconds.
 pub const HEARTBEAT_MS: u64 = 500;
 
-/// How long a node is not heard of before it is fenced, in milliseconds: longer than [`LEASE_MS`](super::LEASE_MS), so that
-/// it has stopped delivering by itself. It is the default and the minimum of [`Controller::set_node_timeout`].
+/// How long a node may be silent before it is fenced, in milliseconds. It exceeds
+/// [`LEASE_MS`](super::LEASE_MS), so the node has stopped delivering by then. This is the default
+/// and the minimum of [`Controller::set_node_timeout`].
 pub const FENCE_AFTER_MS: u64 = 4_000;
 
-/// The same for a node whose machine says that nobody listens there any more, so that its process is gone. It may be a firewall
-/// that says so: others lead at once, and deliver when the lease of the one before is surely over.
+/// How long a node may be silent before it is fenced if its host refuses connections, in
+/// milliseconds. That usually means the process has exited, but it may be a firewall. So new
+/// leaders take over at once, but deliver only after the old lease has expired.
 pub const GONE_AFTER_MS: u64 = 1_000;
 
-/// How long ago a new controller takes all nodes to have been heard of, in milliseconds. Leases that were given before it are
-/// over by the time that it fences somebody.
+/// The silence that a new controller assumes for every node, in milliseconds. Leases granted by the
+/// previous controller still expire before this one fences a node.
 const INITIAL_SILENCE_MS: u64 = 1_000;
 
-/// How long a node that was fenced has to be heard of before it is taken back, in milliseconds: one that comes and goes
-/// would only move leaders about.
+/// How long a fenced node must send heartbeats before it is unfenced, in milliseconds. This keeps a
+/// flapping node from moving leaders around.
 const STEADY_FOR_MS: u64 = 2_000;
 
-/// How long a node is away before copies that policies count are made elsewhere, in milliseconds.
-// rabbitmq: ha-mode exactly, which does so at once
+/// How long a node may be down before `ha-mode: exactly` replaces its replicas, in milliseconds.
+// rabbitmq: ha-mode exactly, which replaces a mirror at once
 pub const REPLACE_AFTER_MS: u64 = 60_000;
 
-/// A record on disk that is older than this is written again, in milliseconds: what a node may lose of its disk without
-/// its being noticed after the controller has changed.
+/// How often a node's last fsynced group commit is recorded in Raft, in milliseconds. A node can
+/// lose up to this much of its disk undetected if the controller changes meanwhile.
 const NOTE_DURABLE_AFTER_MS: u64 = 10_000;
 
-/// What the node that leads the agreement knows of the others.
+/// The Raft leader's view of node liveness.
 #[derive(Clone, Debug, Default)]
 pub struct Controller {
     liveness: BTreeMap<NodeId, NodeLiveness>,
@@ -46,37 +49,46 @@ pub struct Controller {
 #[derive(Clone, Copy, Debug)]
 struct NodeLiveness {
     incarnation: Incarnation,
-    /// When it was last heard of, or first expected.
+    /// The time of the last heartbeat, or when the first one was expected.
     last: Timestamp,
-    /// Whether it was heard of at all.
+    /// Whether a heartbeat has arrived since the node started or was fenced.
     alive: bool,
-    /// Since when it is heard of without a gap.
+    /// The start of the current unbroken series of heartbeats.
     steady_since: Timestamp,
     durable: u64,
-    noted_at: Timestamp,
+    recorded_at: Timestamp,
 }
 
 impl NodeLiveness {
-    /// A node of which nothing was heard yet.
+    /// Returns the state of a node that has not sent a heartbeat yet.
     fn expected(incarnation: Incarnation, now: Timestamp) -> Self {
-        Self { incarnation, last: now, alive: false, steady_since: now, durable: 0, noted_at: now }
+        Self {
+            incarnation,
+            last: now,
+            alive: false,
+            steady_since: now,
+            durable: 0,
+            recorded_at: now,
+        }
     }
 }
 
 impl Controller {
-    /// This node begins to lead the agreement. All nodes count as heard of shortly before: it does not know better.
+    /// Creates the controller of a new Raft leader. It assumes that every node sent a heartbeat
+    /// recently.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets how long a node may be silent before it is fenced. A time below [`FENCE_AFTER_MS`] counts as that. The lease is the
-    /// same on all nodes and releases, so it is over by then whichever node is the controller.
+    /// Sets how long a node may be silent before it is fenced. The minimum is [`FENCE_AFTER_MS`].
+    /// The lease duration is the same on all nodes and releases, so it has expired by then
+    /// whichever node is the controller.
     pub fn set_node_timeout(&mut self, timeout_ms: u64) {
         self.extra_timeout_ms = timeout_ms.saturating_sub(FENCE_AFTER_MS);
     }
 
-    /// A node has sent a heartbeat. `durable` is the last group commit that it has on disk.
+    /// Records a heartbeat. `durable` is the node's last fsynced group commit.
     pub fn heartbeat(
         &mut self,
         node: NodeId,
@@ -98,7 +110,8 @@ impl Controller {
         }
     }
 
-    /// What is to be agreed on now. `is_gone` says of which nodes the machines say that nobody listens there.
+    /// Returns the commands to commit now. `is_gone` returns whether a node's host refuses
+    /// connections.
     pub fn tick(
         &mut self,
         metadata: &Metadata,
@@ -114,7 +127,7 @@ impl Controller {
                     Timestamp(now.0.saturating_sub(INITIAL_SILENCE_MS)),
                 )
             });
-            // A process that has registered just now has had no time for a heartbeat.
+            // A process that has just registered has had no time to send a heartbeat.
             if liveness.incarnation < incarnation {
                 *liveness = NodeLiveness::expected(incarnation, now);
             }
@@ -123,7 +136,7 @@ impl Controller {
             let overdue = silent.saturating_sub(self.extra_timeout_ms);
             let timed_out = overdue >= FENCE_AFTER_MS;
             if node.is_live() && (timed_out || silent >= GONE_AFTER_MS && is_gone(id)) {
-                // It has to be heard of anew.
+                // Only heartbeats after the fencing count towards unfencing.
                 liveness.alive = false;
                 commands.push(ClusterCommand::Fence { node: id, incarnation, lease_over });
             } else if !node.is_live() && !node.replaced && overdue >= REPLACE_AFTER_MS {
@@ -132,14 +145,15 @@ impl Controller {
             let steady = liveness.alive
                 && silent < FENCE_AFTER_MS
                 && now.since(liveness.steady_since) >= STEADY_FOR_MS;
-            // One that has stopped was heard of until then, and comes back as another process.
+            // A `Stopped` node is not unfenced: its recent heartbeats are from before its shutdown,
+            // and it returns as a new incarnation.
             if node.state == NodeState::Fenced && steady {
                 commands.push(ClusterCommand::Unfence { node: id, incarnation });
             }
             if liveness.durable > node.durable
-                && now.since(liveness.noted_at) >= NOTE_DURABLE_AFTER_MS
+                && now.since(liveness.recorded_at) >= NOTE_DURABLE_AFTER_MS
             {
-                liveness.noted_at = now;
+                liveness.recorded_at = now;
                 let durable = liveness.durable;
                 commands.push(ClusterCommand::NoteDurable { node: id, incarnation, durable });
             }
@@ -147,8 +161,9 @@ impl Controller {
         commands
     }
 
-    /// The last group commit that a node has told of. If it starts with less, that is to be noted before it registers, so
-    /// that rule R3 takes it for the loss that it is.
+    /// Returns the last group commit that a node has reported. If the node restarts with less, this
+    /// number must be committed before its registration, so that rule R3 (a node that lost data
+    /// leaves every ISR) applies.
     #[must_use]
     pub fn last_durable(&self, node: NodeId) -> Option<u64> {
         self.liveness.get(&node).map(|liveness| liveness.durable)
@@ -162,27 +177,27 @@ mod tests {
 
     const NODES: u64 = 3;
 
-    /// What the controller does about nodes 1 to 3 over some time, of which those in `heard` send heartbeats and the others
-    /// are silent.
+    /// Runs the controller over a time range in which only the nodes in `alive` send heartbeats.
+    /// Returns its commands as text.
     fn run(
         controller: &mut Controller,
         meta: &mut TestMetadata,
-        liveness: &[u64],
+        alive: &[u64],
         ms: std::ops::Range<u64>,
     ) -> Vec<String> {
-        run_with(controller, meta, liveness, ms, |_| false)
+        run_with(controller, meta, alive, ms, |_| false)
     }
 
     fn run_with(
         controller: &mut Controller,
         meta: &mut TestMetadata,
-        liveness: &[u64],
+        alive: &[u64],
         ms: std::ops::Range<u64>,
         is_gone: impl Fn(NodeId) -> bool,
     ) -> Vec<String> {
         let mut done = Vec::new();
         for now in ms.step_by(500).map(Timestamp) {
-            for node in liveness.iter().copied().map(NodeId) {
+            for node in alive.iter().copied().map(NodeId) {
                 let incarnation = meta.metadata.node(node).unwrap().incarnation;
                 controller.heartbeat(node, incarnation, 100 + now.0, now);
             }
@@ -206,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_fenced_when_it_is_silent_and_taken_back_when_it_is_steady() {
+    fn silent_node_is_fenced_and_unfenced_after_steady_heartbeats() {
         let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
         assert!(run(&mut controller, &mut meta, &[1, 2, 3], 0..5_000).is_empty());
         let silent = run(&mut controller, &mut meta, &[1, 2], 5_000..9_500);
@@ -218,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_stopped_as_it_was_told_to_is_not_taken_back() {
+    fn cleanly_stopped_node_is_not_unfenced() {
         let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
         assert!(run(&mut controller, &mut meta, &[1, 2, 3], 0..5_000).is_empty());
         meta.execute(ClusterCommand::Drain { node: NodeId(3) }).unwrap();
@@ -227,14 +242,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_process_is_gone_is_fenced_sooner_unless_it_is_heard_of() {
+    fn node_that_refuses_connections_is_fenced_early_unless_it_sends_heartbeats() {
         let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
         let gone = |id| id == NodeId(3);
         let done = run_with(&mut controller, &mut meta, &[1, 2, 3], 0..5_000, gone);
         assert_eq!(done, [""; 0]);
         let done = run_with(&mut controller, &mut meta, &[1, 2], 5_000..8_000, gone);
         assert_eq!(done, ["5500 fence early 3"]);
-        // It was a firewall, which is mended.
+        // The cause was a firewall, which is then fixed.
         let done = run(&mut controller, &mut meta, &[1, 2, 3], 8_000..10_500);
         assert!(done.contains(&"10000 unfence 3".to_owned()), "{done:?}");
     }
@@ -256,14 +271,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_controller_takes_all_nodes_for_heard_of() {
+    fn new_controller_assumes_recent_heartbeats() {
         let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
         let done = run(&mut controller, &mut meta, &[1, 2], 50_000..55_000);
         assert_eq!(done, ["53000 fence 3"]);
     }
 
     #[test]
-    fn a_process_that_has_just_registered_is_given_time_for_its_first_heartbeat() {
+    fn newly_registered_process_gets_time_for_its_first_heartbeat() {
         let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
         assert!(run(&mut controller, &mut meta, &[1, 2, 3], 0..9_500).is_empty());
         meta.register(3, store_of(3)).unwrap();
@@ -274,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_of_an_earlier_start_count_for_nothing() {
+    fn heartbeats_of_an_old_incarnation_are_ignored() {
         let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
         let old = meta.metadata.node(NodeId(1)).unwrap().incarnation;
         meta.register(1, store_of(1)).unwrap();
@@ -290,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_away_for_long_is_replaced_once() {
+    fn node_that_stays_down_is_replaced_once() {
         let (mut meta, mut controller) = (TestMetadata::of(NODES), Controller::new());
         let done = run(&mut controller, &mut meta, &[1, 2], 0..90_000);
         let about_3: Vec<_> = done.iter().filter(|line| line.ends_with(" 3")).collect();

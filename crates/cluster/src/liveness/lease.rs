@@ -1,23 +1,25 @@
-//! A node's own view of whether it is still counted among the living. Rule R14: without a lease it delivers nothing from
-//! replicated queues, since somebody else may have been made their leader.
+//! A node's lease. Rule R14: a node without a lease delivers nothing from replicated queues,
+//! because they may have failed over.
 //!
-//! It is about delivering twice only. What is confirmed is safe without any clock.
+//! The lease only prevents duplicate deliveries. The safety of confirmed messages does not depend
+//! on clocks.
 
 use leveret_engine::Timestamp;
 use std::collections::VecDeque;
 
-/// How long a node may deliver after it has *sent* a heartbeat that was answered, in milliseconds. The node that leads the
-/// agreement fences no one earlier than [`FENCE_AFTER_MS`](super::FENCE_AFTER_MS) after it *received* one: the
-/// difference is what the clocks of two machines may drift apart in that time, with much to spare.
+/// How long a lease lasts after an acknowledged heartbeat was *sent*, in milliseconds. The
+/// controller fences a silent node no earlier than [`FENCE_AFTER_MS`](super::FENCE_AFTER_MS) after
+/// it *received* the heartbeat. The difference is a wide margin for clock drift.
 pub const LEASE_MS: u64 = 2_500;
 
-/// After this time a lease is over by every other node's clock, too: a lease, and what two clocks may differ by in that time.
+/// The time after which a lease has expired on any node's clock, in milliseconds: the lease plus
+/// 10% for drift.
 pub const LEASE_OVER_MS: u64 = LEASE_MS + LEASE_MS / 10;
 
-/// Heartbeats that wait for an answer, at most; older ones are as good as lost.
+/// The most unacknowledged heartbeats that are tracked. Older ones count as lost.
 const UNACKED_MAX: usize = 16;
 
-/// The lease of a node.
+/// A node's permission to deliver, renewed by heartbeats to the Raft leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
     until: Timestamp,
@@ -26,7 +28,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// A heartbeat leaves now; answers with its number.
+    /// Records that a heartbeat is sent now, and returns its number.
     pub fn heartbeat_sent(&mut self, now: Timestamp) -> u64 {
         self.last += 1;
         if self.sent.len() >= UNACKED_MAX {
@@ -36,7 +38,8 @@ impl Lease {
         self.last
     }
 
-    /// A heartbeat was answered, by a node that was the leader of the agreement after it had received it.
+    /// Renews the lease. The acknowledgement must come from a node that confirmed its Raft
+    /// leadership after receiving the heartbeat.
     pub fn heartbeat_acked(&mut self, number: u64) {
         while let Some((of, at)) = self.sent.pop_front_if(|(of, _)| *of <= number) {
             if of == number {
@@ -45,13 +48,13 @@ impl Lease {
         }
     }
 
-    /// Whether the node may deliver now.
+    /// Returns whether the node may deliver at `now`.
     #[must_use]
     pub fn is_valid(&self, now: Timestamp) -> bool {
         now < self.until
     }
 
-    /// When it ends.
+    /// Returns the expiry time.
     #[must_use]
     pub fn until(&self) -> Timestamp {
         self.until
@@ -63,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_counts_from_when_the_answered_heartbeat_was_sent() {
+    fn lease_starts_when_the_acknowledged_heartbeat_was_sent() {
         let mut lease = Lease::default();
         assert!(!lease.is_valid(Timestamp(0)));
         let first = lease.heartbeat_sent(Timestamp(1_000));
@@ -75,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_heartbeats_that_were_not_sent_count_for_nothing() {
+    fn ack_of_an_unknown_heartbeat_is_ignored() {
         let mut lease = Lease::default();
         let first = lease.heartbeat_sent(Timestamp(1_000));
         lease.heartbeat_acked(first + 5);

@@ -1,4 +1,4 @@
-//! The commands that change what is agreed on of nodes and copies, and what comes of them.
+//! The commands that change the cluster metadata, with their replies, errors and events.
 
 use super::{FeatureLevel, NodeRole, QueueAssignment, ReplicaRole, SyncMode};
 use crate::ids::{ConfigVersion, DataDirId, Epoch, Incarnation, NodeId, ReplicaId};
@@ -6,124 +6,127 @@ use leveret_engine::{QueueId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// One change. What is written down has the variants by their number: new ones go to the end.
+/// A change of the cluster metadata. Variants are encoded by position, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ClusterCommand {
-    /// A node joins. It takes part once it has registered.
+    /// Adds a member. It stays fenced until it registers.
     AddNode {
-        /// Its name.
+        /// The node's name.
         name: Arc<str>,
-        /// Where the others reach it.
+        /// The addresses that the node advertises to peers.
         addresses: Vec<Arc<str>>,
-        /// What it does.
+        /// Whether it is a data node or a witness.
         role: NodeRole,
     },
-    /// A process of a node has started (rules R1, R2, R3).
+    /// Registers a new process of a node. The process acts only after this (rule R1), its queues
+    /// move to a new epoch (R2), and it leaves every ISR if it has lost data (R3).
     Register {
         /// The node.
         node: NodeId,
-        /// Its data directory.
+        /// The id of its data directory.
         store: DataDirId,
-        /// The last group commit that it found there.
+        /// The last group commit that it recovered.
         durable: u64,
     },
-    /// A node has this much on disk, from time to time.
+    /// Records a node's last fsynced group commit, so that a disk rollback can be detected.
     NoteDurable {
         /// The node.
         node: NodeId,
-        /// Its start.
+        /// The node's incarnation.
         incarnation: Incarnation,
-        /// The last group commit.
+        /// The number of the group commit.
         durable: u64,
     },
-    /// A node is not heard of any more.
+    /// Fences a node: it leaves the ISRs and its queues fail over.
     Fence {
         /// The node.
         node: NodeId,
-        /// Its start.
+        /// The node's incarnation.
         incarnation: Incarnation,
-        /// Whether it has been silent for so long that it surely delivers no more.
+        /// Whether the node has been silent for so long that its lease has certainly expired.
         lease_over: bool,
     },
-    /// A node that was fenced is heard of again.
+    /// Unfences a node whose heartbeats have resumed.
     Unfence {
         /// The node.
         node: NodeId,
-        /// Its start.
+        /// The node's incarnation.
         incarnation: Incarnation,
     },
-    /// A node is about to stop: others take over what it leads.
+    /// Moves queue leadership off a node that is about to shut down.
     Drain {
         /// The node.
         node: NodeId,
     },
-    /// A node has been away for long: copies that policies count are made elsewhere.
+    /// Marks a node as down for long, so that `ha-mode: exactly` places its replicas elsewhere.
     Replace {
         /// The node.
         node: NodeId,
     },
-    /// A node is gone for ever.
+    /// Removes a node permanently.
     Forget {
         /// The node.
         node: NodeId,
     },
-    /// A leader asks for a change of the copies in sync.
+    /// Changes a queue's ISR, at its leader's request.
     Alter(IsrChange),
-    /// Another copy in sync is to lead.
+    /// Transfers a queue's leadership to another in-sync replica.
     Transfer {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// Where to.
+        /// The new leader.
         to: NodeId,
-        /// The epoch that is known to whoever asks.
+        /// The epoch that the requester expects.
         epoch: Epoch,
-        /// Whether the present leader has stopped delivering and asks itself.
+        /// Whether the current leader made the request after it stopped delivering.
         stopped: bool,
     },
-    /// How the mirrors of a queue that are not in sync become so.
+    /// Sets how the queue's out-of-sync followers catch up.
     // rabbitmq: sync_queue, cancel_sync_queue
     SetSync {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// How.
+        /// The sync mode.
         mode: SyncMode,
     },
-    /// One more copy, by hand.
+    /// Adds a replica, at an operator's request.
     AddReplica {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// Where.
+        /// The replica's node.
         node: NodeId,
     },
-    /// One copy less, by hand.
+    /// Removes a replica, at an operator's request.
     DropReplica {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// Where.
+        /// The replica's node.
         node: NodeId,
     },
-    /// A copy that is not in sync is to lead, since nobody else can (rule R13).
+    /// Promotes an out-of-sync replica because no in-sync replica is available. Rule R13: this
+    /// unclean promotion starts a new history.
     PromoteStale {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// Where.
+        /// The replica's node.
         node: NodeId,
     },
-    /// A node has the log of what is agreed on at least up to an entry. It changes nothing; who comes back with less is known
-    /// by it.
+    /// Records a node's Raft log watermark. It does not change [`Metadata`]; it lets peers detect a
+    /// node that returns with a shorter log.
     NoteLog {
         /// The node.
         node: NodeId,
-        /// The entry, which everybody is to have.
+        /// A committed index that the node has on disk.
         last: u64,
     },
-    /// A part of a copy cannot be read: another one in sync is to lead, and this one is made anew.
+    /// Reports a corrupt replica. It is rebuilt, and leadership moves to another in-sync replica if
+    /// necessary.
     Damaged {
-        /// Which queue.
+        /// The queue.
         queue: QueueId,
-        /// Where.
+        /// The replica's node.
         node: NodeId,
-        /// The life of the copy.
+        /// The replica id.
         rid: ReplicaId,
     },
     /// Raises the cluster feature level. 0.1.0 cannot decode this command or any variant after it.
@@ -135,60 +138,62 @@ pub enum ClusterCommand {
     },
 }
 
-/// The answer to a command.
+/// The result of a successful [`ClusterCommand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterReply {
-    /// It is done.
+    /// The command was applied.
     Done,
-    /// The node has this number.
+    /// The node was added with this id.
     Added(NodeId),
-    /// The node's present start has this number.
+    /// The process was registered with this incarnation.
     Registered(Incarnation),
-    /// What was known of the copy has changed since: it is not in sync, and the leader may go on without it.
+    /// The follower was not added to the ISR, because it has restarted, been fenced or been rebuilt
+    /// since it caught up. The leader can stop waiting for it.
     Declined,
 }
 
-/// Why a command is refused.
+/// Why a [`ClusterCommand`] was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
-    /// There is a node of this name.
+    /// A member already has this name.
     #[error("a node named '{0}' is in the cluster already; leave or forget it first")]
     NameTaken(Arc<str>),
-    /// There are too many nodes.
+    /// The cluster has reached [`NODES_MAX`](super::NODES_MAX).
     #[error("a cluster has at most {0} nodes")]
     TooManyNodes(usize),
-    /// There is no such node.
-    #[error("there is no node {0} in the cluster; it may have been forgotten, join again")]
+    /// The node is not a member.
+    #[error("node {0} is not a cluster member; if it was forgotten, it must join again")]
     NoSuchNode(NodeId),
-    /// It is about an earlier start of the node.
-    #[error("node {0} has started again since")]
+    /// The command refers to an earlier incarnation of the node.
+    #[error("node {0} has restarted in the meantime")]
     OldIncarnation(NodeId),
-    /// A node that is heard of cannot be forgotten.
+    /// A live node cannot be forgotten.
     #[error("node {0} is up")]
     NodeIsUp(NodeId),
-    /// The node has the only copy in sync of a queue.
-    #[error("node {node} has the only copy of {n_queues} queues")]
+    /// The node has the only in-sync replica of some queues.
+    #[error("node {node} has the only in-sync replica of {n_queues} queues")]
     OnlyCopies {
         /// The node.
         node: NodeId,
-        /// How many queues.
+        /// The number of such queues.
         n_queues: usize,
     },
-    /// The queue has no record.
+    /// The queue has no assignment.
     #[error("queue {0} is not replicated")]
     NoSuchQueue(QueueId),
-    /// What the proposer knew of the queue has changed since (rule R11).
-    #[error("the record of queue {0} has changed")]
+    /// The assignment has changed since the command was proposed. Rule R11: an ISR change applies
+    /// only to the version that its leader saw.
+    #[error("the leader or replicas of queue {0} have changed in the meantime")]
     Outdated(QueueId),
-    /// The node has no copy.
-    #[error("node {node} has no copy of queue {queue}")]
+    /// The node has no replica of the queue.
+    #[error("node {node} has no replica of queue {queue}")]
     NoCopy {
         /// The queue.
         queue: QueueId,
         /// The node.
         node: NodeId,
     },
-    /// The leader cannot be taken out.
+    /// The leader's replica cannot be removed.
     #[error("node {node} leads queue {queue}; move the leader first")]
     LeadsQueue {
         /// The queue.
@@ -196,107 +201,112 @@ pub enum MetadataError {
         /// The node.
         node: NodeId,
     },
-    /// There is no copy, or it is not in sync.
-    #[error("node {node} has no copy of queue {queue} that could lead")]
+    /// The node is down, has no replica, or has one that is out of sync.
+    #[error("node {node} has no replica of queue {queue} that can become the leader")]
     CannotLead {
         /// The queue.
         queue: QueueId,
         /// The node.
         node: NodeId,
     },
-    /// A copy in sync can lead.
-    #[error("queue {0} has a leader or a copy in sync that is up; no other copy is promoted")]
+    /// An unclean promotion is unnecessary, because the queue has a leader or a live in-sync
+    /// replica.
+    #[error(
+        "queue {0} has a leader or a live in-sync replica; an out-of-sync replica cannot be promoted"
+    )]
     HasLeader(QueueId),
-    /// There is a copy already.
-    #[error("node {node} has a copy of queue {queue} already")]
+    /// The node already has a replica of the queue.
+    #[error("node {node} already has a replica of queue {queue}")]
     HasCopy {
         /// The queue.
         queue: QueueId,
         /// The node.
         node: NodeId,
     },
-    /// The node may have no copy of a queue.
+    /// A witness cannot hold replicas.
     #[error("node {0} is a witness: it holds no messages")]
     IsWitness(NodeId),
-    /// The queue has too many copies.
-    #[error("a queue has at most {0} copies")]
+    /// The queue has reached [`REPLICAS_MAX`](super::REPLICAS_MAX).
+    #[error("a queue has at most {0} replicas")]
     TooManyReplicas(usize),
 }
 
-/// What a command changed.
+/// The effects of applied commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetadataChanges {
-    /// Queues whose records have changed: whoever has a copy learns the record.
+    /// The queues whose assignments changed. Local replicas must be given the new assignment.
     pub touched: Vec<QueueId>,
-    /// What operators are to know.
+    /// The events to report to operators.
     pub notices: Vec<MetadataEvent>,
 }
 
-/// What operators are to know.
+/// A cluster event that is reported to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MetadataEvent {
     /// A node has joined.
     NodeAdded(NodeId),
-    /// A node is heard of.
+    /// A node has registered or been unfenced.
     NodeUp(NodeId),
-    /// A node is not heard of any more.
+    /// A node has been fenced or has stopped.
     NodeDown(NodeId),
-    /// A node has come with an empty or an older disk than it had.
+    /// A node has registered with an empty or rolled-back disk.
     NodeLostData(NodeId),
-    /// A node is gone for ever.
+    /// A node has been removed permanently.
     NodeForgotten(NodeId),
-    /// Another node leads a queue.
+    /// A queue's leader has changed.
     LeaderChanged {
         /// The queue.
         queue: QueueId,
-        /// Who led.
+        /// The previous leader, if any.
         from: Option<NodeId>,
-        /// Who leads; nobody can.
+        /// The new leader; `None` if no replica can lead.
         to: Option<NodeId>,
     },
-    /// A copy that was not in sync leads: messages may be lost (rule R13).
+    /// An out-of-sync replica became the leader (rule R13, unclean promotion). Messages may be
+    /// lost.
     UncleanPromotion {
         /// The queue.
         queue: QueueId,
-        /// Who leads.
+        /// The new leader.
         to: NodeId,
     },
-    /// A copy is in sync.
+    /// A replica has joined the ISR.
     InSync {
         /// The queue.
         queue: QueueId,
-        /// Where.
+        /// The replica's node.
         node: NodeId,
     },
-    /// A copy is no longer in sync.
+    /// A replica has left the ISR.
     LostSync {
         /// The queue.
         queue: QueueId,
-        /// Where.
+        /// The replica's node.
         node: NodeId,
     },
-    /// No copy of a queue that had all messages is left.
+    /// A queue's ISR is empty: no replica is known to have all its messages.
     QueueLost(QueueId),
 }
 
-/// A notice and the time of the change that has brought it. It is the same on all nodes, so that they can speak of it.
+/// An event with the timestamp of the command that caused it. The pair is the same on all nodes, so
+/// it identifies the event between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TimedEvent {
-    /// When.
+    /// The command's timestamp.
     pub at: Timestamp,
-    /// What.
+    /// The event.
     pub notice: MetadataEvent,
 }
 
 impl MetadataChanges {
-    /// A record has changed.
+    /// Records that a queue's assignment has changed.
     pub(super) fn touch(&mut self, queue: QueueId) {
         if self.touched.last() != Some(&queue) {
             self.touched.push(queue);
         }
     }
 
-    /// Tells what is different in a record.
+    /// Records the events that follow from the difference between two assignments.
     pub(super) fn record_events(
         &mut self,
         queue: QueueId,
@@ -304,8 +314,8 @@ impl MetadataChanges {
         after: &QueueAssignment,
     ) {
         self.touch(queue);
-        let leads = |record: &QueueAssignment| record.leader.map(|leader| leader.node);
-        let (from, to) = (leads(before), leads(after));
+        let leader_of = |assignment: &QueueAssignment| assignment.leader.map(|leader| leader.node);
+        let (from, to) = (leader_of(before), leader_of(after));
         if let Some(to) = to.filter(|_| after.lineage > before.lineage) {
             self.notices.push(MetadataEvent::UncleanPromotion { queue, to });
         } else if from != to {
@@ -329,27 +339,28 @@ impl MetadataChanges {
     }
 }
 
-/// A change of the agreed record of a queue that its leader asks for.
+/// A queue leader's request to add a follower to the in-sync replica set (ISR), or to remove one.
 ///
-/// Rule R11: it counts only if epoch, leader and `cfg` are still what the leader knew, and what it knew of the copy, too.
+/// Rule R11: it applies only if the leader, epoch and config version are still those that the
+/// leader saw. An addition also requires the same follower incarnation and replica id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct IsrChange {
-    /// Which queue.
+    /// The queue.
     pub queue: QueueId,
-    /// The leader that asks.
+    /// The requesting leader.
     pub leader: NodeId,
-    /// Its start.
+    /// The leader's incarnation.
     pub incarnation: Incarnation,
-    /// The epoch it leads in.
+    /// The leader's epoch.
     pub epoch: Epoch,
-    /// The record it knows.
+    /// The config version of the assignment that the leader saw.
     pub cfg: ConfigVersion,
-    /// Which copy.
+    /// The follower's node.
     pub node: NodeId,
-    /// Whether that copy is to be in sync.
+    /// `true` adds the follower to the ISR, and `false` removes it.
     pub in_sync: bool,
-    /// The start of its node that has reported it to be so; not used when it leaves.
+    /// The incarnation of the follower that caught up; unused for a removal.
     pub node_incarnation: Incarnation,
-    /// The life of that copy; not used when it leaves.
+    /// The follower's replica id; unused for a removal.
     pub rid: ReplicaId,
 }

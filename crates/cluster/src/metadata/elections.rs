@@ -1,5 +1,6 @@
-//! Who leads a queue. Rule R12: a copy in sync on a node that is heard of, in the next epoch; the same change takes out
-//! those that are not heard of, but never the last one.
+//! Queue leader election and failover. Rule R12: the new leader is an in-sync replica on a live
+//! node, in the next epoch. The same command removes the failed node from the ISR, unless it is the
+//! last member.
 
 use super::{
     Handover, LeaderRef, Metadata, NodeState, PromotionPolicy, QueueAssignment, ReplicaAssignment,
@@ -9,121 +10,126 @@ use crate::bugs::Bug;
 use crate::ids::{Incarnation, NodeId};
 
 impl Metadata {
-    /// A node in its present start.
+    /// Returns a reference to a node's current incarnation.
     pub(super) fn leader_ref(&self, node: NodeId) -> LeaderRef {
         let incarnation =
             self.nodes.get(&node).map_or_else(Incarnation::default, |node| node.incarnation);
         LeaderRef { node, incarnation }
     }
 
-    /// The copy that is to lead: the oldest that is in sync and whose node stays; `last` and nodes that are about to stop
-    /// only if there is no other.
+    /// Returns the best leader: the oldest in-sync replica on a live node. `last` and draining
+    /// nodes are chosen only if there is no alternative.
     // rabbitmq: the oldest mirror is promoted
     pub(super) fn candidate(
         &self,
-        record: &QueueAssignment,
+        assignment: &QueueAssignment,
         last: Option<NodeId>,
     ) -> Option<NodeId> {
-        let anybody = Bug::ElectsAnybody.is_planted();
-        let may = |replica: &&ReplicaAssignment| {
-            (replica.is_in_sync() || anybody) && self.is_live(replica.node)
+        let elects_any = Bug::ElectsAnybody.is_planted();
+        let is_eligible = |replica: &&ReplicaAssignment| {
+            (replica.is_in_sync() || elects_any) && self.is_live(replica.node)
         };
-        let stays =
+        let is_up =
             |node: NodeId| self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Up);
         let rank =
-            |replica: &&ReplicaAssignment| (Some(replica.node) == last, !stays(replica.node));
-        // `min_by_key` takes the first of equals, and that is the oldest.
-        record.replicas.iter().filter(may).min_by_key(rank).map(|replica| replica.node)
+            |replica: &&ReplicaAssignment| (Some(replica.node) == last, !is_up(replica.node));
+        // `min_by_key` returns the first of equal elements, which is the oldest replica.
+        assignment.replicas.iter().filter(is_eligible).min_by_key(rank).map(|replica| replica.node)
     }
 
-    /// Makes a copy the leader; `last` is what is known of the one before.
-    pub(super) fn promote(&self, record: &mut QueueAssignment, to: NodeId, last: Handover) {
-        record.leader = Some(self.leader_ref(to));
-        record.epoch = record.epoch.next();
-        record.handover = last.after(record.handover);
-        if let Some(replica) = record.replica_mut(to) {
+    /// Makes `to` the leader in the next epoch. `last` describes the previous leader's lease.
+    pub(super) fn promote(&self, assignment: &mut QueueAssignment, to: NodeId, last: Handover) {
+        assignment.leader = Some(self.leader_ref(to));
+        assignment.epoch = assignment.epoch.next();
+        assignment.handover = last.after(assignment.handover);
+        if let Some(replica) = assignment.replica_mut(to) {
             replica.role = ReplicaRole::InSync;
         }
     }
 
-    /// Nobody leads for now. Whoever does next has to know of the one before.
-    fn depose(record: &mut QueueAssignment, last: Handover) {
-        record.leader = None;
-        record.handover = last.after(record.handover);
+    /// Leaves the queue without a leader, and records the old leader's lease state for the next
+    /// one.
+    fn depose(assignment: &mut QueueAssignment, last: Handover) {
+        assignment.leader = None;
+        assignment.handover = last.after(assignment.handover);
     }
 
-    /// Finds a leader, or says that there is none.
+    /// Promotes the best candidate, or leaves the queue without a leader.
     pub(super) fn elect(
         &self,
-        record: &mut QueueAssignment,
+        assignment: &mut QueueAssignment,
         last: Option<NodeId>,
         handover: Handover,
     ) {
-        match self.candidate(record, last) {
-            Some(to) => self.promote(record, to, handover),
-            None => Self::depose(record, handover),
+        match self.candidate(assignment, last) {
+            Some(to) => self.promote(assignment, to, handover),
+            None => Self::depose(assignment, handover),
         }
     }
 
-    /// Goes on without a node.
+    /// Removes a failed node from the ISR, and fails over if it was the leader. `controlled` means
+    /// a clean shutdown.
     pub(super) fn remove_from_isr(
         &mut self,
-        record: &mut QueueAssignment,
-        gone: NodeId,
+        assignment: &mut QueueAssignment,
+        failed: NodeId,
         controlled: bool,
         handover: Handover,
     ) {
-        let led = record.is_led_by(gone);
-        if led {
-            let others = self.candidate(record, Some(gone));
-            let Some(to) = others.filter(|to| *to != gone) else {
-                // Nobody else has everything: its copy stays the one that counts.
-                Self::depose(record, handover);
-                self.promote_by_policy(record, controlled, handover);
+        let was_leader = assignment.is_led_by(failed);
+        if was_leader {
+            let candidate = self.candidate(assignment, Some(failed));
+            let Some(to) = candidate.filter(|to| *to != failed) else {
+                // No other live replica has all messages, so this one stays in the ISR.
+                Self::depose(assignment, handover);
+                self.promote_by_policy(assignment, controlled, handover);
                 return;
             };
-            record.lose_sync(gone);
-            self.promote(record, to, handover);
-        } else if record.is_in_sync(gone) && record.in_sync().count() > 1 {
-            record.lose_sync(gone);
+            assignment.lose_sync(failed);
+            self.promote(assignment, to, handover);
+        } else if assignment.is_in_sync(failed) && assignment.in_sync().count() > 1 {
+            assignment.lose_sync(failed);
         }
     }
 
-    /// Makes a copy the leader that is not in sync, if the policy wants that rather than a queue that cannot be used.
+    /// Promotes an out-of-sync replica if the policy prefers availability to consistency.
     fn promote_by_policy(
         &mut self,
-        record: &mut QueueAssignment,
+        assignment: &mut QueueAssignment,
         controlled: bool,
         handover: Handover,
     ) {
-        let rule =
-            if controlled { record.placement.on_shutdown } else { record.placement.on_failure };
+        let rule = if controlled {
+            assignment.placement.on_shutdown
+        } else {
+            assignment.placement.on_failure
+        };
         if rule != PromotionPolicy::Always {
             return;
         }
         let to =
-            record.replicas.iter().map(|replica| replica.node).find(|node| self.is_live(*node));
+            assignment.replicas.iter().map(|replica| replica.node).find(|node| self.is_live(*node));
         if let Some(to) = to {
-            self.promote_unclean(record, to, handover);
+            self.promote_unclean(assignment, to, handover);
         }
     }
 
-    /// Rule R13: a new history begins. What the other copies have is set aside and not compared with it: they get new
-    /// lives.
+    /// Rule R13: an unclean promotion starts a new history (`lineage`). The other replicas get new
+    /// ids, so their data is quarantined instead of being matched against the new log.
     pub(super) fn promote_unclean(
         &mut self,
-        record: &mut QueueAssignment,
+        assignment: &mut QueueAssignment,
         to: NodeId,
         handover: Handover,
     ) {
-        record.lineage += 1;
-        for replica in &mut record.replicas {
+        assignment.lineage += 1;
+        for replica in &mut assignment.replicas {
             if replica.node != to {
                 replica.rid = self.next_replica();
                 replica.role = ReplicaRole::Learner(SyncMode::Copy);
                 replica.member = false;
             }
         }
-        self.promote(record, to, handover);
+        self.promote(assignment, to, handover);
     }
 }

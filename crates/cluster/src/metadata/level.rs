@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterReply, Metadata, MetadataError};
 use crate::ids::{Incarnation, NodeId};
 
-/// The formats and apply rules that every member of a cluster supports. A cluster's level never falls.
+/// The formats and apply rules that every member of a cluster supports. A cluster's level never
+/// falls.
 ///
 /// It is a number and not an enum, so that a build can decode and report a level above its own.
 #[derive(
@@ -33,24 +34,26 @@ impl fmt::Display for FeatureLevel {
 }
 
 impl Metadata {
-    /// The feature level at the log position of this state. Rules inside Raft apply depend on this value only.
+    /// Returns the feature level at this state's log position. Rules inside Raft apply depend on
+    /// this value only.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
     }
 
-    /// This state with the level that its snapshot stores separately.
+    /// Returns this state with the level that its snapshot stores separately.
     pub(crate) fn with_feature_level(self, feature_level: FeatureLevel) -> Self {
         Self { feature_level, ..self }
     }
 
-    /// Every member with its current incarnation, in order of id.
+    /// Returns every member with its current incarnation, in order of id.
     #[must_use]
     pub fn incarnations(&self) -> Vec<(NodeId, Incarnation)> {
         self.nodes().map(|(id, node)| (id, node.incarnation)).collect()
     }
 
-    /// Raises the level, unless a node has joined or restarted since `members` were found to support it.
+    /// Raises the level, unless a node has joined or restarted since `members` were found to
+    /// support it.
     pub(super) fn raise_feature_level(
         &mut self,
         level: FeatureLevel,

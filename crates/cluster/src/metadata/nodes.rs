@@ -1,4 +1,4 @@
-//! Nodes join, register, are fenced, drained and forgotten.
+//! The node lifecycle: join, register, fence, unfence, drain and forget.
 
 use super::{
     ClusterReply, Handover, Metadata, MetadataChanges, MetadataError, MetadataEvent, NODES_MAX,
@@ -42,8 +42,8 @@ impl Metadata {
         Ok(ClusterReply::Added(id))
     }
 
-    /// A process has started. Rule R2: whatever its node led is led in a later epoch. Rule R3: a node that lost its disk,
-    /// or a part of it, is in sync with nothing.
+    /// Registers a new process of a node. Rule R2: the queues that the node led move to a new
+    /// epoch. Rule R3: a node that lost all or part of its disk leaves every ISR.
     pub(super) fn register(
         &mut self,
         id: NodeId,
@@ -53,8 +53,8 @@ impl Metadata {
     ) -> Result<ClusterReply, MetadataError> {
         let incarnation = self.last_incarnation.next();
         let node = self.nodes.get_mut(&id).ok_or(MetadataError::NoSuchNode(id))?;
-        let known = node.store.is_some();
-        let lost = known && (node.store != Some(store) || durable < node.durable);
+        let has_registered = node.store.is_some();
+        let lost = has_registered && (node.store != Some(store) || durable < node.durable);
         self.last_incarnation = incarnation;
         node.store = Some(store);
         node.incarnation = incarnation;
@@ -73,7 +73,7 @@ impl Metadata {
         Ok(ClusterReply::Registered(incarnation))
     }
 
-    /// A copy is there again after its node has started.
+    /// Updates one queue's assignment after the node `id` has restarted.
     fn restart_replica(
         &mut self,
         queue: QueueId,
@@ -82,17 +82,17 @@ impl Metadata {
         changes: &mut MetadataChanges,
     ) {
         let restarted = Bug::LeadsAfterRestart.is_planted();
-        self.update_assignment(queue, changes, |record, this| {
+        self.update_assignment(queue, changes, |assignment, this| {
             if !trusted {
-                record.lose_sync(id);
+                assignment.lose_sync(id);
             }
-            if restarted && record.is_led_by(id) {
-                record.leader = Some(this.leader_ref(id));
-            } else if record.leader.is_none() || record.is_led_by(id) {
-                // Its old process is gone for sure.
-                let led = record.is_led_by(id);
-                let last = if led { Handover::Settled } else { record.handover };
-                this.elect(record, Some(id), last);
+            if restarted && assignment.is_led_by(id) {
+                assignment.leader = Some(this.leader_ref(id));
+            } else if assignment.leader.is_none() || assignment.is_led_by(id) {
+                // The node's previous process has exited, so its lease does not matter.
+                let was_leader = assignment.is_led_by(id);
+                let last = if was_leader { Handover::Settled } else { assignment.handover };
+                this.elect(assignment, Some(id), last);
             }
         });
     }
@@ -123,8 +123,8 @@ impl Metadata {
         node.state = if controlled { NodeState::Stopped } else { NodeState::Fenced };
         changes.notices.push(MetadataEvent::NodeDown(id));
         for queue in self.queues_on(id) {
-            self.update_assignment(queue, changes, |record, this| {
-                this.remove_from_isr(record, id, controlled, handover);
+            self.update_assignment(queue, changes, |assignment, this| {
+                this.remove_from_isr(assignment, id, controlled, handover);
             });
             self.converge(queue, changes);
         }
@@ -145,9 +145,9 @@ impl Metadata {
         node.replaced = false;
         changes.notices.push(MetadataEvent::NodeUp(id));
         for queue in self.queues_on(id) {
-            self.update_assignment(queue, changes, |record, this| {
-                if record.leader.is_none() && record.is_in_sync(id) {
-                    this.promote(record, id, Handover::LeaseMayRun);
+            self.update_assignment(queue, changes, |assignment, this| {
+                if assignment.leader.is_none() && assignment.is_in_sync(id) {
+                    this.promote(assignment, id, Handover::LeaseMayRun);
                 }
             });
         }
@@ -155,8 +155,8 @@ impl Metadata {
         Ok(ClusterReply::Done)
     }
 
-    /// Whatever the node leads goes to a copy in sync on a node that stays; what has none stays, unless the policy says
-    /// otherwise.
+    /// Moves the node's queue leaders to other in-sync replicas. A queue without one keeps its
+    /// leader until the node stops; then `ha-promote-on-shutdown` applies.
     // rabbitmq: ha-promote-on-shutdown
     pub(super) fn drain(
         &mut self,
@@ -169,12 +169,14 @@ impl Metadata {
         }
         node.state = NodeState::Draining;
         for queue in self.queues_on(id) {
-            self.update_assignment(queue, changes, |record, this| {
-                if !record.is_led_by(id) {
+            self.update_assignment(queue, changes, |assignment, this| {
+                if !assignment.is_led_by(id) {
                     return;
                 }
-                if let Some(other) = this.candidate(record, Some(id)).filter(|other| *other != id) {
-                    this.promote(record, other, Handover::LeaseMayRun);
+                if let Some(other) =
+                    this.candidate(assignment, Some(id)).filter(|other| *other != id)
+                {
+                    this.promote(assignment, other, Handover::LeaseMayRun);
                 }
             });
         }
@@ -203,17 +205,17 @@ impl Metadata {
         if node.is_live() {
             return Err(MetadataError::NodeIsUp(id));
         }
-        let only = |queue: &QueueId| {
-            self.queues.get(queue).is_some_and(|record| record.in_sync().eq([id]))
+        let is_sole_in_sync = |queue: &QueueId| {
+            self.queues.get(queue).is_some_and(|assignment| assignment.in_sync().eq([id]))
         };
         let queues = self.queues_on(id);
-        let n_queues = queues.iter().filter(|queue| only(queue)).count();
+        let n_queues = queues.iter().filter(|queue| is_sole_in_sync(queue)).count();
         if n_queues > 0 {
             return Err(MetadataError::OnlyCopies { node: id, n_queues });
         }
         for queue in queues {
-            self.update_assignment(queue, changes, |record, _| {
-                record.replicas.retain(|replica| replica.node != id);
+            self.update_assignment(queue, changes, |assignment, _| {
+                assignment.replicas.retain(|replica| replica.node != id);
             });
         }
         self.nodes.remove(&id);
@@ -222,7 +224,7 @@ impl Metadata {
         Ok(ClusterReply::Done)
     }
 
-    /// A node in its present start.
+    /// Returns a node if `incarnation` is its current one.
     fn current_node(
         &mut self,
         id: NodeId,
@@ -235,10 +237,10 @@ impl Metadata {
         Ok(node)
     }
 
-    /// Queues that have a copy on a node.
+    /// Returns the queues that have a replica on a node.
     pub(super) fn queues_on(&self, id: NodeId) -> Vec<QueueId> {
-        let has = |(queue, record): (QueueId, &super::QueueAssignment)| {
-            record.replica(id).is_some().then_some(queue)
+        let has = |(queue, assignment): (QueueId, &super::QueueAssignment)| {
+            assignment.replica(id).is_some().then_some(queue)
         };
         self.queues().filter_map(has).collect()
     }

@@ -1,4 +1,5 @@
-//! Where the copies of a queue are to be: what policy and arguments ask for, and which nodes that means now.
+//! Replica placement: reads a queue's policy and arguments, and chooses the nodes for its leader
+//! and followers.
 
 use super::{ClusterCommand, Metadata, NodeInfo, NodeRole, NodeState, QueueAssignment, SyncMode};
 use crate::ids::NodeId;
@@ -9,68 +10,70 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Copies of a quorum queue or a stream that says nothing else.
+/// The default replica count of a quorum queue or stream.
 // rabbitmq: quorum_queue.initial_cluster_size
 const QUORUM_SIZE: u32 = 3;
 
-/// What policy and arguments of a queue ask for.
+/// The replication settings from a queue's policy and arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Placement {
-    /// How many copies, and where.
+    /// The number and location of replicas.
     pub mode: HaMode,
-    /// How a new mirror comes by what it lacks.
+    /// How an out-of-sync follower catches up (`ha-sync-mode`).
     pub sync: SyncMode,
-    /// Whether a copy that is not in sync is promoted when a node fails.
+    /// Whether an out-of-sync replica is promoted when the leader fails (`ha-promote-on-failure`).
     pub on_failure: PromotionPolicy,
-    /// The same when a node is stopped.
+    /// Whether one is promoted when the leader shuts down cleanly (`ha-promote-on-shutdown`).
     pub on_shutdown: PromotionPolicy,
-    /// Where the leader of a new queue is.
+    /// How the first leader is chosen.
     pub locator: LeaderLocator,
-    /// Whether a majority of its copies has to be in sync for it to be used.
+    /// Whether a majority of the replicas must be in sync for the queue to be available.
     pub quorum: bool,
 }
 
-/// How many copies, and where.
+/// The number and location of a queue's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum HaMode {
-    /// One.
+    /// A single replica.
     #[default]
     One,
-    /// On every data node.
+    /// One replica on every data node.
     All,
-    /// This many, the leader among them.
+    /// This many replicas, including the leader.
     Exactly(u32),
-    /// On these nodes, by name.
+    /// One replica on each of the named nodes.
     Nodes(Vec<Arc<str>>),
-    /// This many when it is declared; later changes are made by hand.
+    /// This many replicas at declaration; operators make any later changes. Quorum queues and
+    /// streams use this mode.
     AtFirst(u32),
 }
 
-/// Whether a copy that is not in sync may be promoted.
+/// Whether an out-of-sync replica may become the leader (unclean leader election).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PromotionPolicy {
-    /// Never: the queue waits for a copy that has everything.
+    /// Never: the queue is unavailable until an in-sync replica returns.
     #[default]
     WhenSynced,
-    /// Yes, rather than that nobody leads. What it lacks is lost.
+    /// Yes, if no in-sync replica is available. The messages that it lacks are lost.
     Always,
 }
 
-/// Where the leader of a new queue is.
+/// How the leader of a new queue is chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LeaderLocator {
-    /// Where it was declared.
+    /// The node on which the queue was declared.
     #[default]
     ClientLocal,
-    /// On the node that leads the fewest queues.
+    /// The node that leads the fewest queues.
     Balanced,
 }
 
 impl LeaderLocator {
-    /// RabbitMQ has five words for two ways; a random node is as good as the one with the fewest.
+    /// Parses a locator name. All of RabbitMQ's names other than `client-local`, including
+    /// `random`, mean balanced.
     // rabbitmq: queue-leader-locator, queue-master-locator
-    fn parse(word: &str) -> Self {
-        if word == "client-local" { Self::ClientLocal } else { Self::Balanced }
+    fn parse(name: &str) -> Self {
+        if name == "client-local" { Self::ClientLocal } else { Self::Balanced }
     }
 }
 
@@ -83,7 +86,7 @@ impl PromotionPolicy {
 }
 
 impl Placement {
-    /// What a queue asks for. Policies have been validated when they were set; arguments when it was declared.
+    /// Returns a queue's placement. Its policies and arguments have already been validated.
     #[must_use]
     pub fn of(queue: &QueueMeta) -> Self {
         let policy =
@@ -95,7 +98,7 @@ impl Placement {
             .or_else(|| text_argument(queue, "x-queue-leader-locator"))
             .or_else(|| text_argument(queue, "x-queue-master-locator"));
         let locator =
-            locator.map_or_else(LeaderLocator::default, |word| LeaderLocator::parse(&word));
+            locator.map_or_else(LeaderLocator::default, |name| LeaderLocator::parse(&name));
         if queue.kind != QueueKind::Classic {
             return Self {
                 mode: HaMode::AtFirst(group_size(queue, &policy)),
@@ -118,8 +121,9 @@ impl Placement {
     }
 }
 
-/// After how many messages a leader waits until the mirror that it is syncing has them, if a policy says so. A chunk is sent as
-/// a whole, so a batch may have up to one chunk more.
+/// Returns the policy's `ha-sync-batch-size`: the number of snapshot messages after which the
+/// leader waits for the follower. Chunks are sent whole, so a batch may exceed it by up to one
+/// chunk.
 // rabbitmq: ha-sync-batch-size
 #[must_use]
 pub fn sync_batch_size(queue: &QueueMeta) -> Option<u64> {
@@ -177,25 +181,26 @@ impl Metadata {
         self.nodes().filter(|(_, node)| node.role == NodeRole::Data)
     }
 
-    /// The nodes on which a policy wants copies; of those it leaves open, those with the fewest copies that are up.
-    pub(super) fn target_nodes(&self, record: &QueueAssignment) -> Vec<NodeId> {
-        match &record.placement.mode {
-            HaMode::One => record.leader.iter().map(|leader| leader.node).collect(),
+    /// Returns the nodes that should have a replica. Where the policy leaves a choice, it prefers
+    /// nodes that are up and have the fewest replicas.
+    pub(super) fn target_nodes(&self, assignment: &QueueAssignment) -> Vec<NodeId> {
+        match &assignment.placement.mode {
+            HaMode::One => assignment.leader.iter().map(|leader| leader.node).collect(),
             HaMode::All => self.data_nodes().map(|(id, _)| id).collect(),
-            HaMode::AtFirst(_) => record.replicas.iter().map(|replica| replica.node).collect(),
-            HaMode::Exactly(n) => self.exactly(record, *n as usize),
+            HaMode::AtFirst(_) => assignment.replicas.iter().map(|replica| replica.node).collect(),
+            HaMode::Exactly(n) => self.exactly(assignment, *n as usize),
             HaMode::Nodes(names) => {
                 let listed = self.listed(names);
-                // rabbitmq: a list of which no node is there leaves the queue where it is
+                // rabbitmq: if none of the listed nodes exists, the queue stays where it is
                 if listed.is_empty() {
-                    return record.leader.iter().map(|leader| leader.node).collect();
+                    return assignment.leader.iter().map(|leader| leader.node).collect();
                 }
                 listed
             }
         }
     }
 
-    /// The data nodes of a list, in its order; names that no node has are left out.
+    /// Returns the named data nodes in the given order, skipping unknown names and duplicates.
     fn listed(&self, names: &[Arc<str>]) -> Vec<NodeId> {
         let find = |name: &Arc<str>| {
             self.data_nodes().find(|(_, node)| node.name == *name).map(|(id, _)| id)
@@ -206,24 +211,25 @@ impl Metadata {
         listed
     }
 
-    /// `n` nodes: first the leader, then those whose copies are in sync, then the oldest, then others.
-    fn exactly(&self, record: &QueueAssignment, n: usize) -> Vec<NodeId> {
+    /// Chooses `n` nodes, in this order: the leader, in-sync replicas, other replicas by age, and
+    /// nodes without a replica.
+    fn exactly(&self, assignment: &QueueAssignment, n: usize) -> Vec<NodeId> {
         let replaced = |id: NodeId| self.node(id).is_none_or(|node| node.replaced);
-        let mut have: Vec<_> = record.replicas.iter().collect();
+        let mut have: Vec<_> = assignment.replicas.iter().collect();
         have.sort_by_key(|replica| {
             let id = replica.node;
-            (!record.is_led_by(id), replaced(id), !replica.is_in_sync())
+            (!assignment.is_led_by(id), replaced(id), !replica.is_in_sync())
         });
-        let mut wanted: Vec<_> =
+        let mut chosen: Vec<_> =
             have.into_iter().map(|replica| replica.node).filter(|id| !replaced(*id)).collect();
-        wanted.truncate(n.max(1));
-        let free = |id: &NodeId| !wanted.contains(id);
+        chosen.truncate(n.max(1));
+        let free = |id: &NodeId| !chosen.contains(id);
         let more: Vec<_> = self.least_loaded_nodes().into_iter().filter(free).collect();
-        wanted.extend(more.into_iter().take(n.saturating_sub(wanted.len())));
-        wanted
+        chosen.extend(more.into_iter().take(n.saturating_sub(chosen.len())));
+        chosen
     }
 
-    /// Data nodes that are up, those with the fewest copies first.
+    /// Returns the data nodes that are up, those with the fewest replicas first.
     fn least_loaded_nodes(&self) -> Vec<NodeId> {
         let up = |(_, node): &(NodeId, &NodeInfo)| node.state == NodeState::Up;
         let mut nodes: Vec<_> = self.data_nodes().filter(up).collect();
@@ -231,7 +237,7 @@ impl Metadata {
         nodes.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// The nodes of a new queue, its leader first. There may be none if no data node is up.
+    /// Chooses the nodes of a new queue, leader first. The result is empty if no data node is up.
     pub(super) fn initial_nodes(
         &self,
         queue: QueueId,
@@ -249,33 +255,33 @@ impl Metadata {
         };
         let leader = match placement.locator {
             LeaderLocator::ClientLocal if allowed.contains(&from) => Some(from),
-            // rabbitmq: a queue whose list lacks the client's node begins on the first that is listed
+            // rabbitmq: if the list lacks the client's node, the first listed node leads
             LeaderLocator::ClientLocal if matches!(placement.mode, HaMode::Nodes(_)) => {
                 allowed.first().copied()
             }
             _ => self.fewest_leaders(&allowed, queue),
         };
         let Some(leader) = leader else { return Vec::new() };
-        let others = |candidates: Vec<NodeId>, n: usize| {
+        let pick = |candidates: Vec<NodeId>, n: usize| {
             let rest = candidates.into_iter().filter(|id| *id != leader);
             std::iter::once(leader).chain(rest).take(n.max(1)).collect::<Vec<_>>()
         };
         match &placement.mode {
             HaMode::One => vec![leader],
-            HaMode::All => others(self.rotated_nodes(queue), usize::MAX),
-            HaMode::Exactly(n) => others(up, *n as usize),
-            // rabbitmq: with too few others, a node that is down is a member too
+            HaMode::All => pick(self.rotated_nodes(queue), usize::MAX),
+            HaMode::Exactly(n) => pick(up, *n as usize),
+            // rabbitmq: if too few nodes are up, a node that is down becomes a member too
             HaMode::AtFirst(n) => {
                 let down = self.data_nodes().map(|(id, _)| id).filter(|id| !up.contains(id));
                 let down: Vec<_> = down.collect();
-                others([up, down].concat(), *n as usize)
+                pick([up, down].concat(), *n as usize)
             }
-            HaMode::Nodes(names) => others(self.listed(names), usize::MAX),
+            HaMode::Nodes(names) => pick(self.listed(names), usize::MAX),
         }
     }
 
-    /// All data nodes, beginning with another one for every queue: the oldest mirror is promoted, so a node that fails
-    /// leaves its queues to all others.
+    /// Returns all data nodes, rotated by queue id. The oldest follower is promoted on failover, so
+    /// this spreads a failed node's queues over all other nodes.
     fn rotated_nodes(&self, queue: QueueId) -> Vec<NodeId> {
         let mut nodes: Vec<_> = self.data_nodes().map(|(id, _)| id).collect();
         if !nodes.is_empty() {
@@ -287,39 +293,42 @@ impl Metadata {
 
     fn fewest_leaders(&self, among: &[NodeId], queue: QueueId) -> Option<NodeId> {
         let rank = |id: &&NodeId| {
-            let leads = self.node(**id).map_or(0, |node| node.n_leaders);
-            // Of equals, another one for every queue.
-            (leads, (id.0 + queue.0) % among.len().max(1) as u64)
+            let n_leaders = self.node(**id).map_or(0, |node| node.n_leaders);
+            // Break ties differently for each queue.
+            (n_leaders, (id.0 + queue.0) % among.len().max(1) as u64)
         };
         among.iter().min_by_key(rank).copied()
     }
 
-    /// The moves that give every node about as many leaders as any other, as far as there are copies in sync; at most
-    /// `moves_max`.
+    /// Returns at most `moves_max` transfers to in-sync replicas that even out the number of
+    /// leaders per node.
     // rabbitmq: rabbitmq-queues rebalance
     #[must_use]
     pub fn rebalance(&self, moves_max: usize) -> Vec<ClusterCommand> {
-        let mut leads: BTreeMap<NodeId, u64> = self
+        let mut load: BTreeMap<NodeId, u64> = self
             .data_nodes()
             .filter(|(_, node)| node.state == NodeState::Up)
             .map(|(id, node)| (id, node.n_leaders))
             .collect();
         let mut moves = Vec::new();
-        // Those with the most choice last, so that the others are not in their way.
+        // Move the queues with the fewest in-sync replicas first, while their few targets still
+        // have room.
         let mut queues: Vec<_> = self.queues().collect();
-        queues.sort_by_key(|(id, record)| (record.in_sync().count(), Reverse(*id)));
-        for (queue, record) in queues {
-            let Some(from) = record.leader.map(|leader| leader.node) else { continue };
-            let Some(most) = leads.get(&from).copied() else { continue };
-            let others = record.in_sync().filter(|id| *id != from && leads.contains_key(id));
-            let Some(to) = others.min_by_key(|id| leads.get(id).copied()) else { continue };
-            let least = leads.get(&to).copied().unwrap_or_default();
+        queues.sort_by_key(|(id, assignment)| (assignment.in_sync().count(), Reverse(*id)));
+        for (queue, assignment) in queues {
+            let Some(from) = assignment.leader.map(|leader| leader.node) else { continue };
+            let Some(most) = load.get(&from).copied() else { continue };
+            let candidates = assignment.in_sync().filter(|id| *id != from && load.contains_key(id));
+            let Some(to) = candidates.min_by_key(|id| load.get(id).copied()) else {
+                continue;
+            };
+            let least = load.get(&to).copied().unwrap_or_default();
             if most <= least + 1 || moves.len() >= moves_max {
                 continue;
             }
-            leads.insert(from, most - 1);
-            leads.insert(to, least + 1);
-            let epoch = record.epoch;
+            load.insert(from, most - 1);
+            load.insert(to, least + 1);
+            let epoch = assignment.epoch;
             moves.push(ClusterCommand::Transfer { queue, to, epoch, stopped: false });
         }
         moves

@@ -1,90 +1,94 @@
-//! What is agreed on of one node and of one queue.
+//! The metadata of one node and the assignment of one queue.
 
 use super::Placement;
 use crate::ids::{ConfigVersion, DataDirId, Epoch, Incarnation, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A node.
+/// A cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Its name, as RabbitMQ's tools show it; no other node has it.
+    /// The unique node name, as RabbitMQ's tools show it.
     pub name: Arc<str>,
-    /// Where the other nodes reach it, as `host:port`.
+    /// The advertised addresses, as `host:port`.
     pub addresses: Vec<Arc<str>>,
-    /// What it does.
+    /// Whether it is a data node or a witness.
     pub role: NodeRole,
-    /// The data directory it has registered with; none until it has.
+    /// The id of the data directory that it registered with; `None` before its first registration.
     pub store: Option<DataDirId>,
-    /// Its present start; 0 until it has registered.
+    /// The current incarnation; 0 before its first registration.
     pub incarnation: Incarnation,
-    /// How it is.
+    /// The liveness state.
     pub state: NodeState,
-    /// The last group commit that it was known to have on disk.
+    /// The last group commit that it is known to have fsynced.
     pub durable: u64,
-    /// Whether it has been away for so long that others are to take its place.
+    /// Whether it has been down for so long that its replicas are placed elsewhere.
     pub replaced: bool,
-    /// Copies of queues that are placed on it.
+    /// The number of replicas on this node.
     pub n_replicas: u64,
-    /// Queues that it leads.
+    /// The number of queues that it leads.
     pub n_leaders: u64,
 }
 
-/// What a node does.
+/// The role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NodeRole {
-    /// It has queues, and votes.
+    /// Holds queues and can vote in Raft.
     #[default]
     Data,
-    /// It votes and has no messages, so that two data nodes survive the loss of one.
+    /// Votes in Raft but holds no replicas, so that two data nodes can survive the loss of one.
     Witness,
 }
 
-/// How a node is.
+/// The liveness state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NodeState {
-    /// It is not heard of, or has never registered. It takes part in nothing.
+    /// Its heartbeats have stopped, or it has never registered. It cannot lead a queue or join an
+    /// ISR.
     #[default]
     Fenced,
-    /// It is heard of.
+    /// It is sending heartbeats.
     Up,
-    /// It is heard of and about to stop: it is given no leadership.
+    /// It is up but about to shut down, so elections avoid it.
     Draining,
-    /// It has stopped as it was told to.
+    /// It has shut down cleanly.
     Stopped,
 }
 
 impl NodeInfo {
-    /// Whether it is heard of.
+    /// Returns whether the node is up or draining.
     #[must_use]
     pub fn is_live(&self) -> bool {
         matches!(self.state, NodeState::Up | NodeState::Draining)
     }
 }
 
-/// Who leads a queue: a node in one of its starts (rule R2).
+/// A queue leader: one incarnation of a node. Rule R2: a restarted node never resumes its old
+/// epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaderRef {
     /// The node.
     pub node: NodeId,
-    /// Its start.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
 }
 
-/// What a new leader knows of those before it, which may deliver until their leases are over (rule R14).
+/// Whether earlier leaders may still deliver. A new leader waits for their leases to expire (rule
+/// R14: no delivery without a lease).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Handover {
-    /// None of them delivers any more.
+    /// No earlier leader can deliver.
     #[default]
     Settled,
-    /// The last one may.
+    /// The previous leader's lease may still be valid.
     LeaseMayRun,
-    /// The last one does not. The one before it may, if the last one led for less than a lease.
+    /// The previous leader has stopped. The one before it may still have a lease, if the previous
+    /// leader lasted less than a lease period.
     EarlierMayRun,
 }
 
 impl Handover {
-    /// What the next leader knows, when this is true of the last one and that one knew `before`.
+    /// Combines the outgoing leader's state, `self`, with the state that it inherited, `before`.
     pub(super) fn after(self, before: Self) -> Self {
         match (self, before) {
             (Self::Settled, Self::LeaseMayRun | Self::EarlierMayRun) => Self::EarlierMayRun,
@@ -93,67 +97,68 @@ impl Handover {
     }
 }
 
-/// How a mirror that lacks something comes by it.
+/// How an out-of-sync follower catches up.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 pub enum SyncMode {
-    /// It is copied, beside the traffic.
+    /// Automatic sync: the leader sends a snapshot while the queue stays in use.
     #[default]
     Copy,
-    /// It gets only what is new, and is in sync when what is older has been consumed.
+    /// Manual sync: the follower receives only new entries, and is in sync once all older messages
+    /// are consumed.
     // rabbitmq: ha-sync-mode manual
     Natural,
 }
 
-/// What a copy counts for.
+/// Whether a replica is in the in-sync replica set (ISR).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaRole {
-    /// It has everything that is committed, and what is committed waits for it.
+    /// It has every committed entry, and commits wait for it.
     InSync,
-    /// It has not.
+    /// It is out of sync, and catches up in this mode.
     Learner(SyncMode),
 }
 
-/// One copy of a queue.
+/// One replica in a [`QueueAssignment`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicaAssignment {
-    /// Where it is.
+    /// The replica's node.
     pub node: NodeId,
-    /// Its life.
+    /// The replica id.
     pub rid: ReplicaId,
-    /// What it counts for.
+    /// Whether it is in sync.
     pub role: ReplicaRole,
-    /// Whether it was in sync once, and counts for the majority of a quorum queue.
+    /// Whether it has ever been in sync, and so counts towards a quorum queue's majority.
     pub member: bool,
 }
 
 impl ReplicaAssignment {
-    /// Whether it has everything that is committed.
+    /// Returns whether the replica is in the ISR.
     #[must_use]
     pub fn is_in_sync(&self) -> bool {
         self.role == ReplicaRole::InSync
     }
 }
 
-/// What is agreed on of a queue.
+/// A queue's leader, epoch, replicas and ISR, as committed through Raft.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct QueueAssignment {
-    /// The present reign, or the last one.
+    /// The current epoch, or the last one if there is no leader.
     pub epoch: Epoch,
-    /// Who leads; nobody while no copy that may lead is there.
+    /// The leader; `None` while no eligible replica is available.
     pub leader: Option<LeaderRef>,
-    /// Grows with every change of this record.
+    /// The config version, which increases with every change.
     pub cfg: ConfigVersion,
-    /// Its copies, the oldest first.
+    /// The replicas, oldest first.
     pub replicas: Vec<ReplicaAssignment>,
-    /// How many copies have to be in sync for anything to be confirmed or delivered.
+    /// The smallest ISR with which the queue confirms and delivers (Kafka's `min.insync.replicas`).
     pub min_in_sync: u32,
-    /// Counts the times when a copy that was not in sync was made the leader (rule R13).
+    /// The number of unclean promotions. Rule R13: each one starts a new history.
     pub lineage: u32,
-    /// What the leader knows of those before it.
+    /// Whether earlier leaders may still deliver.
     pub handover: Handover,
-    /// What policy and arguments ask for.
+    /// The placement that the queue's policy and arguments request.
     pub placement: Placement,
 }
 
@@ -175,7 +180,7 @@ impl QueueAssignment {
         }
     }
 
-    /// The copy on a node.
+    /// Returns the replica on a node.
     #[must_use]
     pub fn replica(&self, node: NodeId) -> Option<&ReplicaAssignment> {
         self.replicas.iter().find(|replica| replica.node == node)
@@ -185,36 +190,37 @@ impl QueueAssignment {
         self.replicas.iter_mut().find(|replica| replica.node == node)
     }
 
-    /// The nodes whose copies are in sync, the oldest first.
+    /// Returns the nodes of the ISR, oldest replica first.
     pub fn in_sync(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas.iter().filter(|replica| replica.is_in_sync()).map(|replica| replica.node)
     }
 
-    /// Whether the copy on a node is in sync.
+    /// Returns whether a node's replica is in the ISR.
     #[must_use]
     pub fn is_in_sync(&self, node: NodeId) -> bool {
         self.in_sync().any(|other| other == node)
     }
 
-    /// Whether a node leads.
+    /// Returns whether a node is the leader.
     #[must_use]
     pub fn is_led_by(&self, node: NodeId) -> bool {
         self.leader.is_some_and(|leader| leader.node == node)
     }
 
-    /// Whether enough copies are in sync for anything to be confirmed or delivered.
+    /// Returns whether the ISR is large enough to confirm and deliver.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         self.in_sync().count() >= self.min_in_sync as usize
     }
 
-    /// Whether every copy that had all messages has lost its disk: what is left may be promoted by hand.
+    /// Returns whether the ISR is empty because its last member lost its disk. An operator may
+    /// promote one of the remaining replicas.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.in_sync().next().is_none()
     }
 
-    /// A copy no longer is in sync.
+    /// Removes a replica from the ISR.
     pub(super) fn lose_sync(&mut self, node: NodeId) {
         let mode = self.placement.sync;
         if let Some(replica) = self.replica_mut(node) {
@@ -222,7 +228,8 @@ impl QueueAssignment {
         }
     }
 
-    /// A quorum queue wants a majority of those that ever were in sync; others are content with one.
+    /// Recomputes `min_in_sync`: for a quorum queue a majority of the replicas that have ever been
+    /// in sync, otherwise 1.
     pub(super) fn recount_majority(&mut self) {
         for replica in &mut self.replicas {
             replica.member |= replica.is_in_sync();

@@ -1,4 +1,5 @@
-//! The copies of a queue: changes that leaders and operators ask for, and the way to what a policy wants.
+//! Changes of a queue's replica set: ISR changes, operator commands, and convergence on the
+//! placement policy.
 
 use super::{
     ClusterReply, Handover, IsrChange, Metadata, MetadataChanges, MetadataError, NodeRole,
@@ -9,7 +10,8 @@ use crate::ids::{Epoch, NodeId, ReplicaId};
 use leveret_engine::QueueId;
 
 impl Metadata {
-    /// A copy of a queue that has no message yet.
+    /// Returns a replica for a new queue. The queue is empty, so a replica on a live node starts in
+    /// sync.
     pub(super) fn initial_replica(&mut self, node: NodeId) -> ReplicaAssignment {
         let role = if self.is_live(node) {
             ReplicaRole::InSync
@@ -20,46 +22,51 @@ impl Metadata {
     }
 
     fn assignment(&self, queue: QueueId) -> Result<&QueueAssignment, MetadataError> {
-        self.queues.get(&queue).map(|record| &**record).ok_or(MetadataError::NoSuchQueue(queue))
+        self.queues
+            .get(&queue)
+            .map(|assignment| &**assignment)
+            .ok_or(MetadataError::NoSuchQueue(queue))
     }
 
-    /// Rule R11: it counts only for what its proposer knew.
+    /// Applies an ISR change. Rule R11: it applies only to the assignment version that its leader
+    /// saw.
     pub(super) fn apply_isr_change(
         &mut self,
-        wanted: &IsrChange,
+        change: &IsrChange,
         changes: &mut MetadataChanges,
     ) -> Result<ClusterReply, MetadataError> {
-        let IsrChange { queue, node, .. } = *wanted;
-        let record = self.assignment(queue)?;
-        let leads = record.leader.is_some_and(|leader| {
-            leader.node == wanted.leader && leader.incarnation == wanted.incarnation
+        let IsrChange { queue, node, .. } = *change;
+        let assignment = self.assignment(queue)?;
+        let is_leader = assignment.leader.is_some_and(|leader| {
+            leader.node == change.leader && leader.incarnation == change.incarnation
         });
-        if !leads || record.epoch != wanted.epoch || record.cfg != wanted.cfg {
+        if !is_leader || assignment.epoch != change.epoch || assignment.cfg != change.cfg {
             return Err(MetadataError::Outdated(queue));
         }
-        let replica = record.replica(node).ok_or(MetadataError::NoCopy { queue, node })?;
-        if !wanted.in_sync {
-            if record.is_led_by(node) {
+        let replica = assignment.replica(node).ok_or(MetadataError::NoCopy { queue, node })?;
+        if !change.in_sync {
+            if assignment.is_led_by(node) {
                 return Err(MetadataError::LeadsQueue { queue, node });
             }
-            self.update_assignment(queue, changes, |record, _| record.lose_sync(node));
+            self.update_assignment(queue, changes, |assignment, _| assignment.lose_sync(node));
         } else {
-            let as_reported = replica.rid == wanted.rid
+            let as_reported = replica.rid == change.rid
                 && self.is_live(node)
                 && self
                     .nodes
                     .get(&node)
-                    .is_some_and(|it| it.incarnation == wanted.node_incarnation);
+                    .is_some_and(|it| it.incarnation == change.node_incarnation);
             let unchecked =
                 Bug::AddsWithoutCheck.is_planted() || Bug::JoinsUnconditionally.is_planted();
             if !as_reported && !unchecked {
-                // The leader counts the copy until it learns that it need not. The same request must not come true later,
-                // so the record moves on.
+                // The leader waits for this follower until it sees a newer assignment, and a
+                // duplicate of the request must not succeed later. Bumping the version ensures
+                // both.
                 self.bump_config_version(queue, changes);
                 return Ok(ClusterReply::Declined);
             }
-            self.update_assignment(queue, changes, |record, _| {
-                if let Some(replica) = record.replica_mut(node) {
+            self.update_assignment(queue, changes, |assignment, _| {
+                if let Some(replica) = assignment.replica_mut(node) {
                     replica.role = ReplicaRole::InSync;
                 }
             });
@@ -76,16 +83,16 @@ impl Metadata {
         handover: Handover,
         changes: &mut MetadataChanges,
     ) -> Result<ClusterReply, MetadataError> {
-        let record = self.assignment(queue)?;
-        if record.epoch != epoch {
+        let assignment = self.assignment(queue)?;
+        if assignment.epoch != epoch {
             return Err(MetadataError::Outdated(queue));
         }
-        if !record.is_in_sync(to) || !self.is_live(to) {
+        if !assignment.is_in_sync(to) || !self.is_live(to) {
             return Err(MetadataError::CannotLead { queue, node: to });
         }
-        if !record.is_led_by(to) {
-            self.update_assignment(queue, changes, |record, this| {
-                this.promote(record, to, handover)
+        if !assignment.is_led_by(to) {
+            self.update_assignment(queue, changes, |assignment, this| {
+                this.promote(assignment, to, handover)
             });
         }
         Ok(ClusterReply::Done)
@@ -98,8 +105,8 @@ impl Metadata {
         changes: &mut MetadataChanges,
     ) -> Result<ClusterReply, MetadataError> {
         self.assignment(queue)?;
-        self.update_assignment(queue, changes, |record, _| {
-            let learners = record.replicas.iter_mut().filter(|replica| !replica.is_in_sync());
+        self.update_assignment(queue, changes, |assignment, _| {
+            let learners = assignment.replicas.iter_mut().filter(|replica| !replica.is_in_sync());
             learners.for_each(|replica| replica.role = ReplicaRole::Learner(mode));
         });
         Ok(ClusterReply::Done)
@@ -111,11 +118,11 @@ impl Metadata {
         node: NodeId,
         changes: &mut MetadataChanges,
     ) -> Result<ClusterReply, MetadataError> {
-        let record = self.assignment(queue)?;
-        if record.replica(node).is_some() {
+        let assignment = self.assignment(queue)?;
+        if assignment.replica(node).is_some() {
             return Err(MetadataError::HasCopy { queue, node });
         }
-        if record.replicas.len() >= REPLICAS_MAX {
+        if assignment.replicas.len() >= REPLICAS_MAX {
             return Err(MetadataError::TooManyReplicas(REPLICAS_MAX));
         }
         match self.nodes.get(&node) {
@@ -123,7 +130,9 @@ impl Metadata {
             Some(it) if it.role == NodeRole::Witness => return Err(MetadataError::IsWitness(node)),
             Some(_) => {}
         }
-        self.update_assignment(queue, changes, |record, this| this.add_learner(record, node));
+        self.update_assignment(queue, changes, |assignment, this| {
+            this.add_learner(assignment, node)
+        });
         Ok(ClusterReply::Done)
     }
 
@@ -133,18 +142,18 @@ impl Metadata {
         node: NodeId,
         changes: &mut MetadataChanges,
     ) -> Result<ClusterReply, MetadataError> {
-        let record = self.assignment(queue)?;
-        if record.is_led_by(node) {
+        let assignment = self.assignment(queue)?;
+        if assignment.is_led_by(node) {
             return Err(MetadataError::LeadsQueue { queue, node });
         }
-        if record.replica(node).is_none() {
+        if assignment.replica(node).is_none() {
             return Err(MetadataError::NoCopy { queue, node });
         }
-        if record.in_sync().eq([node]) {
+        if assignment.in_sync().eq([node]) {
             return Err(MetadataError::OnlyCopies { node, n_queues: 1 });
         }
-        self.update_assignment(queue, changes, |record, _| {
-            record.replicas.retain(|replica| replica.node != node);
+        self.update_assignment(queue, changes, |assignment, _| {
+            assignment.replicas.retain(|replica| replica.node != node);
         });
         Ok(ClusterReply::Done)
     }
@@ -155,23 +164,23 @@ impl Metadata {
         node: NodeId,
         changes: &mut MetadataChanges,
     ) -> Result<ClusterReply, MetadataError> {
-        let record = self.assignment(queue)?;
-        if record.leader.is_some() || self.candidate(record, None).is_some() {
+        let assignment = self.assignment(queue)?;
+        if assignment.leader.is_some() || self.candidate(assignment, None).is_some() {
             return Err(MetadataError::HasLeader(queue));
         }
-        if record.replica(node).is_none() || !self.is_live(node) {
+        if assignment.replica(node).is_none() || !self.is_live(node) {
             return Err(MetadataError::CannotLead { queue, node });
         }
-        self.update_assignment(queue, changes, |record, this| {
-            this.promote_unclean(record, node, Handover::LeaseMayRun);
+        self.update_assignment(queue, changes, |assignment, this| {
+            this.promote_unclean(assignment, node, Handover::LeaseMayRun);
         });
         Ok(ClusterReply::Done)
     }
 
-    /// Whether a queue could go on without its copy on a node: another one is in sync and heard of.
+    /// Returns whether the queue has an in-sync replica on a live node other than `node`.
     #[must_use]
     pub fn can_spare(&self, queue: QueueId, node: NodeId) -> bool {
-        let mut in_sync = self.queue(queue).into_iter().flat_map(|record| record.in_sync());
+        let mut in_sync = self.queue(queue).into_iter().flat_map(|assignment| assignment.in_sync());
         in_sync.any(|other| other != node && self.is_live(other))
     }
 
@@ -188,9 +197,9 @@ impl Metadata {
         if !self.can_spare(queue, node) {
             return Err(MetadataError::OnlyCopies { node, n_queues: 1 });
         }
-        self.update_assignment(queue, changes, |record, this| {
-            this.remove_from_isr(record, node, false, Handover::LeaseMayRun);
-            if let Some(replica) = record.replica_mut(node) {
+        self.update_assignment(queue, changes, |assignment, this| {
+            this.remove_from_isr(assignment, node, false, Handover::LeaseMayRun);
+            if let Some(replica) = assignment.replica_mut(node) {
                 replica.rid = this.next_replica();
                 replica.role = ReplicaRole::Learner(SyncMode::Copy);
             }
@@ -198,10 +207,10 @@ impl Metadata {
         Ok(ClusterReply::Done)
     }
 
-    fn add_learner(&mut self, record: &mut QueueAssignment, node: NodeId) {
+    fn add_learner(&mut self, assignment: &mut QueueAssignment, node: NodeId) {
         let rid = self.next_replica();
-        let role = ReplicaRole::Learner(record.placement.sync);
-        record.replicas.push(ReplicaAssignment { node, rid, role, member: false });
+        let role = ReplicaRole::Learner(assignment.placement.sync);
+        assignment.replicas.push(ReplicaAssignment { node, rid, role, member: false });
     }
 
     pub(super) fn converge_all(&mut self, changes: &mut MetadataChanges) {
@@ -211,28 +220,29 @@ impl Metadata {
         }
     }
 
-    /// Goes as far towards what the policy wants as is safe now: first copies are added; one that is not wanted is dropped
-    /// when all that are wanted are in sync, and a leader that is not wanted hands over before that.
+    /// Moves an assignment as far towards its placement as is safe now. Missing replicas are added
+    /// first. A leader outside the target set hands over to an in-sync target. Surplus replicas are
+    /// dropped once all targets are in sync.
     pub(super) fn converge(&mut self, queue: QueueId, changes: &mut MetadataChanges) {
-        let Some(record) = self.queues.get(&queue) else { return };
-        let Some(leader) = record.leader else { return };
-        let wanted = self.target_nodes(record);
-        self.update_assignment(queue, changes, |record, this| {
-            for node in &wanted {
-                if record.replica(*node).is_none() && record.replicas.len() < REPLICAS_MAX {
-                    this.add_learner(record, *node);
+        let Some(assignment) = self.queues.get(&queue) else { return };
+        let Some(leader) = assignment.leader else { return };
+        let targets = self.target_nodes(assignment);
+        self.update_assignment(queue, changes, |assignment, this| {
+            for node in &targets {
+                if assignment.replica(*node).is_none() && assignment.replicas.len() < REPLICAS_MAX {
+                    this.add_learner(assignment, *node);
                 }
             }
-            let ready = |node: &&NodeId| record.is_in_sync(**node) && this.is_live(**node);
-            if !wanted.contains(&leader.node)
-                && let Some(to) = wanted.iter().find(ready).copied()
+            let ready = |node: &&NodeId| assignment.is_in_sync(**node) && this.is_live(**node);
+            if !targets.contains(&leader.node)
+                && let Some(to) = targets.iter().find(ready).copied()
             {
-                this.promote(record, to, Handover::LeaseMayRun);
+                this.promote(assignment, to, Handover::LeaseMayRun);
             }
-            let led_by = record.leader.map(|leader| leader.node);
-            if wanted.iter().all(|node| record.is_in_sync(*node)) {
-                record.replicas.retain(|replica| {
-                    wanted.contains(&replica.node) || Some(replica.node) == led_by
+            let led_by = assignment.leader.map(|leader| leader.node);
+            if targets.iter().all(|node| assignment.is_in_sync(*node)) {
+                assignment.replicas.retain(|replica| {
+                    targets.contains(&replica.node) || Some(replica.node) == led_by
                 });
             }
         });

@@ -1,4 +1,4 @@
-//! What is agreed on of nodes and copies: placement, elections, and what is refused.
+//! Tests of placement, elections and rejected commands.
 
 pub(crate) mod support;
 
@@ -19,7 +19,7 @@ fn names(nodes: &[u64]) -> ParameterValue {
     ParameterValue::List(nodes.iter().map(|node| (&*name_of(*node)).into()).collect())
 }
 
-/// Three nodes and one queue under a policy, declared on node 1.
+/// Returns `n` nodes and one queue under a policy, declared on node 1.
 fn with_queue(
     n: u64,
     definition: &[(&str, ParameterValue)],
@@ -36,42 +36,42 @@ impl TestMetadata {
         self.metadata.queue(queue.id).unwrap()
     }
 
-    /// `1* 2 (3)`: node 1 leads, 2 is in sync, 3 is not.
+    /// Formats the assignment. In `1* 2 (3)` node 1 leads, 2 is in sync and 3 is out of sync.
     fn shape(&self, queue: &QueueMeta) -> String {
-        let record = self.assignment(queue);
-        let copy = |replica: &crate::metadata::ReplicaAssignment| {
+        let assignment = self.assignment(queue);
+        let format_replica = |replica: &crate::metadata::ReplicaAssignment| {
             let node = replica.node;
-            match (record.is_led_by(node), replica.is_in_sync()) {
+            match (assignment.is_led_by(node), replica.is_in_sync()) {
                 (true, _) => format!("{node}*"),
                 (false, true) => node.to_string(),
                 (false, false) => format!("({node})"),
             }
         };
-        record.replicas.iter().map(copy).collect::<Vec<_>>().join(" ")
+        assignment.replicas.iter().map(format_replica).collect::<Vec<_>>().join(" ")
     }
 
     fn leader(&self, queue: &QueueMeta) -> Option<(u64, Epoch)> {
-        let record = self.assignment(queue);
-        record.leader.map(|leader| (leader.node.0, record.epoch))
+        let assignment = self.assignment(queue);
+        assignment.leader.map(|leader| (leader.node.0, assignment.epoch))
     }
 
     fn isr_change(&self, queue: &QueueMeta, node: u64, in_sync: bool) -> IsrChange {
-        let record = self.assignment(queue);
-        let leader = record.leader.unwrap();
+        let assignment = self.assignment(queue);
+        let leader = assignment.leader.unwrap();
         IsrChange {
             queue: queue.id,
             leader: leader.node,
             incarnation: leader.incarnation,
-            epoch: record.epoch,
-            cfg: record.cfg,
+            epoch: assignment.epoch,
+            cfg: assignment.cfg,
             node: NodeId(node),
             in_sync,
             node_incarnation: self.metadata.node(NodeId(node)).unwrap().incarnation,
-            rid: record.replica(NodeId(node)).unwrap().rid,
+            rid: assignment.replica(NodeId(node)).unwrap().rid,
         }
     }
 
-    /// The leader finds a mirror in sync, or not.
+    /// Applies the leader's request to add `node` to the ISR or to remove it.
     fn change_isr(&mut self, queue: &QueueMeta, node: u64, in_sync: bool) {
         let alteration = self.isr_change(queue, node, in_sync);
         assert_eq!(self.execute(ClusterCommand::Alter(alteration)), Ok(ClusterReply::Done));
@@ -79,7 +79,7 @@ impl TestMetadata {
 }
 
 #[test]
-fn a_policy_says_where_the_copies_of_a_new_queue_are() {
+fn policy_places_the_replicas_of_a_new_queue() {
     let check = |definition: &[(&str, ParameterValue)], shape: &str| {
         let (meta, _, queue) = with_queue(3, definition);
         assert_eq!(meta.shape(&queue), shape, "{definition:?}");
@@ -107,7 +107,7 @@ fn a_witness_holds_no_messages() {
 }
 
 #[test]
-fn a_quorum_queue_has_three_copies_and_wants_a_majority_of_them() {
+fn quorum_queue_has_three_replicas_and_needs_a_majority() {
     let (mut meta, mut queues) = (TestMetadata::of(5), Queues::new(&[("max-length", integer(9))]));
     let mut arguments = Table::new();
     arguments.insert("x-queue-type", "quorum");
@@ -123,7 +123,7 @@ fn a_quorum_queue_has_three_copies_and_wants_a_majority_of_them() {
 }
 
 #[test]
-fn a_quorum_queue_that_is_declared_while_a_node_is_down_has_a_member_there() {
+fn quorum_queue_places_a_replica_on_a_down_node_if_needed() {
     let (mut meta, mut queues) = (TestMetadata::of(3), Queues::new(&[("max-length", integer(9))]));
     let mut arguments = Table::new();
     arguments.insert("x-queue-type", "quorum");
@@ -139,25 +139,25 @@ fn a_quorum_queue_that_is_declared_while_a_node_is_down_has_a_member_there() {
 }
 
 #[test]
-fn a_stream_has_as_many_copies_as_it_or_its_policy_asks_for() {
+fn stream_replica_count_follows_argument_and_policy() {
     let (mut meta, mut queues) = (TestMetadata::of(5), Queues::new(&[("max-length", integer(9))]));
-    let mut copies = |queues: &mut Queues, name: &str, size: Option<i32>| {
+    let mut replicas = |queues: &mut Queues, name: &str, size: Option<i32>| {
         let mut arguments = Table::new();
         arguments.insert("x-queue-type", "stream");
         size.into_iter().for_each(|n| arguments.insert("x-initial-cluster-size", Value::Int(n)));
         let stream = queues.declare(name, arguments);
         meta.add(&stream, 1);
-        let record = meta.assignment(&stream);
-        (record.in_sync().count(), record.min_in_sync)
+        let assignment = meta.assignment(&stream);
+        (assignment.in_sync().count(), assignment.min_in_sync)
     };
-    assert_eq!(copies(&mut queues, "three", None), (3, 2));
-    assert_eq!(copies(&mut queues, "one", Some(1)), (1, 1));
+    assert_eq!(replicas(&mut queues, "three", None), (3, 2));
+    assert_eq!(replicas(&mut queues, "one", Some(1)), (1, 1));
     queues.set(&[("initial-cluster-size", integer(5))]);
-    assert_eq!(copies(&mut queues, "five", Some(1)), (5, 3));
+    assert_eq!(replicas(&mut queues, "five", Some(1)), (5, 3));
 }
 
 #[test]
-fn leaders_are_spread_when_that_is_asked_for() {
+fn balanced_locator_spreads_leaders() {
     let locator = ("queue-leader-locator", "balanced".into());
     let (mut meta, mut queues) = (TestMetadata::of(3), Queues::new(&[locator]));
     for n in 0..9 {
@@ -169,7 +169,7 @@ fn leaders_are_spread_when_that_is_asked_for() {
 }
 
 #[test]
-fn the_oldest_copy_in_sync_is_promoted_when_a_node_fails() {
+fn failover_promotes_the_oldest_in_sync_replica() {
     let (mut meta, _, queue) = with_queue(3, &[("ha-mode", "all".into())]);
     assert_eq!(meta.leader(&queue), Some((1, Epoch(1))));
     meta.fence(1);
@@ -181,7 +181,7 @@ fn the_oldest_copy_in_sync_is_promoted_when_a_node_fails() {
     assert!(meta.changes.notices.contains(&MetadataEvent::NodeDown(NodeId(1))));
     meta.fence(3);
     assert_eq!(meta.shape(&queue), "(1) 2* (3)");
-    // The last one stays in sync whatever happens: it has all that was confirmed.
+    // The last member stays in the ISR, because it has every confirmed message.
     meta.fence(2);
     assert_eq!(meta.shape(&queue), "(1) 2 (3)");
     assert_eq!(meta.leader(&queue), None);
@@ -192,7 +192,7 @@ fn the_oldest_copy_in_sync_is_promoted_when_a_node_fails() {
 }
 
 #[test]
-fn a_node_that_has_started_again_leads_in_another_epoch_if_at_all() {
+fn restarted_leader_never_keeps_its_epoch() {
     let (mut meta, _, queue) = with_queue(2, &[("ha-mode", "all".into())]);
     let before = meta.assignment(&queue).leader.unwrap();
     meta.register(1, store_of(1)).unwrap();
@@ -205,7 +205,7 @@ fn a_node_that_has_started_again_leads_in_another_epoch_if_at_all() {
 }
 
 #[test]
-fn a_node_with_another_disk_is_in_sync_with_nothing() {
+fn node_with_a_new_or_rolled_back_disk_leaves_the_isr() {
     let (mut meta, _, queue) = with_queue(3, &[("ha-mode", "all".into())]);
     meta.register(2, DataDirId(99)).unwrap();
     assert_eq!(meta.shape(&queue), "1* (2) 3");
@@ -215,13 +215,13 @@ fn a_node_with_another_disk_is_in_sync_with_nothing() {
     meta.execute(ClusterCommand::NoteDurable { node, incarnation, durable: 70 }).unwrap();
     meta.execute(ClusterCommand::Register { node, store: store_of(3), durable: 70 }).unwrap();
     assert_eq!(meta.shape(&queue), "1* (2) 3");
-    // The same disk as it was last week.
+    // The same disk, rolled back.
     meta.execute(ClusterCommand::Register { node, store: store_of(3), durable: 69 }).unwrap();
     assert_eq!(meta.shape(&queue), "1* (2) (3)");
 }
 
 #[test]
-fn a_queue_whose_last_copy_in_sync_lost_its_disk_is_lost_until_an_operator_decides() {
+fn queue_with_an_empty_isr_waits_for_an_operator() {
     let (mut meta, _, queue) = with_queue(2, &[("ha-mode", "all".into())]);
     meta.fence(2);
     meta.register(1, DataDirId(99)).unwrap();
@@ -235,14 +235,14 @@ fn a_queue_whose_last_copy_in_sync_lost_its_disk_is_lost_until_an_operator_decid
     assert_eq!(meta.shape(&queue), "(1) 2*");
     let unclean = MetadataEvent::UncleanPromotion { queue: queue.id, to: NodeId(2) };
     assert!(meta.changes.notices.contains(&unclean));
-    let record = meta.assignment(&queue);
-    assert_eq!(record.lineage, 1);
-    assert!(record.replica(NodeId(1)).unwrap().rid > old, "what it holds is set aside");
+    let assignment = meta.assignment(&queue);
+    assert_eq!(assignment.lineage, 1);
+    assert!(assignment.replica(NodeId(1)).unwrap().rid > old, "the old replica is quarantined");
     assert_eq!(meta.execute(promote), Err(MetadataError::HasLeader(queue.id)));
 }
 
 #[test]
-fn a_copy_that_is_not_in_sync_is_promoted_only_if_the_policy_wants_it() {
+fn unclean_promotion_requires_the_policy() {
     let all = ("ha-mode", "all".into());
     let always = ("ha-promote-on-failure", "always".into());
     let truth = ("ha-promote-on-failure", ParameterValue::Bool(true));
@@ -260,7 +260,7 @@ fn a_copy_that_is_not_in_sync_is_promoted_only_if_the_policy_wants_it() {
 }
 
 #[test]
-fn a_controlled_stop_follows_its_own_rule() {
+fn clean_shutdown_follows_ha_promote_on_shutdown() {
     let all = ("ha-mode", "all".into());
     let always = ("ha-promote-on-shutdown", "always".into());
     for (definition, leader) in [(vec![all.clone()], None), (vec![all, always], Some(2))] {
@@ -275,18 +275,18 @@ fn a_controlled_stop_follows_its_own_rule() {
 }
 
 #[test]
-fn a_node_that_is_about_to_stop_hands_over_what_it_leads() {
+fn draining_node_hands_over_leadership() {
     let (mut meta, _, queue) = with_queue(3, &[("ha-mode", "all".into())]);
     meta.execute(ClusterCommand::Drain { node: NodeId(2) }).unwrap();
     meta.execute(ClusterCommand::Drain { node: NodeId(1) }).unwrap();
     assert_eq!(meta.shape(&queue), "1 2 3*");
-    // Nobody stays: it may as well stay where it is.
+    // All nodes are draining, so the leader does not matter.
     meta.execute(ClusterCommand::Drain { node: NodeId(3) }).unwrap();
     assert_eq!(meta.leader(&queue).map(|(_, epoch)| epoch), Some(Epoch(3)));
 }
 
 #[test]
-fn a_change_of_the_copies_counts_only_for_what_its_leader_knew() {
+fn outdated_isr_change_is_rejected() {
     let (mut meta, _, queue) = with_queue(3, &[("ha-mode", "all".into())]);
     meta.change_isr(&queue, 3, false);
     let add = meta.isr_change(&queue, 3, true);
@@ -296,9 +296,9 @@ fn a_change_of_the_copies_counts_only_for_what_its_leader_knew() {
         IsrChange { leader: NodeId(2), ..add },
         IsrChange { incarnation: Incarnation(9), ..add },
     ];
-    for wanted in outdated {
+    for change in outdated {
         assert_eq!(
-            meta.execute(ClusterCommand::Alter(wanted)),
+            meta.execute(ClusterCommand::Alter(change)),
             Err(MetadataError::Outdated(queue.id))
         );
     }
@@ -306,16 +306,16 @@ fn a_change_of_the_copies_counts_only_for_what_its_leader_knew() {
         IsrChange { rid: ReplicaId(99), ..add },
         IsrChange { node_incarnation: Incarnation(1), ..add },
     ];
-    for wanted in stale {
-        let wanted = IsrChange { cfg: meta.assignment(&queue).cfg, ..wanted };
-        assert_eq!(meta.execute(ClusterCommand::Alter(wanted)), Ok(ClusterReply::Declined));
+    for change in stale {
+        let change = IsrChange { cfg: meta.assignment(&queue).cfg, ..change };
+        assert_eq!(meta.execute(ClusterCommand::Alter(change)), Ok(ClusterReply::Declined));
     }
-    // It is not in sync, so that its failure changes nothing of the record.
+    // Node 3 is out of sync, so fencing it does not change the assignment.
     meta.fence(3);
     let add = meta.isr_change(&queue, 3, true);
     assert_eq!(meta.execute(ClusterCommand::Alter(add)), Ok(ClusterReply::Declined));
     meta.unfence(3);
-    // What was declined does not come true when it comes again.
+    // A duplicate of a declined request does not succeed later.
     let outdated = Err(MetadataError::Outdated(queue.id));
     assert_eq!(meta.execute(ClusterCommand::Alter(add)), outdated);
     meta.change_isr(&queue, 3, true);
@@ -327,13 +327,14 @@ fn a_change_of_the_copies_counts_only_for_what_its_leader_knew() {
 }
 
 #[test]
-fn a_new_policy_adds_copies_and_drops_others_when_all_that_are_wanted_are_in_sync() {
+fn policy_change_drops_replicas_only_after_the_new_ones_are_in_sync() {
     let (mut meta, mut queues, queue) = with_queue(3, &[("max-length", integer(1))]);
     let applied = queues.set(&[("ha-mode", "nodes".into()), ("ha-params", names(&[2, 3]))]);
     meta.follow(&applied, 1);
     assert_eq!(meta.shape(&queue), "1* (2) (3)");
     meta.change_isr(&queue, 3, true);
-    // The leader is not listed: a listed copy takes over, and it stays until all of them are in sync.
+    // The leader is not listed. A listed replica takes over, and the old leader's replica stays
+    // until all listed ones are in sync.
     assert_eq!(meta.shape(&queue), "1 (2) 3*");
     meta.change_isr(&queue, 2, true);
     assert_eq!(meta.shape(&queue), "2 3*");
@@ -343,7 +344,7 @@ fn a_new_policy_adds_copies_and_drops_others_when_all_that_are_wanted_are_in_syn
 }
 
 #[test]
-fn fewer_copies_are_those_in_sync() {
+fn shrinking_keeps_the_in_sync_replicas() {
     let (mut meta, mut queues, queue) = with_queue(3, &[("ha-mode", "all".into())]);
     meta.change_isr(&queue, 2, false);
     let applied = queues.set(&[("ha-mode", "exactly".into()), ("ha-params", integer(2))]);
@@ -352,7 +353,7 @@ fn fewer_copies_are_those_in_sync() {
 }
 
 #[test]
-fn a_copy_that_is_away_for_long_is_made_elsewhere() {
+fn replica_on_a_replaced_node_moves_elsewhere() {
     let exactly = [("ha-mode", "exactly".into()), ("ha-params", integer(2))];
     let (mut meta, _, queue) = with_queue(3, &exactly);
     meta.fence(2);
@@ -366,7 +367,7 @@ fn a_copy_that_is_away_for_long_is_made_elsewhere() {
 }
 
 #[test]
-fn a_node_that_joins_gets_a_copy_of_what_is_on_all_nodes() {
+fn new_node_gets_a_replica_under_ha_mode_all() {
     let (mut meta, _, queue) = with_queue(2, &[("ha-mode", "all".into())]);
     meta.join(3, NodeRole::Data);
     assert_eq!(meta.shape(&queue), "1* 2 (3)");
@@ -377,7 +378,7 @@ fn a_node_that_joins_gets_a_copy_of_what_is_on_all_nodes() {
 }
 
 #[test]
-fn a_node_is_forgotten_only_if_it_is_down_and_nothing_is_lost_with_it() {
+fn forget_rejects_a_live_node_or_the_last_in_sync_replica() {
     let (mut meta, _, queue) = with_queue(3, &[("ha-mode", "all".into())]);
     let forget = |node| ClusterCommand::Forget { node: NodeId(node) };
     assert_eq!(meta.execute(forget(3)), Err(MetadataError::NodeIsUp(NodeId(3))));
@@ -389,14 +390,14 @@ fn a_node_is_forgotten_only_if_it_is_down_and_nothing_is_lost_with_it() {
     meta.fence(1);
     let only = MetadataError::OnlyCopies { node: NodeId(1), n_queues: 1 };
     assert_eq!(meta.execute(forget(1)), Err(only));
-    // A number is never given again.
+    // Node ids are never reused.
     let (name, addresses, role) = (name_of(3), Vec::new(), NodeRole::Data);
     let again = meta.execute(ClusterCommand::AddNode { name, addresses, role });
     assert_eq!(again, Ok(ClusterReply::Added(NodeId(4))));
 }
 
 #[test]
-fn a_name_is_taken_once() {
+fn duplicate_node_name_is_rejected() {
     let mut meta = TestMetadata::of(1);
     let (name, addresses, role) = (name_of(1), Vec::new(), NodeRole::Data);
     let refused = meta.execute(ClusterCommand::AddNode { name, addresses, role }).unwrap_err();
@@ -407,7 +408,7 @@ fn a_name_is_taken_once() {
 }
 
 #[test]
-fn rebalancing_moves_leaders_to_copies_in_sync_until_all_nodes_lead_as_many() {
+fn rebalance_evens_out_leaders() {
     let (mut meta, mut queues) = (TestMetadata::of(3), Queues::new(&[("ha-mode", "all".into())]));
     for n in 0..12 {
         let queue = queues.declare(&format!("q{n}"), Table::new());
@@ -425,7 +426,7 @@ fn rebalancing_moves_leaders_to_copies_in_sync_until_all_nodes_lead_as_many() {
 }
 
 #[test]
-fn members_of_a_quorum_queue_are_added_and_dropped_by_hand() {
+fn operator_adds_and_drops_quorum_queue_members() {
     let (mut meta, mut queues) = (TestMetadata::of(4), Queues::new(&[("max-length", integer(9))]));
     let mut arguments = Table::new();
     arguments.insert("x-queue-type", "quorum");
@@ -434,7 +435,7 @@ fn members_of_a_quorum_queue_are_added_and_dropped_by_hand() {
     let queue = declared.id;
     assert_eq!(meta.shape(&declared), "1* 2 3");
     meta.execute(ClusterCommand::AddReplica { queue, node: NodeId(4) }).unwrap();
-    // One that only begins to learn does not make the majority larger.
+    // A new learner does not enlarge the majority.
     assert_eq!(
         (meta.shape(&declared), meta.assignment(&declared).min_in_sync),
         ("1* 2 3 (4)".into(), 2)
@@ -448,12 +449,12 @@ fn members_of_a_quorum_queue_are_added_and_dropped_by_hand() {
     );
     let leads = Err(MetadataError::LeadsQueue { queue, node: NodeId(1) });
     assert_eq!(meta.execute(ClusterCommand::DropReplica { queue, node: NodeId(1) }), leads);
-    let nobody = ClusterCommand::AddReplica { queue: QueueId(99), node: NodeId(1) };
-    assert_eq!(meta.execute(nobody), Err(MetadataError::NoSuchQueue(QueueId(99))));
+    let unknown_queue = ClusterCommand::AddReplica { queue: QueueId(99), node: NodeId(1) };
+    assert_eq!(meta.execute(unknown_queue), Err(MetadataError::NoSuchQueue(QueueId(99))));
 }
 
 #[test]
-fn counts_of_copies_and_leaders_are_those_of_the_records() {
+fn node_counts_match_the_assignments() {
     let (mut meta, mut queues, _) = with_queue(3, &[("ha-mode", "all".into())]);
     for n in 0..5 {
         let queue = queues.declare(&format!("q{n}"), Table::new());
@@ -465,15 +466,16 @@ fn counts_of_copies_and_leaders_are_those_of_the_records() {
     meta.unfence(1);
     meta.register(2, DataDirId(5)).unwrap();
     for (id, node) in meta.metadata.nodes() {
-        let records = || meta.metadata.queues().map(|(_, record)| record);
-        let copies = records().filter(|record| record.replica(id).is_some()).count() as u64;
-        let leads = records().filter(|record| record.is_led_by(id)).count() as u64;
-        assert_eq!((node.n_replicas, node.n_leaders), (copies, leads), "{id}");
+        let assignments = || meta.metadata.queues().map(|(_, assignment)| assignment);
+        let replicas =
+            assignments().filter(|assignment| assignment.replica(id).is_some()).count() as u64;
+        let leads = assignments().filter(|assignment| assignment.is_led_by(id)).count() as u64;
+        assert_eq!((node.n_replicas, node.n_leaders), (replicas, leads), "{id}");
     }
 }
 
 #[test]
-fn the_agreed_state_is_read_as_it_was_written() {
+fn metadata_round_trips_through_postcard() {
     let (mut meta, ..) = with_queue(3, &[("ha-mode", "all".into())]);
     meta.fence(2);
     let bytes = postcard::to_allocvec(&meta.metadata).unwrap();
@@ -482,7 +484,7 @@ fn the_agreed_state_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_node_that_is_alone_has_no_records() {
+fn standalone_node_has_no_assignments() {
     let mut meta = TestMetadata::default();
     let queue = Queues::new(&[("ha-mode", "all".into())]).declare("q", Table::new());
     meta.metadata.apply_topology_changes(
@@ -491,7 +493,7 @@ fn a_node_that_is_alone_has_no_records() {
         &mut meta.changes,
     );
     assert!(meta.metadata.queue(queue.id).is_none());
-    // When it founds a cluster, what it has gets a record there.
+    // The existing queues get assignments when the node founds a cluster.
     meta.join(1, NodeRole::Data);
     meta.add(&queue, 1);
     assert_eq!(meta.shape(&queue), "1*");

@@ -1,5 +1,6 @@
 //! The engine's types that travel in frames and Raft entries: commands, outcomes and errors.
-//! `v1-changes.bin` has one command of most kinds; the commands here add the remaining variants, nested ones included.
+//! `v1-changes.bin` has one command of most kinds; the commands here add the remaining variants,
+//! nested ones included.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Every cluster command of the Raft log, and every variant in the node and queue records of a Raft snapshot.
+//! Every cluster command of the Raft log, and every variant in the nodes and queue assignments of a
+//! Raft snapshot.
 
 use leveret_engine::QueueId;
 
@@ -54,7 +55,7 @@ fn cluster_commands_keep_their_released_bytes() {
 
 #[test]
 fn node_records_keep_their_released_bytes() {
-    let record = |state| NodeInfo {
+    let assignment = |state| NodeInfo {
         name: "n".into(),
         addresses: vec!["h:1".into()],
         role: NodeRole::Witness,
@@ -67,7 +68,7 @@ fn node_records_keep_their_released_bytes() {
         n_leaders: 7,
     };
     let states = [NodeState::Fenced, NodeState::Up, NodeState::Draining, NodeState::Stopped];
-    check_embedded("node-records", &states.map(record));
+    check_embedded("node-records", &states.map(assignment));
 }
 
 #[test]
@@ -75,7 +76,7 @@ fn queue_records_keep_their_released_bytes() {
     let replica =
         |role| ReplicaAssignment { node: NodeId(2), rid: ReplicaId(3), role, member: true };
     let learners = [SyncMode::Copy, SyncMode::Natural].map(ReplicaRole::Learner);
-    let record = |(mode, handover, locator)| QueueAssignment {
+    let assignment = |(mode, handover, locator)| QueueAssignment {
         epoch: Epoch(4),
         leader: Some(LeaderRef { node: NodeId(2), incarnation: Incarnation(5) }),
         cfg: ConfigVersion(6),
@@ -99,5 +100,5 @@ fn queue_records_keep_their_released_bytes() {
         (HaMode::Nodes(vec!["n".into()]), Handover::Settled, LeaderLocator::Balanced),
         (HaMode::AtFirst(3), Handover::Settled, LeaderLocator::ClientLocal),
     ];
-    check_embedded("queue-records", &variants.map(record));
+    check_embedded("queue-records", &variants.map(assignment));
 }

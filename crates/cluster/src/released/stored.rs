@@ -1,4 +1,4 @@
-//! The stored form of a replica's log, the head of its checkpoints, and the parts of a replica sync.
+//! The stored form of a replica's log, its checkpoint head, and the payloads of snapshot parts.
 
 use leveret_engine::OpIndex;
 
@@ -32,9 +32,9 @@ fn log_writes_keep_their_released_bytes() {
         LogWrite::Truncate { first: OpIndex(300) },
         LogWrite::Ends,
     ];
-    let encode = |kept: &LogWrite| {
+    let encode = |write: &LogWrite| {
         let mut bytes = Vec::new();
-        encode_writes(std::slice::from_ref(kept), &mut bytes);
+        encode_writes(std::slice::from_ref(write), &mut bytes);
         bytes
     };
     check("log-writes", &all, encode, |bytes| decode_writes(bytes).unwrap().remove(0));

@@ -1,5 +1,5 @@
-//! What a copy of a queue wants done: writes, messages, changes of the agreed state, and what its queue is to know. And
-//! the messages between copies. All of it values; somebody else does it.
+//! The outputs of a [`Replica`](super::Replica): disk writes, messages, ISR changes and events for
+//! its queue. They are plain values, which the caller carries out.
 
 use super::log::{Entry, WriteTicket};
 use super::messages::{ReplicaMessage, RetainedPositions, SnapshotPart};
@@ -7,132 +7,137 @@ use crate::ids::{Epoch, NodeId, Position, ProducerId, ReplicaId};
 use crate::metadata::IsrChange;
 use leveret_engine::{OpIndex, QueueId};
 
-/// What is to be done, each list in its order.
+/// The work that the caller must carry out, each list in order.
 #[derive(Clone, Debug, Default)]
 pub struct Effects {
-    /// To the disk. When one is on the platter, and so all before it, `Replica::written` is due.
+    /// Disk writes. Call [`Replica::on_durable`](super::Replica::on_durable) once a write and all
+    /// earlier ones are fsynced.
     pub writes: Vec<Write>,
-    /// To other nodes. They may be lost; they must not be read in another order than they were sent in.
+    /// Messages to peers. They may be lost, but must not be reordered.
     pub sends: Vec<(NodeId, ReplicaMessage)>,
-    /// To be agreed on. They may be lost.
+    /// ISR changes to propose to Raft. They may be lost.
     pub alterations: Vec<IsrChange>,
-    /// Parts of a copy that a mirror needs.
+    /// Snapshot parts to read for followers.
     pub supplies: Vec<SnapshotRead>,
-    /// What the queue is to know.
+    /// Events for the local queue.
     pub happened: Vec<ReplicaEvent>,
-    /// The node has to end: going on would lose what was confirmed.
+    /// Set if the node must stop, because continuing would lose confirmed messages.
     pub fatal: Option<FatalError>,
 }
 
 /// One write to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// Its ticket.
+    /// Identifies the write when its completion is reported.
     pub ticket: WriteTicket,
-    /// What to write.
+    /// The contents.
     pub what: WriteKind,
 }
 
-/// What to write.
+/// The contents of a [`Write`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WriteKind {
-    /// Entries that follow one another.
+    /// Appends consecutive entries.
     Append {
-        /// The index of the first.
+        /// The index of the first entry.
         first: OpIndex,
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// Nothing from this entry on counts any more.
+    /// Discards the entries from `first` on.
     Truncate {
-        /// The first that does not.
+        /// The first discarded index.
         first: OpIndex,
     },
-    /// What was received part by part replaces all that was there.
+    /// Replaces the whole replica with the received snapshot.
     Replace {
-        /// The last entry that is in it.
+        /// The last entry that the snapshot includes.
         base: Position,
     },
 }
 
-/// A part of a copy that has to be read from the queue and the store: answered by `Replica::supply`.
+/// A request to read one snapshot part from the queue and the store. Complete it with
+/// [`Replica::send_snapshot_part`](super::Replica::send_snapshot_part).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRead {
-    /// For whom.
+    /// The follower's node.
     pub node: NodeId,
-    /// The state of the queue after this entry.
+    /// The last entry that the snapshot includes.
     pub at: Position,
-    /// The number of the part, from 0 on.
+    /// The part number, from 0.
     pub part: u32,
-    /// What need not be sent.
+    /// The messages that the follower already has.
     pub has: RetainedPositions,
 }
 
-/// What the queue of this copy is to know.
+/// An event from a replica to its local queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaEvent {
-    /// This copy leads from now on. Ops are taken from `next` on.
+    /// This replica has become the leader, and accepts ops from index `next` on.
     Leads {
         /// The epoch.
         epoch: Epoch,
         /// The index of the next op.
         next: OpIndex,
     },
-    /// This copy leads no more.
+    /// This replica is no longer the leader.
     Deposed,
-    /// All copies in sync have received the ops up to here: they may be delivered.
+    /// All in-sync replicas have received the ops up to this index, so their messages may be
+    /// delivered.
     Visible(OpIndex),
-    /// The ops up to here are final.
+    /// The ops up to this index are committed.
     Committed(OpIndex),
-    /// These publishes are safe: on the disks of all copies in sync.
+    /// These publishes are on the disks of all in-sync replicas, and can be confirmed.
     Confirmed {
-        /// Whose.
+        /// The producer.
         session: ProducerId,
-        /// The first.
+        /// The first sequence number.
         first: u64,
-        /// How many.
+        /// The number of publishes.
         n: u32,
     },
-    /// Too few copies are in sync for anything to be committed, but more is [final](super::Replica::final_upto).
+    /// The ISR is too small to commit, but [`Replica::final_upto`](super::Replica::final_upto) has
+    /// advanced.
     Final,
-    /// A part of a copy arrived, to be kept aside until [`WriteWhat::Replace`].
+    /// A snapshot part has arrived. Stage it until [`WriteKind::Replace`].
     Received(SnapshotPart),
-    /// What this copy holds belongs to a history that was given up (rule R13): it is kept aside, not deleted, and the
-    /// copy begins again.
+    /// This replica's data belongs to a history that an unclean promotion abandoned (rule R13). The
+    /// data must be quarantined, not deleted, and the replica starts empty.
     Quarantined {
-        /// The life of the copy that ended.
+        /// The id of the abandoned replica.
         rid: ReplicaId,
     },
 }
 
-/// What follows a part of a copy.
+/// When the leader sends the next snapshot part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextPart {
-    /// The next one, unless too many bytes are on their way.
+    /// At once, unless too many bytes are in flight.
     AtOnce,
-    /// The next one, when the mirror has this one: a batch ends with it.
+    /// When the follower acknowledges this part, which ends a batch.
     // rabbitmq: ha-sync-batch-size
     OnArrival,
-    /// None: the copy is complete.
+    /// Never: this is the last part.
     Nothing,
 }
 
-/// Why a node has to end.
+/// Why the node must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FatalError {
-    /// A leader wants to cut off what is committed here.
+    /// A leader's log conflicts with an entry that is committed on this replica.
     #[error(
-        "queue {queue}: the leader of epoch {epoch} has another entry {index:?} than the one that is committed here"
+        "queue {queue}: entry {index:?} from the leader of epoch {epoch} conflicts with a committed entry"
     )]
     CommittedEntryDiffers {
         /// The queue.
         queue: QueueId,
         /// The leader's epoch.
         epoch: Epoch,
-        /// The entry.
+        /// The index of the entry.
         index: OpIndex,
     },
-    /// An entry of the replica's log cannot be decoded, although every entry is checked on arrival and at recovery.
+    /// An entry of the replica's log cannot be decoded, although every entry is checked on arrival
+    /// and at recovery.
     #[error("queue {queue}: an entry of its replication log cannot be decoded")]
     UnreadableEntry {
         /// The queue.

@@ -1,4 +1,5 @@
-//! A mirror: it takes what its leader sends, in order, and says how far it is.
+//! The follower role: appends the leader's entries in order, installs snapshots, and acknowledges
+//! its progress.
 
 use super::effects::{Effects, FatalError, ReplicaEvent, WriteKind};
 use super::log::Entry;
@@ -9,21 +10,23 @@ use crate::bugs::Bug;
 use crate::ids::{ConfigVersion, Epoch, NodeId, Position, ProducerId, ReplicaId};
 use leveret_engine::OpIndex;
 
-/// What a mirror knows in one epoch.
+/// A follower's state in one epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Follower {
-    /// Who leads, as it has said itself.
+    /// The leader, as named in its own messages.
     pub(super) leader: Option<NodeId>,
-    /// Up to here the log is the leader's.
+    /// The log matches the leader's up to this index.
     pub(super) matched: OpIndex,
-    /// A copy on its way: of which state, and its next part.
+    /// The snapshot that is being received: its position and the next expected part.
     incoming: Option<(Position, u32)>,
-    /// The record by which its leader has last sent it a copy. One that is no later says nothing of what it has now.
+    /// The leader's config version when it last sent a snapshot. An assignment that is not newer
+    /// says nothing about this replica's current data.
     pub(super) snapshot_config: ConfigVersion,
 }
 
 impl Replica {
-    /// Whether to take what a leader sends. Rules R1 and R5.
+    /// Returns whether to accept a leader's message. Rule R1: not before this registered process
+    /// has its assignment. Rule R5: not from an epoch below the highest one seen.
     fn accept_leader(
         &mut self,
         rid: ReplicaId,
@@ -74,25 +77,28 @@ impl Replica {
         self.ack(fx);
     }
 
-    /// Rule R6: whether the log is the leader's up to here. What has been retired is committed, and so it is.
+    /// Rule R6 (log matching): returns whether the log equals the leader's up to `prev`. Compacted
+    /// entries are committed, so they match.
     fn log_matches(&self, prev: Position) -> bool {
-        let blind = Bug::SkipsLogMatching.is_planted() && prev.index <= self.log.end().index;
-        blind || prev.index < self.log.base().index || self.log.has(prev)
+        let skips_matching =
+            Bug::SkipsLogMatching.is_planted() && prev.index <= self.log.end().index;
+        skips_matching || prev.index < self.log.base().index || self.log.has(prev)
     }
 
-    /// Takes the entries behind `prev`: those that are here already are left, and what differs is cut off first.
+    /// Appends the entries after `prev`. Entries that are already present are skipped, and a
+    /// conflicting suffix is truncated first.
     fn append_entries(
         &mut self,
         prev: OpIndex,
         entries: Vec<Entry>,
         fx: &mut Effects,
     ) -> Result<(), FatalError> {
-        let blind = Bug::SkipsLogMatching.is_planted();
+        let skips_matching = Bug::SkipsLogMatching.is_planted();
         let indexes = (prev.0 + 1..).map(OpIndex);
         let new = indexes.zip(entries).skip_while(|(index, entry)| {
             *index <= self.log.base().index
                 || match self.log.epoch_at(*index) {
-                    Some(epoch) => epoch == entry.epoch || blind,
+                    Some(epoch) => epoch == entry.epoch || skips_matching,
                     None => false,
                 }
         });
@@ -113,7 +119,7 @@ impl Replica {
         Ok(())
     }
 
-    /// What is committed is applied.
+    /// Advances the commit index, so that the queue applies the entries.
     fn commit_as_follower(&mut self, commit: OpIndex, fx: &mut Effects) {
         if commit <= self.commit {
             return;
@@ -134,15 +140,15 @@ impl Replica {
         let (at, natural) = (part.at, part.natural);
         let has_position = at.index <= self.commit || self.log.has(at);
         let Role::Follower(follower) = &mut self.role else { return };
-        // A copy that has nothing that is not here must not take the place of the log: the acks for that may still be on their
-        // way, and let this mirror join (rule R10).
+        // A snapshot that adds nothing must not replace the log. Acks for that log may still be in
+        // flight, and let this follower join the ISR on the strength of it (rule R10).
         if has_position && (natural || self.lacks_upto == OpIndex(0)) {
             follower.matched = follower.matched.max(at.index);
             follower.incoming = None;
             self.commit_as_follower(at.index, fx);
             return self.ack(fx);
         }
-        // One that begins here ends whatever was on its way, and so does one that its leader begins again.
+        // A manual-sync part, or a restart from part 0, cancels the snapshot in progress.
         let continues = |next: u32| !natural && (part.part > 0 || next == 1);
         let incoming = follower.incoming.filter(|(of, next)| *of == at && continues(*next));
         let next = incoming.map_or(0, |(_, next)| next);
@@ -162,13 +168,13 @@ impl Replica {
         fx.sends.push((leader, ReplicaMessage::PartAck(ack)));
     }
 
-    /// Whether a copy is on its way here.
+    /// Returns whether a snapshot is being received.
     #[must_use]
     pub fn is_receiving_snapshot(&self) -> bool {
         matches!(&self.role, Role::Follower(follower) if follower.incoming.is_some())
     }
 
-    /// The copy is complete: it takes the place of all that was here.
+    /// Replaces the log and the producer state with a complete snapshot.
     fn install_snapshot(
         &mut self,
         at: Position,

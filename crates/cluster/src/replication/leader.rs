@@ -1,8 +1,9 @@
-//! A leader: it takes ops, sends them to its mirrors, and says what is visible and what is committed.
+//! The leader role: appends ops, replicates them to the followers, and advances the visible and
+//! commit indexes.
 //!
-//! An entry is *visible* when all copies in sync have received it, and *committed* when all have it on disk. In sync are
-//! those the agreed record names and, while one is about to be added, that one too (rule R8); one that is about to be
-//! removed counts until that is agreed on (rule R9).
+//! An entry is *visible* once all in-sync replicas (ISR) have received it, and *committed* once all
+//! have fsynced it. A follower counts as soon as its addition to the ISR is proposed (rule R8), and
+//! until its removal is committed (rule R9).
 
 use super::effects::{Effects, NextPart, ReplicaEvent, SnapshotRead, WriteKind};
 use super::log::{Entry, OpBytes, Payload, PublishRange};
@@ -16,34 +17,35 @@ use crate::metadata::{IsrChange, QueueAssignment, ReplicaRole, SyncMode};
 use leveret_engine::{OpIndex, Timestamp};
 use std::sync::Arc;
 
-/// How long a mirror that was not taken in is not asked for again, in milliseconds: whoever leads the agreement may not
-/// reach it for long, although this leader does.
+/// How long to wait before proposing a declined follower again, in milliseconds. The Raft leader
+/// may be unable to reach it for a long time although this node can.
 pub(super) const REJOIN_DELAY_MS: u64 = 2_000;
 
-/// What a leader knows in one epoch.
+/// A leader's state in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leader {
     pub(super) epoch: Epoch,
-    /// The entry that begins the epoch. Rule R4: nothing is sent, proposed or committed before it is on disk here.
+    /// The index of the epoch's first entry. Rule R4: nothing is sent, proposed or committed until
+    /// it is on the local disk.
     pub(super) start: OpIndex,
     pub(super) followers: Box<[Progress]>,
     pub(super) pending: Option<Box<PendingIsrChange>>,
     visible: OpIndex,
-    /// What all copies in sync had on disk when they were too few for it to be committed.
+    /// The index that the whole ISR had fsynced while the ISR was too small to commit.
     final_upto: OpIndex,
-    /// No message that an op before this one published is there any more, as far as is committed.
+    /// In the committed state, every message published by an earlier op has left the queue.
     oldest_live: OpIndex,
 }
 
-/// A change of the copies in sync that was asked for. Its outcome is unknown until the record changes.
+/// A proposed ISR change. Its outcome is unknown until the assignment changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingIsrChange {
-    alteration: IsrChange,
+    change: IsrChange,
     sent_at: Timestamp,
 }
 
 impl Leader {
-    /// The states that are being copied.
+    /// Returns the indexes of the snapshots that are being sent.
     pub(super) fn snapshot_index(&self) -> impl Iterator<Item = OpIndex> + '_ {
         self.followers.iter().filter_map(Progress::snapshot_index)
     }
@@ -52,16 +54,17 @@ impl Leader {
         self.followers.iter_mut().find(|follower| follower.node == node)
     }
 
-    /// Mirrors that the record does not name any more are forgotten, new ones and those with another life are begun with.
-    fn sync_followers(&mut self, record: &QueueAssignment, me: NodeId, now: Timestamp) {
+    /// Aligns the tracked followers with the assignment. A new follower, or one with a new replica
+    /// id, starts without progress.
+    fn sync_followers(&mut self, assignment: &QueueAssignment, me: NodeId, now: Timestamp) {
         let before = OpIndex(self.start.0 - 1);
         let followers =
-            record.replicas.iter().filter(|replica| replica.node != me).map(|replica| {
-                let assignment = self
+            assignment.replicas.iter().filter(|replica| replica.node != me).map(|replica| {
+                let existing = self
                     .followers
                     .iter()
                     .find(|follower| follower.node == replica.node && follower.rid == replica.rid);
-                assignment
+                existing
                     .cloned()
                     .unwrap_or_else(|| Progress::new(replica.node, replica.rid, before, now))
             });
@@ -70,14 +73,14 @@ impl Leader {
 }
 
 impl Replica {
-    /// Begins to lead.
+    /// Becomes the leader, and appends the epoch's first entry.
     pub(super) fn become_leader(
         &mut self,
-        record: &Arc<QueueAssignment>,
+        assignment: &Arc<QueueAssignment>,
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let epoch = record.epoch;
+        let epoch = assignment.epoch;
         for (index, entry) in self.log.entries() {
             if index > self.commit {
                 self.producers.log(entry);
@@ -94,43 +97,44 @@ impl Replica {
             final_upto: OpIndex(0),
             oldest_live: OpIndex(0),
         };
-        leader.sync_followers(record, self.node, now);
+        leader.sync_followers(assignment, self.node, now);
         self.role = Role::Leader(leader);
         let entries = vec![Entry { epoch, payload: Payload::EpochStart }];
         self.write(WriteKind::Append { first: start, entries }, fx);
         fx.happened.push(ReplicaEvent::Leads { epoch, next: OpIndex(start.0 + 1) });
     }
 
-    /// The record has changed, and this copy still leads.
+    /// Handles a new assignment in which this replica is still the leader.
     pub(super) fn on_assignment_change(
         &mut self,
-        record: &Arc<QueueAssignment>,
+        assignment: &Arc<QueueAssignment>,
         now: Timestamp,
         fx: &mut Effects,
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
-        // Whatever was asked for, the record has decided.
-        let decided = leader.pending.take_if(|pending| record.cfg > pending.alteration.cfg);
-        leader.sync_followers(record, self.node, now);
-        if let Some(IsrChange { node, in_sync: true, .. }) = decided.map(|it| it.alteration)
-            && !record.is_in_sync(node)
+        // A newer config version settles the pending change, one way or the other.
+        let settled_change = leader.pending.take_if(|pending| assignment.cfg > pending.change.cfg);
+        leader.sync_followers(assignment, self.node, now);
+        if let Some(IsrChange { node, in_sync: true, .. }) = settled_change.map(|it| it.change)
+            && !assignment.is_in_sync(node)
             && let Some(follower) = leader.follower(node)
         {
             follower.not_before = Some(now.plus(REJOIN_DELAY_MS));
         }
-        // One that is out of sync with all that there is may be gone: it is asked before the agreement is.
+        // A follower that is caught up but outside the ISR may be down. Probe it before proposing
+        // to add it.
         for follower in
-            leader.followers.iter_mut().filter(|follower| !record.is_in_sync(follower.node))
+            leader.followers.iter_mut().filter(|follower| !assignment.is_in_sync(follower.node))
         {
             if follower.is_caught_up(&self.log, self.commit) {
                 follower.rewind();
             }
         }
-        // Whoever is to get only what is new gets no more of an older copy.
+        // Cancel the snapshot of a follower that has switched to manual sync.
         for follower in
             leader.followers.iter_mut().filter(|follower| follower.snapshot_index().is_some())
         {
-            if has_manual_sync(record, follower.node) {
+            if has_manual_sync(assignment, follower.node) {
                 follower.reset(now);
             }
         }
@@ -138,12 +142,13 @@ impl Replica {
         self.advance(now, fx);
     }
 
-    /// Rule R4: the start of the epoch is on disk.
+    /// Returns whether the epoch's first entry is on the local disk, as rule R4 requires before the
+    /// leader acts.
     fn is_active(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if self.log.durable() >= leader.start)
     }
 
-    /// Whether this copy leads, and all copies in sync have received what it had when it began to.
+    /// Returns whether this replica leads, and the whole ISR has received the epoch's first entry.
     #[must_use]
     pub fn is_epoch_visible(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.visible >= leader.start)
@@ -154,10 +159,10 @@ impl Replica {
         self.advance(now, fx);
     }
 
-    /// Whether publishes that come again are known.
+    /// Checks incoming publishes against the log, and returns how many are duplicates.
     ///
     /// # Errors
-    /// [`Gap`] when those before them are missing.
+    /// [`SequenceGap`] if earlier publishes of the producer are missing.
     pub fn admit(&self, origin: PublishRange) -> Result<Duplicates, SequenceGap> {
         let all = Duplicates { skip: 0, confirmed: 0 };
         if Bug::AppendsResentPublishes.is_planted() {
@@ -167,10 +172,10 @@ impl Replica {
         if Bug::AcceptsGaps.is_planted() { Ok(admitted.unwrap_or(all)) } else { admitted }
     }
 
-    /// Takes an op of the queue. Its publishes must have been [admitted](Replica::admit).
+    /// Appends an op. Its publishes must have been [admitted](Replica::admit).
     ///
     /// # Errors
-    /// [`NotLeading`].
+    /// [`NotLeader`].
     pub fn append(
         &mut self,
         op: OpBytes,
@@ -180,17 +185,17 @@ impl Replica {
         self.append_payload(Payload::Op(op), now, fx)
     }
 
-    /// A session has ended: its publishes will not come again.
+    /// Appends the end of a producer, which will not resend any publish.
     ///
     /// # Errors
-    /// [`NotLeading`].
+    /// [`NotLeader`].
     pub fn end_producer(
         &mut self,
-        session: ProducerId,
+        producer: ProducerId,
         now: Timestamp,
         fx: &mut Effects,
     ) -> Result<OpIndex, NotLeader> {
-        self.append_payload(Payload::SessionEnd(session), now, fx)
+        self.append_payload(Payload::SessionEnd(producer), now, fx)
     }
 
     fn append_payload(
@@ -202,7 +207,7 @@ impl Replica {
         let Role::Leader(leader) = &mut self.role else { return Err(NotLeader) };
         for follower in &mut leader.followers {
             if follower.durable >= self.log.end().index {
-                // It has had nothing to do until now.
+                // The follower was idle, so its lag timer starts now.
                 follower.progress_at = now;
             }
         }
@@ -223,24 +228,25 @@ impl Replica {
         nodes.into_iter().for_each(|node| self.send_to(node, now, fx));
     }
 
-    /// Sends a mirror what it lacks.
+    /// Sends a follower the entries that it lacks, or a snapshot if they have been compacted.
     fn send_to(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
         if !self.is_active() {
             return;
         }
         let header = self.header();
         let natural = self.has_manual_sync(node);
-        let copies = self
+        let has_automatic_sync = self
             .assignment
             .as_ref()
-            .and_then(|record| record.replica(node))
+            .and_then(|assignment| assignment.replica(node))
             .is_some_and(|replica| replica.role == ReplicaRole::Learner(SyncMode::Copy));
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(follower) = leader.follower(node) else { return };
-        // A mirror that took only what is new is to have everything now.
-        let lacks =
-            copies && follower.lacks_upto > OpIndex(0) && follower.snapshot_index().is_none();
-        if !lacks && follower.send(header, &self.log, now, fx) {
+        // A follower that has switched from manual to automatic sync needs a full snapshot.
+        let needs_snapshot = has_automatic_sync
+            && follower.lacks_upto > OpIndex(0)
+            && follower.snapshot_index().is_none();
+        if !needs_snapshot && follower.send(header, &self.log, now, fx) {
             return;
         }
         let Some(epoch) = self.log.epoch_at(self.commit) else { return };
@@ -248,7 +254,8 @@ impl Replica {
         follower.begin_snapshot(at, self.producers.flatten(), now);
         if natural {
             let state = [].into();
-            let prepared = PreparedPart { at, part: 0, follows: NextPart::Nothing, natural, state };
+            let prepared =
+                PreparedPart { at, part: 0, next_part: NextPart::Nothing, natural, state };
             follower.send_part(header, prepared, now, fx);
         } else {
             follower.request_part(now, fx);
@@ -261,18 +268,18 @@ impl Replica {
         LeaderHeader { queue: self.queue, epoch, leader: self.node, cfg, commit: self.commit }
     }
 
-    /// Whether a mirror gets only what is new.
+    /// Returns whether a follower is out of sync and receives only new entries.
     fn has_manual_sync(&self, node: NodeId) -> bool {
-        self.assignment.as_ref().is_some_and(|record| has_manual_sync(record, node))
+        self.assignment.as_ref().is_some_and(|assignment| has_manual_sync(assignment, node))
     }
 
-    /// Whether any mirror is being sent a copy.
+    /// Returns whether a snapshot is being sent to any follower.
     #[must_use]
     pub fn is_sending_snapshot(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.snapshot_index().next().is_some())
     }
 
-    /// Bytes of a copy that are on their way to a mirror.
+    /// Returns the snapshot bytes that are in flight to a follower.
     #[must_use]
     pub fn snapshot_bytes_in_flight(&self, node: NodeId) -> usize {
         let Role::Leader(leader) = &self.role else { return 0 };
@@ -280,19 +287,20 @@ impl Replica {
         follower.map_or(0, Progress::snapshot_bytes_in_flight)
     }
 
-    /// A part that was asked for ([`Effects::supplies`]): `state` is for the mirror's store and queue.
+    /// Sends the snapshot part that a [`SnapshotRead`] requested. `state` is passed to the
+    /// follower's store and queue.
     pub fn send_snapshot_part(
         &mut self,
-        supply: &SnapshotRead,
+        read: &SnapshotRead,
         state: Arc<[u8]>,
-        follows: NextPart,
+        next_part: NextPart,
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let SnapshotRead { node, at, part, .. } = *supply;
+        let SnapshotRead { node, at, part, .. } = *read;
         let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };
-        let prepared = PreparedPart { at, part, follows, natural: false, state };
+        let prepared = PreparedPart { at, part, next_part, natural: false, state };
         if let Some(follower) = leader.follower(node) {
             follower.send_part(header, prepared, now, fx);
         }
@@ -334,7 +342,7 @@ impl Replica {
         }
     }
 
-    /// The connection to a node is new: what was sent over the old one may be lost.
+    /// Handles a new connection to `node`. Messages sent over the old one may be lost.
     pub fn on_reconnect(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(follower) = leader.follower(node) else { return };
@@ -351,13 +359,13 @@ impl Replica {
         }
     }
 
-    /// Sends again what was not answered.
+    /// Resends the unacknowledged entries or snapshot parts.
     fn resend(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
         let natural = self.has_manual_sync(node);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(follower) = leader.follower(node) else { return };
         if follower.snapshot_index().is_some() && natural {
-            // The one part of such a copy is made anew.
+            // With manual sync the only part is rebuilt at the current commit index.
             follower.reset(now);
         }
         if follower.snapshot_index().is_some() {
@@ -367,15 +375,16 @@ impl Replica {
         }
     }
 
-    /// No message that an op before `index` published is there any more, as far as is committed: mirrors that got only
-    /// what is newer may be in sync.
+    /// Reports that, in the committed state, every message published before `index` has left the
+    /// queue. Followers with manual sync may then join the ISR.
     pub fn set_oldest_live(&mut self, index: OpIndex, now: Timestamp, fx: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.oldest_live = index;
         self.advance(now, fx);
     }
 
-    /// For each follower with manual sync, the op up to which it lacks the queue's history. Empty unless this replica leads.
+    /// Returns, for each follower with manual sync, the op up to which it lacks the queue's
+    /// history. Empty unless this replica leads.
     pub fn manual_sync_starts(&self) -> impl Iterator<Item = OpIndex> + '_ {
         let followers = match &self.role {
             Role::Leader(leader) => &*leader.followers,
@@ -385,32 +394,33 @@ impl Replica {
         manual.map(|follower| follower.lacks_upto).filter(|upto| *upto > OpIndex(0))
     }
 
-    /// Looks after mirrors that do not answer. Due at [`Replica::next_deadline`].
+    /// Resends after timeouts, and evicts lagging followers from the ISR. Call it at
+    /// [`Replica::next_deadline`].
     pub fn tick(&mut self, now: Timestamp, fx: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(pending) = &mut leader.pending
             && pending.sent_at.plus(RESEND_AFTER_MS) <= now
         {
-            // The same again: it counts once (rule R11).
+            // A duplicate is harmless: an ISR change applies to one config version only (rule R11).
             pending.sent_at = now;
-            fx.alterations.push(pending.alteration);
+            fx.alterations.push(pending.change);
         }
         let due = |follower: &&mut Progress| follower.not_before.is_some_and(|at| at <= now);
-        let mut again = false;
+        let mut rejoin_due = false;
         for follower in leader.followers.iter_mut().filter(due) {
-            (follower.not_before, again) = (None, true);
+            (follower.not_before, rejoin_due) = (None, true);
         }
         let (log, commit) = (&self.log, self.commit);
-        let late = |follower: &&mut Progress| {
+        let behind_followers = |follower: &&mut Progress| {
             !follower.is_caught_up(log, commit) && follower.resend_at() <= now
         };
         let mut due = Vec::new();
-        for follower in leader.followers.iter_mut().filter(late) {
+        for follower in leader.followers.iter_mut().filter(behind_followers) {
             follower.rewind();
             due.push(follower.node);
         }
         due.into_iter().for_each(|node| self.resend(node, now, fx));
-        if again {
+        if rejoin_due {
             self.advance(now, fx);
         }
         let Role::Leader(leader) = &self.role else { return };
@@ -421,41 +431,43 @@ impl Replica {
         }
     }
 
-    /// When to look after the mirrors again; never while all of them have everything.
+    /// Returns when [`Replica::tick`] is due; `None` while all followers are caught up.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let Role::Leader(leader) = &self.role else { return None };
         if !self.is_active() {
             return None;
         }
-        let late = leader
+        let behind_followers = leader
             .followers
             .iter()
             .filter(|follower| !follower.is_caught_up(&self.log, self.commit));
-        // A mirror that is not in sync, or about to be taken out, is only sent things again.
+        // Only an ISR member can be evicted, and only while no other change is pending.
         let evict = |follower: &Progress| {
             let behind = follower.durable < self.log.end().index;
             let due = follower.progress_at.plus(ISR_LAG_MS);
             (behind && leader.pending.is_none() && self.is_in_isr(follower.node)).then_some(due)
         };
-        let resend =
-            late.flat_map(|follower| [Some(follower.resend_at()), evict(follower)]).flatten();
+        let resend = behind_followers
+            .flat_map(|follower| [Some(follower.resend_at()), evict(follower)])
+            .flatten();
         let pending = leader.pending.as_ref().map(|pending| pending.sent_at.plus(RESEND_AFTER_MS));
-        let again = leader.followers.iter().filter_map(|follower| follower.not_before);
-        resend.chain(pending).chain(again).min()
+        let rejoin_due = leader.followers.iter().filter_map(|follower| follower.not_before);
+        resend.chain(pending).chain(rejoin_due).min()
     }
 
-    /// Whether a mirror has something to do and gets no further.
+    /// Returns whether a follower is behind and has made no progress for [`ISR_LAG_MS`].
     fn is_lagging(&self, follower: &Progress, now: Timestamp) -> bool {
         follower.durable < self.log.end().index && follower.progress_at.plus(ISR_LAG_MS) <= now
     }
 
-    /// Whether the record has a node's copy in sync.
+    /// Returns whether the committed assignment has `node` in the ISR.
     fn is_in_isr(&self, node: NodeId) -> bool {
-        self.assignment.as_ref().is_some_and(|record| record.is_in_sync(node))
+        self.assignment.as_ref().is_some_and(|assignment| assignment.is_in_sync(node))
     }
 
-    /// Asks to go on without a mirror. Rule R9: it counts until that is agreed on.
+    /// Proposes to remove a follower from the ISR. Rule R9: commits wait for it until the removal
+    /// is committed.
     pub fn evict(&mut self, node: NodeId, now: Timestamp, fx: &mut Effects) {
         if node != self.node && self.is_in_isr(node) {
             self.propose_isr_change(node, false, now, fx);
@@ -465,7 +477,7 @@ impl Replica {
         }
     }
 
-    /// Asks for a change of the copies in sync; one at a time.
+    /// Proposes an ISR change, unless one is pending.
     fn propose_isr_change(
         &mut self,
         node: NodeId,
@@ -474,14 +486,14 @@ impl Replica {
         fx: &mut Effects,
     ) {
         let active = self.is_active();
-        let Some(cfg) = self.assignment.as_ref().map(|record| record.cfg) else { return };
+        let Some(cfg) = self.assignment.as_ref().map(|assignment| assignment.cfg) else { return };
         let Role::Leader(leader) = &mut self.role else { return };
         if !active || leader.pending.is_some() {
             return;
         }
         let epoch = leader.epoch;
         let Some(follower) = leader.follower(node) else { return };
-        let alteration = IsrChange {
+        let change = IsrChange {
             queue: self.queue,
             leader: self.node,
             incarnation: self.incarnation,
@@ -492,38 +504,39 @@ impl Replica {
             node_incarnation: follower.incarnation.unwrap_or_default(),
             rid: follower.rid,
         };
-        leader.pending = Some(Box::new(PendingIsrChange { alteration, sent_at: now }));
-        fx.alterations.push(alteration);
+        leader.pending = Some(Box::new(PendingIsrChange { change, sent_at: now }));
+        fx.alterations.push(change);
     }
 
-    /// Rule R10: a mirror may be in sync when it has on disk all that is committed and the start of this epoch, as its
-    /// present process has said in this epoch, and holds every message that is still there.
+    /// Returns whether a follower may join the ISR. Rule R10: its current incarnation has reported,
+    /// in this epoch, that it has fsynced every committed entry and the epoch's first entry. It
+    /// must also hold every message that is still queued.
     fn may_join(&self, leader: &Leader, follower: &Progress, now: Timestamp) -> bool {
         if Bug::JoinsUnconditionally.is_planted() {
             return true;
         }
-        // It would be taken out again at once, or has just not been taken in.
+        // It would be evicted again at once, or it was declined recently.
         if self.is_lagging(follower, now) || follower.not_before.is_some() {
             return false;
         }
         let short = Bug::JoinsWithoutEpochStart.is_planted();
-        let least = if short { self.commit } else { self.final_upto().max(leader.start) };
-        let whole = follower.lacks_upto == OpIndex(0)
+        let required = if short { self.commit } else { self.final_upto().max(leader.start) };
+        let is_complete = follower.lacks_upto == OpIndex(0)
             || leader.oldest_live > follower.lacks_upto
             || Bug::JoinsIncomplete.is_planted();
         follower.incarnation.is_some()
-            && follower.durable >= least
-            && whole
+            && follower.durable >= required
+            && is_complete
             && follower.is_streaming()
     }
 
-    /// Moves what is visible and what is committed on, and asks to add mirrors that have caught up.
+    /// Advances the visible and commit indexes, and proposes to add a follower that has caught up.
     pub(super) fn advance(&mut self, now: Timestamp, fx: &mut Effects) {
         if !self.is_active() {
             return;
         }
         if let Some((visible, commit)) = self.isr_watermarks() {
-            if self.assignment.as_ref().is_some_and(|record| record.has_quorum()) {
+            if self.assignment.as_ref().is_some_and(|assignment| assignment.has_quorum()) {
                 self.advance_visible(visible, fx);
                 self.commit_upto(commit, fx);
             } else {
@@ -541,13 +554,13 @@ impl Replica {
         }
     }
 
-    /// Up to where all copies that count have received the log, and up to where they have it on disk; `None` if this one
-    /// does not count.
+    /// Returns the indexes that all counted replicas have received and fsynced. Returns `None` if
+    /// this replica is not an in-sync leader.
     fn isr_watermarks(&self) -> Option<(OpIndex, OpIndex)> {
-        let (Role::Leader(leader), Some(record)) = (&self.role, &self.assignment) else {
+        let (Role::Leader(leader), Some(assignment)) = (&self.role, &self.assignment) else {
             return None;
         };
-        if !record.is_in_sync(self.node) {
+        if !assignment.is_in_sync(self.node) {
             return None;
         }
         let early = Bug::AcksBeforeSynced.is_planted();
@@ -555,7 +568,9 @@ impl Replica {
         let own = if early { end } else { self.log.durable() };
         let (mut visible, mut commit) = (end, own);
         for follower in &leader.followers {
-            if self.is_counted(leader, record, follower.node) && !Bug::ConfirmsAlone.is_planted() {
+            if self.is_counted(leader, assignment, follower.node)
+                && !Bug::ConfirmsAlone.is_planted()
+            {
                 visible = visible.min(follower.received);
                 commit = commit.min(follower.durable);
             }
@@ -563,14 +578,15 @@ impl Replica {
         Some((visible, commit))
     }
 
-    /// Rules R8 and R9.
-    fn is_counted(&self, leader: &Leader, record: &QueueAssignment, node: NodeId) -> bool {
-        let requested = leader.pending.as_ref().map(|pending| pending.alteration);
-        let requested = requested.filter(|alteration| alteration.node == node);
+    /// Returns whether commits wait for a follower: from when its addition is proposed (rule R8)
+    /// until its removal is committed (rule R9).
+    fn is_counted(&self, leader: &Leader, assignment: &QueueAssignment, node: NodeId) -> bool {
+        let requested = leader.pending.as_ref().map(|pending| pending.change);
+        let requested = requested.filter(|change| change.node == node);
         match requested {
             Some(adds) if adds.in_sync => !Bug::IgnoresAdditions.is_planted(),
             Some(_) if Bug::ShrinksBeforeAgreed.is_planted() => false,
-            _ => record.is_in_sync(node),
+            _ => assignment.is_in_sync(node),
         }
     }
 
@@ -583,9 +599,10 @@ impl Replica {
         fx.happened.push(ReplicaEvent::Visible(visible));
     }
 
-    /// Up to where no later leader undoes the log, so that it may go into a checkpoint. That is what is committed; and
-    /// what a quorum queue without a majority has on all copies in sync, since a mirror that is to make the majority may need
-    /// a checkpoint first.
+    /// Returns the index up to which no later leader can truncate the log, so that it may be
+    /// checkpointed. This is normally the commit index. For a quorum queue without a majority it is
+    /// the index that the whole ISR has fsynced, because the follower that restores the majority
+    /// may need a checkpoint first.
     #[must_use]
     pub fn final_upto(&self) -> OpIndex {
         let Role::Leader(leader) = &self.role else { return self.commit };
@@ -618,26 +635,26 @@ impl Replica {
         fx.happened.push(ReplicaEvent::Committed(commit));
     }
 
-    /// The record that this copy knows, for whoever has to say who leads.
+    /// Returns the latest assignment that this replica has seen.
     #[must_use]
     pub fn assignment(&self) -> Option<&Arc<QueueAssignment>> {
         self.assignment.as_ref()
     }
 
-    /// The number of the record that this copy knows.
+    /// Returns the config version of that assignment.
     #[must_use]
     pub fn config_version(&self) -> Option<ConfigVersion> {
-        self.assignment.as_ref().map(|record| record.cfg)
+        self.assignment.as_ref().map(|assignment| assignment.cfg)
     }
 }
 
-fn has_manual_sync(record: &QueueAssignment, node: NodeId) -> bool {
+fn has_manual_sync(assignment: &QueueAssignment, node: NodeId) -> bool {
     let natural = ReplicaRole::Learner(SyncMode::Natural);
-    record.replica(node).is_some_and(|replica| replica.role == natural)
+    assignment.replica(node).is_some_and(|replica| replica.role == natural)
 }
 
 impl Effects {
-    /// Publishes are safe; those that follow one another are told together.
+    /// Adds a confirm event, merging it with the previous one if the publishes are consecutive.
     fn confirm(&mut self, origin: PublishRange) {
         let PublishRange { session, first, n } = origin;
         if let Some(ReplicaEvent::Confirmed { session: last, first: from, n: so_far }) =

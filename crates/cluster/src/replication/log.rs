@@ -1,7 +1,7 @@
-//! The log of one queue on one node: its ops in order, the epochs they were written in, and how far the disk is.
+//! The in-memory log of one replica: its entries, their epochs, and the durable index.
 //!
-//! Old entries leave once they are committed and stored elsewhere (`retire`); what is not committed may be cut off again
-//! (`truncate`). Writes to disk are told with a ticket and reported as done in their order.
+//! Committed entries are dropped once they are stored elsewhere (`compact`), and uncommitted ones
+//! may be removed (`truncate`). Each disk write has a ticket, and writes complete in order.
 
 use crate::bugs::Bug;
 use crate::ids::{Epoch, Position, ProducerId};
@@ -13,38 +13,38 @@ use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// One op of a queue, or something that is about the log itself.
+/// A log entry: a queue op or a control entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
-    /// The epoch it was written in.
+    /// The epoch in which the entry was written.
     pub epoch: Epoch,
-    /// What it says.
+    /// The contents.
     pub payload: Payload,
 }
 
-/// What an entry says.
+/// The contents of an [`Entry`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Payload {
-    /// A leader has begun.
+    /// The first entry of a leader's epoch.
     EpochStart,
-    /// A change of the queue.
+    /// A queue op.
     Op(OpBytes),
-    /// A session will not publish any more.
+    /// The end of a producer, whose deduplication state can be dropped.
     SessionEnd(ProducerId),
 }
 
-/// A change of the queue, as the engine has encoded it.
+/// A queue op, as encoded by the engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OpBytes {
-    /// Whose publishes they are, if they are publishes.
+    /// The publishes in the op, if it has any.
     #[serde(with = "with_spare_byte")]
     pub origin: Option<PublishRange>,
-    /// The op.
+    /// The encoded op.
     #[serde(with = "shared_bytes")]
     pub bytes: Arc<[u8]>,
 }
 
-/// Data directories of format 3 have a byte behind the origin, which means nothing.
+/// Store format 3 has an unused byte after `origin`.
 mod with_spare_byte {
     use super::PublishRange;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -63,33 +63,33 @@ mod with_spare_byte {
     }
 }
 
-/// Which publishes of a session an op has.
+/// A range of consecutive publishes of one producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PublishRange {
-    /// The session.
+    /// The producer.
     pub session: ProducerId,
-    /// The number of the first, counted per session and queue from 1 on.
+    /// The first sequence number. Publishes are numbered per producer and queue, from 1.
     pub first: u64,
-    /// How many.
+    /// The number of publishes.
     pub n: u32,
 }
 
 impl PublishRange {
-    /// The number of the last one.
+    /// Returns the last sequence number.
     #[must_use]
     pub const fn last(self) -> u64 {
         self.first + self.n as u64 - 1
     }
 }
 
-/// Up to how many entries a log grows by one at a time.
+/// Up to this length, the log's capacity grows by one entry at a time.
 const FEW_ENTRIES: usize = 3;
 
-/// The bytes an entry takes on the wire besides its op, about.
+/// The approximate wire overhead of an entry, in bytes.
 const ENTRY_BYTES: usize = 32;
 
 impl Entry {
-    /// About how much room it takes, in bytes.
+    /// Returns the approximate size in bytes.
     #[must_use]
     pub fn byte_len(&self) -> usize {
         match &self.payload {
@@ -99,29 +99,29 @@ impl Entry {
     }
 }
 
-/// One write to the disk. The disk does them in order.
+/// Identifies a disk write. Writes complete in ticket order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteTicket(pub u64);
 
-/// The log.
+/// A replica's log.
 ///
-/// `base.index <= end`, `durable <= end`, and, what its owner sees to, `base.index <= commit`.
+/// Invariants: `base.index <= end` and `durable <= end`. The owner ensures `base.index <= commit`.
 #[derive(Clone, Debug, Default)]
 pub struct OpLog {
-    /// The last entry that is not here any more.
+    /// The last compacted entry.
     base: Position,
     entries: VecDeque<Entry>,
     /// The first entry of each epoch among `entries`.
     starts: SmallVec<[(Epoch, OpIndex); 1]>,
     bytes: usize,
     durable: OpIndex,
-    /// What is being written: with each ticket, up to where the log is durable once it is done.
+    /// The writes in progress, each with the index that is durable once it completes.
     writing: SmallVec<[(WriteTicket, OpIndex); 1]>,
     tickets: u64,
 }
 
 impl OpLog {
-    /// The log as it was found on disk: all of it is durable.
+    /// Creates a log from recovered entries, all of which are durable.
     #[must_use]
     pub fn recovered(base: Position, entries: impl IntoIterator<Item = Entry>) -> Self {
         let mut log = Self { base, durable: base.index, ..Self::default() };
@@ -132,32 +132,32 @@ impl OpLog {
         log
     }
 
-    /// The last entry that is not here any more; everything up to it is committed.
+    /// Returns the last compacted entry. Everything up to it is committed.
     #[must_use]
     pub fn base(&self) -> Position {
         self.base
     }
 
-    /// The last entry.
+    /// Returns the position of the last entry.
     #[must_use]
     pub fn end(&self) -> Position {
         let epoch = self.entries.back().map_or(self.base.epoch, |entry| entry.epoch);
         Position { epoch, index: OpIndex(self.base.index.0 + self.entries.len() as u64) }
     }
 
-    /// How far the disk has it.
+    /// Returns the last fsynced index.
     #[must_use]
     pub fn durable(&self) -> OpIndex {
         self.durable
     }
 
-    /// Bytes of the entries that are here, about.
+    /// Returns the approximate size of the retained entries, in bytes.
     #[must_use]
     pub fn byte_len(&self) -> usize {
         self.bytes
     }
 
-    /// The epoch of an entry, if it is here or the last one that is not.
+    /// Returns the epoch of a retained entry or of the base.
     #[must_use]
     pub fn epoch_at(&self, index: OpIndex) -> Option<Epoch> {
         if index == self.base.index {
@@ -166,20 +166,22 @@ impl OpLog {
         self.get(index).map(|entry| entry.epoch)
     }
 
-    /// Whether the log has this very entry; if so, it is the same log up to there.
+    /// Returns whether the log contains `position`. If so, it equals every other log that does, up
+    /// to there.
     #[must_use]
     pub fn has(&self, position: Position) -> bool {
         self.epoch_at(position.index) == Some(position.epoch)
     }
 
-    /// An entry that is here.
+    /// Returns a retained entry.
     #[must_use]
     pub fn get(&self, index: OpIndex) -> Option<&Entry> {
         let at = index.0.checked_sub(self.base.index.0 + 1)?;
         self.entries.get(usize::try_from(at).ok()?)
     }
 
-    /// The entries from `first` on: as many as fit into `bytes_max`, but at least one if there is one.
+    /// Returns the entries from `first` on that fit into `bytes_max`, but at least one if there is
+    /// any.
     #[must_use]
     pub fn slice(&self, first: OpIndex, bytes_max: usize) -> Vec<Entry> {
         let (mut out, mut bytes, mut index) = (Vec::new(), 0, first);
@@ -194,7 +196,8 @@ impl OpLog {
         out
     }
 
-    /// About how much room the entries behind `after` take, up to `upto`, as far as they are here.
+    /// Returns the approximate size of the retained entries after `after`, up to and including
+    /// `upto`.
     #[must_use]
     pub fn bytes_between(&self, after: OpIndex, upto: OpIndex) -> usize {
         let at = |index: OpIndex| {
@@ -205,13 +208,13 @@ impl OpLog {
         self.entries.range(from.min(to)..to).map(Entry::byte_len).sum()
     }
 
-    /// All entries that are here.
+    /// Returns all retained entries.
     pub fn entries(&self) -> impl Iterator<Item = (OpIndex, &Entry)> {
         (self.base.index.0 + 1..).map(OpIndex).zip(&self.entries)
     }
 
-    /// The last entry whose epoch is not above `epoch`: two logs that disagree can agree at or before the lower of
-    /// their answers.
+    /// Returns the last entry whose epoch is at most `epoch`. Two diverged logs can match only at
+    /// or before the lower of their results.
     #[must_use]
     pub fn end_of(&self, epoch: Epoch) -> Position {
         let after = self.starts.iter().find(|(start, _)| *start > epoch);
@@ -222,12 +225,12 @@ impl OpLog {
         Position { epoch: self.epoch_at(index).unwrap_or(self.base.epoch), index }
     }
 
-    /// Adds an entry at the end.
+    /// Appends an entry and returns its index.
     pub fn append(&mut self, entry: Entry) -> OpIndex {
         let end = self.end();
         debug_assert!(
             entry.epoch >= end.epoch || Bug::planted().is_some(),
-            "epochs go back in a log"
+            "epochs must not decrease in a log"
         );
         let index = OpIndex(end.index.0 + 1);
         if entry.epoch > end.epoch || self.starts.is_empty() {
@@ -235,14 +238,14 @@ impl OpLog {
         }
         self.bytes += entry.byte_len();
         if self.entries.len() == self.entries.capacity() && self.entries.len() < FEW_ENTRIES {
-            // An idle queue has the starts of its last epochs and nothing else.
+            // Saves memory: an idle queue's log has only a few epoch starts.
             self.entries.reserve_exact(1);
         }
         self.entries.push_back(entry);
         index
     }
 
-    /// Cuts off everything from `first` on. It must not be committed.
+    /// Removes the entries from `first` on. They must not be committed.
     pub fn truncate(&mut self, first: OpIndex) {
         let keep = first.0.saturating_sub(self.base.index.0 + 1);
         let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.entries.len());
@@ -252,13 +255,13 @@ impl OpLog {
         self.starts.retain(|(_, start)| *start < first);
         let end = self.end().index;
         self.durable = self.durable.min(end);
-        // What is being written of it is not what will stand there.
+        // Writes in progress must not mark the replacement entries as durable.
         for (_, upto) in &mut self.writing {
             *upto = (*upto).min(end);
         }
     }
 
-    /// Lets the entries up to `upto` go: they are committed, and stored elsewhere.
+    /// Drops the entries up to `upto`. They must be committed and stored elsewhere.
     pub fn compact(&mut self, upto: OpIndex) {
         let upto = upto.min(self.end().index);
         let Some(epoch) = self.epoch_at(upto) else { return };
@@ -278,17 +281,18 @@ impl OpLog {
         }
     }
 
-    /// Begins again behind `base`: what was before came as a whole. Nothing is durable until it is written.
+    /// Restarts the log after `base`, for a snapshot. Nothing is durable until the next write
+    /// completes.
     pub fn reset(&mut self, base: Position) {
         *self = Self { base, tickets: self.tickets, ..Self::default() };
     }
 
-    /// Its writes have tickets behind this one.
+    /// Makes future tickets higher than `upto`.
     pub(super) fn skip_tickets(&mut self, upto: WriteTicket) {
         self.tickets = self.tickets.max(upto.0);
     }
 
-    /// A write that makes the log durable up to its present end.
+    /// Returns the ticket for a write that makes the log durable up to its current end.
     pub fn begin_write(&mut self) -> WriteTicket {
         self.tickets += 1;
         let ticket = WriteTicket(self.tickets);
@@ -296,7 +300,7 @@ impl OpLog {
         ticket
     }
 
-    /// All writes up to this one are on the platter.
+    /// Records that all writes up to `upto` are fsynced.
     pub fn mark_durable(&mut self, upto: WriteTicket) {
         let (done, end) = (self.writing.partition_point(|it| it.0 <= upto), self.end().index);
         for (_, index) in self.writing.drain(..done) {
@@ -304,14 +308,14 @@ impl OpLog {
         }
     }
 
-    /// Whether something is still being written.
+    /// Returns whether a write is in progress.
     #[must_use]
     pub fn is_writing(&self) -> bool {
         !self.writing.is_empty()
     }
 }
 
-/// The numbers of tickets are no part of what a log is.
+/// Ticket numbers are ignored, so that the model checker merges equivalent states.
 impl PartialEq for OpLog {
     fn eq(&self, other: &Self) -> bool {
         let upto = |log: &Self| log.writing.iter().map(|(_, index)| *index).collect::<Vec<_>>();
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_epoch_is_the_last_entry_not_above_it() {
+    fn end_of_returns_the_last_entry_up_to_an_epoch() {
         let log = log(&[1, 1, 3, 3, 5]);
         let ends = [(0, at(0, 0)), (1, at(1, 2)), (2, at(1, 2)), (4, at(3, 4)), (9, at(5, 5))];
         for (epoch, end) in ends {
@@ -358,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_retired_is_known_by_its_last_entry_alone() {
+    fn compaction_keeps_only_the_base_position() {
         let mut log = log(&[1, 1, 3, 3, 5]);
         log.compact(OpIndex(3));
         assert_eq!((log.base(), log.end()), (at(3, 3), at(5, 5)));
@@ -371,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_of_what_was_cut_off_makes_nothing_durable_that_came_after() {
+    fn write_of_truncated_entries_does_not_make_their_replacements_durable() {
         let mut log = log(&[1]);
         log.append(entry(1, 8));
         log.append(entry(1, 9));
@@ -387,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_has_no_more_bytes_than_it_may_but_at_least_one_entry() {
+    fn slice_respects_the_byte_limit_but_returns_at_least_one_entry() {
         let log = log(&[1, 1, 1]);
         let one = entry(1, 0).byte_len();
         assert_eq!(log.slice(OpIndex(1), 0).len(), 1);

@@ -8,144 +8,148 @@ use leveret_engine::{OpIndex, QueueId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Up to which position of each priority a mirror has whatever is left of a queue.
+/// For each priority, the position up to which a follower already has the queue's remaining
+/// messages.
 pub type RetainedPositions = Vec<(u8, u64)>;
 
-/// What copies of a queue tell each other.
+/// A message between two replicas of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaMessage {
-    /// Entries, from the leader.
+    /// Log entries from the leader.
     Append(Append),
-    /// How far a mirror is.
+    /// A follower's progress.
     Ack(Ack),
-    /// A mirror does not have what is before the entries.
+    /// A follower's rejection of entries that do not match its log.
     Conflict(Conflict),
-    /// The receiver knows of a later epoch than the sender.
+    /// A rejection of a message from an old epoch.
     Stale(StaleEpoch),
-    /// A part of a copy, from the leader.
+    /// A snapshot part from the leader.
     Part(SnapshotPart),
-    /// A part of a copy has arrived.
+    /// A follower's acknowledgement of snapshot parts.
     PartAck(SnapshotAck),
 }
 
-/// Entries, from the leader to one mirror.
+/// Log entries from the leader to one follower, like Raft's `AppendEntries`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Append {
-    /// Which queue.
+    /// The queue.
     pub queue: QueueId,
-    /// The life of the copy that is addressed.
+    /// The id of the receiving replica.
     pub rid: ReplicaId,
     /// The leader's epoch.
     pub epoch: Epoch,
     /// The leader.
     pub leader: NodeId,
-    /// What is before the entries.
+    /// The position just before the entries.
     pub prev: Position,
-    /// The entries; there may be none.
+    /// The entries; may be empty.
     pub entries: Vec<Entry>,
-    /// How far the leader has committed.
+    /// The leader's commit index.
     pub commit: OpIndex,
 }
 
-/// How far a mirror is in an epoch.
+/// A follower's progress in one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ack {
-    /// Which queue.
+    /// The queue.
     pub queue: QueueId,
-    /// The mirror's node.
+    /// The follower's node.
     pub node: NodeId,
-    /// Its start.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// The life of the copy.
+    /// The replica id.
     pub rid: ReplicaId,
     /// The epoch.
     pub epoch: Epoch,
-    /// Up to here it has what the leader has.
+    /// The follower's log matches the leader's up to this index.
     pub received: OpIndex,
-    /// Up to here it has that on disk.
+    /// The matching log is fsynced up to this index.
     pub durable: OpIndex,
-    /// It has nothing of what ops up to here have done; 0 is a whole copy.
+    /// With manual sync, the follower lacks the effects of the ops up to this index; 0 for a
+    /// complete replica.
     pub lacks_upto: OpIndex,
-    /// Up to here it knows to be committed.
+    /// The follower's commit index.
     pub commit: OpIndex,
 }
 
-/// A mirror does not have the entry before those it was sent.
+/// A follower's log does not contain the `prev` position of an [`Append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Conflict {
-    /// Which queue.
+    /// The queue.
     pub queue: QueueId,
-    /// The mirror's node.
+    /// The follower's node.
     pub node: NodeId,
-    /// The life of the copy.
+    /// The replica id.
     pub rid: ReplicaId,
     /// The epoch.
     pub epoch: Epoch,
-    /// What it was asked for.
+    /// The `prev` position of the rejected message.
     pub prev: Position,
-    /// The last entry it has that is not of a later epoch than that.
+    /// The follower's last entry whose epoch is not above that of `prev`.
     pub end: Position,
 }
 
-/// A leader hears that it was deposed.
+/// Tells a leader that it has been deposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StaleEpoch {
-    /// Which queue.
+    /// The queue.
     pub queue: QueueId,
-    /// The epoch that the receiver knows of.
+    /// The highest epoch that the sender has seen.
     pub promised: Epoch,
 }
 
-/// A part of a copy.
+/// One part of a queue snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SnapshotPart {
-    /// Which queue.
+    /// The queue.
     pub queue: QueueId,
-    /// The life of the copy that is addressed.
+    /// The id of the receiving replica.
     pub rid: ReplicaId,
     /// The leader's epoch.
     pub epoch: Epoch,
     /// The leader.
     pub leader: NodeId,
-    /// The record of the queue that it knows.
+    /// The config version of the leader's assignment.
     pub cfg: ConfigVersion,
-    /// The state of the queue after this entry.
+    /// The last entry that the snapshot includes.
     pub at: Position,
-    /// The number of the part, from 0 on.
+    /// The part number, from 0.
     pub part: u32,
-    /// Whether it is the last.
+    /// Whether this is the last part.
     pub last: bool,
-    /// Whether the copy begins here, without what is older.
+    /// Manual sync: the part is empty, and the follower's log starts at `at` without the older
+    /// messages.
     pub natural: bool,
-    /// The committed publishes of each session, as [`Numbers::written`](super::Numbers::written) has them; with the last
-    /// part.
+    /// In the last part, the committed publishes of each producer, in the form of
+    /// [`PublishSet::flatten`](super::PublishSet::flatten).
     pub sessions: Vec<(ProducerId, u64)>,
-    /// What the store and the queue make of it.
+    /// The encoded [`SnapshotPayload`](super::stored::SnapshotPayload), which is opaque to the
+    /// replica.
     #[serde(with = "shared_bytes")]
     pub state: Arc<[u8]>,
 }
 
-/// A part of a copy has arrived.
+/// A follower's acknowledgement of snapshot parts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SnapshotAck {
-    /// Which queue.
+    /// The queue.
     pub queue: QueueId,
-    /// The mirror's node.
+    /// The follower's node.
     pub node: NodeId,
-    /// The life of the copy.
+    /// The replica id.
     pub rid: ReplicaId,
     /// The epoch.
     pub epoch: Epoch,
-    /// The state that is copied.
+    /// The position of the snapshot.
     pub at: Position,
-    /// The number of the next part.
+    /// The number of the next part that the follower expects.
     pub next: u32,
-    /// What need not be sent; with the answer to the first part. The mirror's queue knows it.
+    /// The messages that the follower already has. Its queue fills this in for the first part.
     pub has: RetainedPositions,
 }
 
 impl ReplicaMessage {
-    /// Which queue it is about.
+    /// Returns the queue that the message belongs to.
     #[must_use]
     pub fn queue(&self) -> QueueId {
         match self {
@@ -158,7 +162,7 @@ impl ReplicaMessage {
         }
     }
 
-    /// Bytes of entries or of a copy that it carries, about.
+    /// Returns the approximate size of the entries or snapshot data, in bytes.
     #[must_use]
     pub fn byte_len(&self) -> usize {
         match self {

@@ -1,5 +1,5 @@
-//! Which publishes a queue knows: a publisher's node that did not hear of a confirm sends them again to the next leader,
-//! and they must not be there twice.
+//! Producer deduplication. After a failover, an origin node resends its unconfirmed publishes to
+//! the new leader, which must not enqueue them twice.
 
 use super::log::{Entry, Payload, PublishRange};
 use crate::ids::ProducerId;
@@ -7,11 +7,12 @@ use leveret_engine::seq::RangeSet;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Stretches of refused publishes that are remembered of a session. A publisher that has not heard of more refusals than
-/// these takes the oldest ones for taken.
+/// The most ranges of rejected publishes remembered per producer. Beyond that, the oldest
+/// rejections count as accepted if they are resent.
 const MISSING_MAX: usize = 256;
 
-/// Numbers of publishes of one session: all up to the last one but for some, which the queue refused or left out.
+/// A set of one producer's sequence numbers: all up to the last one, except those that the queue
+/// rejected or skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PublishSet {
     last: u64,
@@ -19,25 +20,26 @@ pub struct PublishSet {
 }
 
 impl PublishSet {
-    /// All up to `last` but for those `missing`.
+    /// Creates the set of all numbers up to `last`, except `missing`.
     #[must_use]
     pub fn new(last: u64, missing: RangeSet) -> Self {
         Self { last, missing }
     }
 
-    /// The last one; 0 if there is none.
+    /// Returns the highest number, or 0 if the set is empty.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.last
     }
 
-    /// Those before the last one that are not here.
+    /// Returns the numbers below the last one that are not in the set.
     #[must_use]
     pub fn missing(&self) -> &RangeSet {
         &self.missing
     }
 
-    /// The longest stretch from the start of a range that is wholly here or wholly not: its end, and whether it is here.
+    /// Finds the longest prefix of `range` that is entirely inside or entirely outside the set.
+    /// Returns its end, and whether it is inside.
     #[must_use]
     pub fn leading_run(&self, range: Range<u64>) -> (u64, bool) {
         if range.start > self.last {
@@ -47,17 +49,17 @@ impl PublishSet {
         (end, !missing)
     }
 
-    /// How they are written down: where each stretch that is missing starts and ends, and the last one, all of them as
-    /// numbers of the session.
-    pub fn flatten(&self, session: ProducerId) -> impl Iterator<Item = (ProducerId, u64)> {
-        let stretches = self.missing.iter().flat_map(|range| [range.start, range.end]);
-        stretches.chain([self.last]).map(move |number| (session, number))
+    /// Returns the stored form: the start and end of each missing range, then the last number, each
+    /// paired with the producer.
+    pub fn flatten(&self, producer: ProducerId) -> impl Iterator<Item = (ProducerId, u64)> {
+        let bounds = self.missing.iter().flat_map(|range| [range.start, range.end]);
+        bounds.chain([self.last]).map(move |number| (producer, number))
     }
 
-    fn read(written: &[u64]) -> Self {
-        let Some((last, stretches)) = written.split_last() else { return Self::default() };
+    fn read(flattened: &[u64]) -> Self {
+        let Some((last, bounds)) = flattened.split_last() else { return Self::default() };
         let mut missing = RangeSet::new();
-        for pair in stretches.chunks_exact(2) {
+        for pair in bounds.chunks_exact(2) {
             missing.insert(pair[0]..pair[1]);
         }
         Self { last: *last, missing }
@@ -76,109 +78,110 @@ impl PublishSet {
         }
     }
 
-    /// How many at the front of some publishes are here.
+    /// Returns how many of the leading publishes of `origin` are in the set.
     fn n_contained(&self, origin: PublishRange) -> u32 {
         let all = origin.first..origin.last() + 1;
-        let (end, here) = self.leading_run(all);
-        if here { u32::try_from(end - origin.first).unwrap_or(origin.n) } else { 0 }
+        let (end, is_contained) = self.leading_run(all);
+        if is_contained { u32::try_from(end - origin.first).unwrap_or(origin.n) } else { 0 }
     }
 }
 
-/// The publishes of each session. What is in here follows from the log.
+/// The state of every producer, derived from the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ProducerTable(BTreeMap<ProducerId, ProducerState>);
 
-/// What a log has of one session.
+/// One producer's publishes in a queue's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ProducerState {
-    /// What is in the log.
+    /// The publishes that are in the log.
     pub logged: PublishSet,
-    /// What is committed.
+    /// The publishes that are committed.
     pub committed: PublishSet,
 }
 
-/// What to do with publishes that may have come before.
+/// The duplicates at the front of a batch of publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Duplicates {
-    /// How many at the front are in the log already: leave them out of the op.
+    /// The number that are already in the log. Leave them out of the op.
     pub skip: u32,
-    /// How many of those are committed: confirm them at once. The others are confirmed as the log is.
+    /// How many of those are committed. Confirm them at once; the others are confirmed when they
+    /// commit.
     pub confirmed: u32,
 }
 
-/// Publishes before these are missing: they were lost on the way, and whoever sent them sends all of them again. Taken
-/// now, they would make those before them look like known ones.
+/// Earlier publishes were lost in transit, so the origin node must resend from there. Accepting the
+/// later ones would make the lost ones look like duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("publish {expected} of the session is missing")]
+#[error("publish {expected} of the producer is missing")]
 pub struct SequenceGap {
-    /// The number of the next publish that can be taken.
+    /// The next sequence number that can be accepted.
     pub expected: u64,
 }
 
 impl ProducerTable {
-    /// The sessions as they were when a copy was made.
-    pub(super) fn restored(written: &[(ProducerId, u64)]) -> Self {
-        let mut sessions: BTreeMap<ProducerId, Vec<u64>> = BTreeMap::new();
-        for (session, number) in written {
-            sessions.entry(*session).or_default().push(*number);
+    /// Restores the table from a checkpoint or snapshot.
+    pub(super) fn restored(flattened: &[(ProducerId, u64)]) -> Self {
+        let mut producers: BTreeMap<ProducerId, Vec<u64>> = BTreeMap::new();
+        for (producer, number) in flattened {
+            producers.entry(*producer).or_default().push(*number);
         }
-        let known = |(session, written): (ProducerId, Vec<u64>)| {
-            let committed = PublishSet::read(&written);
-            (session, ProducerState { logged: committed.clone(), committed })
+        let state = |(producer, flattened): (ProducerId, Vec<u64>)| {
+            let committed = PublishSet::read(&flattened);
+            (producer, ProducerState { logged: committed.clone(), committed })
         };
-        Self(sessions.into_iter().map(known).collect())
+        Self(producers.into_iter().map(state).collect())
     }
 
-    /// What a copy of the queue has to know of them.
+    /// Returns the committed publishes in their stored form.
     pub(super) fn flatten(&self) -> Vec<(ProducerId, u64)> {
-        self.0.iter().flat_map(|(session, known)| known.committed.flatten(*session)).collect()
+        self.0.iter().flat_map(|(producer, state)| state.committed.flatten(*producer)).collect()
     }
 
-    /// What the log has of a session; nothing if it does not know it.
-    pub(super) fn state(&self, session: ProducerId) -> ProducerState {
-        self.0.get(&session).cloned().unwrap_or_default()
+    /// Returns a producer's state, which is empty for an unknown producer.
+    pub(super) fn state(&self, producer: ProducerId) -> ProducerState {
+        self.0.get(&producer).cloned().unwrap_or_default()
     }
 
-    /// All of them.
+    /// Returns all producers.
     pub(super) fn all(&self) -> impl Iterator<Item = ProducerId> + '_ {
         self.0.keys().copied()
     }
 
     pub(super) fn admit(&self, origin: PublishRange) -> Result<Duplicates, SequenceGap> {
-        let known = self.state(origin.session);
-        let expected = known.logged.last + 1;
+        let state = self.state(origin.session);
+        let expected = state.logged.last + 1;
         if origin.first > expected {
             return Err(SequenceGap { expected });
         }
-        let skip = known.logged.n_contained(origin);
-        Ok(Duplicates { skip, confirmed: known.committed.n_contained(origin) })
+        let skip = state.logged.n_contained(origin);
+        Ok(Duplicates { skip, confirmed: state.committed.n_contained(origin) })
     }
 
-    /// An entry is in the log.
+    /// Records an appended entry.
     pub(super) fn log(&mut self, entry: &Entry) {
         if let Some(origin) = origin(entry) {
             self.0.entry(origin.session).or_default().logged.add(origin);
         }
     }
 
-    /// An entry is committed.
+    /// Records a committed entry.
     pub(super) fn commit(&mut self, entry: &Entry) {
         if let Some(origin) = origin(entry) {
-            let known = self.0.entry(origin.session).or_default();
-            known.logged.add(origin);
-            known.committed.add(origin);
-        } else if let Payload::SessionEnd(session) = &entry.payload {
-            self.0.remove(session);
+            let state = self.0.entry(origin.session).or_default();
+            state.logged.add(origin);
+            state.committed.add(origin);
+        } else if let Payload::SessionEnd(producer) = &entry.payload {
+            self.0.remove(producer);
         }
     }
 
-    /// What is not committed may be cut off.
+    /// Forgets the uncommitted publishes, since a new leader may truncate them.
     pub(super) fn forget_uncommitted(&mut self) {
-        self.0.values_mut().for_each(|known| known.logged.clone_from(&known.committed));
+        self.0.values_mut().for_each(|state| state.logged.clone_from(&state.committed));
     }
 }
 
-/// Whose publishes an entry has.
+/// Returns the publishes that an entry contains, if any.
 pub(super) fn origin(entry: &Entry) -> Option<PublishRange> {
     if let Payload::Op(op) = &entry.payload { op.origin } else { None }
 }
@@ -201,43 +204,43 @@ mod tests {
     }
 
     #[test]
-    fn of_publishes_that_come_again_only_those_beyond_the_log_are_new() {
-        let mut sessions = ProducerTable::default();
-        sessions.commit(&entry(publishes(1, 3)));
-        sessions.log(&entry(publishes(4, 2)));
+    fn resent_publishes_are_deduplicated() {
+        let mut producers = ProducerTable::default();
+        producers.commit(&entry(publishes(1, 3)));
+        producers.log(&entry(publishes(4, 2)));
         let admitted = |first, n| {
-            let Duplicates { skip, confirmed } = sessions.admit(publishes(first, n)).unwrap();
+            let Duplicates { skip, confirmed } = producers.admit(publishes(first, n)).unwrap();
             (skip, confirmed)
         };
         assert_eq!(admitted(1, 2), (2, 2));
         assert_eq!(admitted(3, 2), (2, 1));
         assert_eq!(admitted(5, 4), (1, 0));
         assert_eq!(admitted(6, 4), (0, 0));
-        assert_eq!(sessions.admit(publishes(7, 1)), Err(SequenceGap { expected: 6 }));
+        assert_eq!(producers.admit(publishes(7, 1)), Err(SequenceGap { expected: 6 }));
     }
 
     #[test]
-    fn a_session_that_ended_is_forgotten_once_that_is_committed() {
-        let mut sessions = ProducerTable::default();
-        sessions.commit(&entry(publishes(1, 3)));
+    fn producer_is_removed_when_its_end_commits() {
+        let mut producers = ProducerTable::default();
+        producers.commit(&entry(publishes(1, 3)));
         let end = Entry { epoch: Epoch(1), payload: Payload::SessionEnd(PRODUCER) };
-        sessions.log(&end);
-        assert_eq!(sessions.flatten(), [(PRODUCER, 3)]);
-        sessions.commit(&end);
-        assert!(sessions.flatten().is_empty());
+        producers.log(&end);
+        assert_eq!(producers.flatten(), [(PRODUCER, 3)]);
+        producers.commit(&end);
+        assert!(producers.flatten().is_empty());
     }
 
     #[test]
-    fn what_a_queue_refused_is_not_known_whatever_came_after() {
-        let mut sessions = ProducerTable::default();
+    fn rejected_publish_is_not_a_duplicate() {
+        let mut producers = ProducerTable::default();
         let entries =
             [publishes(1, 2), publishes(5, 2), publishes(3, 1), publishes(9, 1)].map(entry);
-        entries.iter().for_each(|entry| sessions.commit(entry));
-        let known = sessions.state(PRODUCER).committed;
-        assert_eq!(known.missing().iter().collect::<Vec<_>>(), [4..5, 7..9]);
-        assert_eq!(sessions.admit(publishes(4, 3)), Ok(Duplicates { skip: 0, confirmed: 0 }));
-        assert_eq!(sessions.admit(publishes(5, 4)), Ok(Duplicates { skip: 2, confirmed: 2 }));
-        let written = sessions.flatten();
-        assert_eq!(ProducerTable::restored(&written).flatten(), written);
+        entries.iter().for_each(|entry| producers.commit(entry));
+        let state = producers.state(PRODUCER).committed;
+        assert_eq!(state.missing().iter().collect::<Vec<_>>(), [4..5, 7..9]);
+        assert_eq!(producers.admit(publishes(4, 3)), Ok(Duplicates { skip: 0, confirmed: 0 }));
+        assert_eq!(producers.admit(publishes(5, 4)), Ok(Duplicates { skip: 2, confirmed: 2 }));
+        let flattened = producers.flatten();
+        assert_eq!(ProducerTable::restored(&flattened).flatten(), flattened);
     }
 }

@@ -1,4 +1,5 @@
-//! What a leader knows of one of its mirrors, and what it sends it next.
+//! The leader's view of one follower's progress, and flow control for the entries and snapshot
+//! parts sent to it.
 
 use super::effects::{Effects, NextPart, SnapshotRead};
 use super::log::OpLog;
@@ -10,86 +11,90 @@ use leveret_engine::{OpIndex, QueueId, Timestamp};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Bytes of entries in one message, at most, but for its last entry: a frame that is not too large for the peer, and
-/// another queue's turn after it.
+/// The most entry bytes in one message, unless a single entry is larger. This bounds the frame size
+/// and lets other queues share the connection.
 pub const APPEND_BYTES_MAX: usize = 256 << 10;
 
-/// Entries that are on their way to one mirror of one queue, at most: about what a disk takes in the time that an answer
-/// needs.
+/// The most unacknowledged entries per follower and queue: roughly what a disk writes in one round
+/// trip.
 pub const WINDOW_ENTRIES_MAX: u64 = 1024;
 
-/// Bytes of them, or of parts of a copy, after which none follows: one connection serves all queues.
+/// The bytes of entries or snapshot parts in flight at which sending pauses, since all queues share
+/// one connection.
 const WINDOW_BYTES_MAX: usize = 4 << 20;
 
-/// How long a leader waits for an answer before it sends again, in milliseconds. A message is lost only with its
-/// connection, so this is long.
+/// The leader's resend timeout, in milliseconds. It is long because messages are lost only when a
+/// connection breaks.
 pub const RESEND_AFTER_MS: u64 = 500;
 
-/// Bytes of parts of a copy for which it waits a millisecond longer: what a slow network takes, and the disk behind it.
+/// The resend timeout grows by one millisecond per this many snapshot bytes in flight, to allow for
+/// a slow network and disk.
 const PART_BYTES_PER_MS: usize = 8 << 10;
 
-/// One mirror, as its leader sees it.
+/// The leader's state for one follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Progress {
     pub(super) node: NodeId,
     pub(super) rid: ReplicaId,
-    /// The start of its node that has answered in this epoch.
+    /// The follower's incarnation that has responded in this epoch.
     pub(super) incarnation: Option<Incarnation>,
-    /// What it has received, as it has said in this epoch.
+    /// The last index that it has acknowledged as received in this epoch.
     pub(super) received: OpIndex,
-    /// What it has on disk, as it has said in this epoch.
+    /// The last index that it has acknowledged as fsynced in this epoch.
     pub(super) durable: OpIndex,
-    /// What its copy does not go back to.
+    /// With manual sync, the index up to which it lacks the queue's history.
     pub(super) lacks_upto: OpIndex,
-    /// When it last got further, or had nothing to do.
+    /// When it last made progress or was idle.
     pub(super) progress_at: Timestamp,
-    /// Until when it is not asked for again, since it was not taken in.
+    /// The earliest time to propose it for the ISR again, after it was declined.
     pub(super) not_before: Option<Timestamp>,
     pub(super) sent_at: Timestamp,
-    /// What it knows to be committed, as it has said in this epoch.
+    /// The commit index that it has reported in this epoch.
     commit: OpIndex,
     flow: Flow,
-    /// What belongs to the state that is copied, if one is.
+    /// The state of the snapshot transfer, if there is one.
     snapshot: Option<Box<SnapshotProgress>>,
 }
 
-/// What belongs to a state that is copied.
+/// The state of a snapshot transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct SnapshotProgress {
-    /// The publishes of each session in it, as [`Numbers::written`](super::Numbers::written) has them.
+    /// The snapshot's producer state, in the form of
+    /// [`PublishSet::flatten`](super::PublishSet::flatten).
     sessions: Vec<(ProducerId, u64)>,
-    /// What of it the mirror need not be sent.
+    /// The messages that the follower already has.
     has: RetainedPositions,
-    /// The part that was asked for last: it is being made, or was sent.
+    /// The last requested part, which is being read or has been sent.
     requested: u32,
-    /// The parts before this one were sent.
+    /// The parts before this one have been sent.
     sent: u32,
-    /// The parts that are on their way with their bytes, and the sum of these.
+    /// The number and size of each part in flight.
     parts: VecDeque<(u32, usize)>,
     bytes_in_flight: usize,
-    /// Whether the next one is to be asked for as soon as there is room.
+    /// Whether to request the next part as soon as the window has room.
     continues: bool,
 }
 
-/// How a mirror is supplied.
+/// The replication mode of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Flow {
-    /// The leader asks which entry both have; one question at a time.
+    /// The leader searches for the last common entry, one probe at a time.
     Probe { prev: OpIndex, requested: bool },
-    /// Everything before `next` was sent, and so many bytes of it are on their way.
+    /// The leader pipelines entries. Everything before `next` has been sent.
     Stream { next: OpIndex, bytes_in_flight: usize },
-    /// The log does not go back as far: the state at an entry is copied. The mirror has the parts before `part`.
+    /// The follower needs compacted entries, so it gets the snapshot at `at`. It has acknowledged
+    /// the parts before `part`.
     Snapshot { at: Position, part: u32 },
 }
 
 impl Flow {
-    /// The state that is copied, if one is.
+    /// Returns the position of the snapshot that is being sent, if any.
     fn snapshot_position(self) -> Option<Position> {
         if let Self::Snapshot { at, .. } = self { Some(at) } else { None }
     }
 }
 
-/// What is the same in all messages of a leader.
+/// The fields that are common to a leader's messages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderHeader {
     pub(super) queue: QueueId,
@@ -99,18 +104,19 @@ pub(super) struct LeaderHeader {
     pub(super) commit: OpIndex,
 }
 
-/// A part of a copy that was made.
+/// A snapshot part that has been read and is ready to send.
 #[derive(Clone, Debug)]
 pub(super) struct PreparedPart {
     pub(super) at: Position,
     pub(super) part: u32,
-    pub(super) follows: NextPart,
+    pub(super) next_part: NextPart,
     pub(super) natural: bool,
     pub(super) state: Arc<[u8]>,
 }
 
 impl Progress {
-    /// A mirror of which nothing is known but that it may have what was there before the epoch.
+    /// Creates the state of an unknown follower. Probing starts at `before`, the last entry of the
+    /// previous epoch.
     pub(super) fn new(node: NodeId, rid: ReplicaId, before: OpIndex, now: Timestamp) -> Self {
         Self {
             node,
@@ -128,24 +134,25 @@ impl Progress {
         }
     }
 
-    /// Nothing is known of it any more, nor of a copy that was under way.
+    /// Forgets the follower's progress and any snapshot transfer.
     pub(super) fn reset(&mut self, now: Timestamp) {
         *self = Self::new(self.node, self.rid, OpIndex(0), now);
     }
 
-    /// Whether it is sent entries, since it has said how far it is: otherwise it may be another process by now, or one that
-    /// has lost its disk.
+    /// Returns whether the follower has reported its position and is being sent entries. Otherwise
+    /// it may have restarted or lost its disk.
     pub(super) fn is_streaming(&self) -> bool {
         matches!(self.flow, Flow::Stream { .. })
     }
 
-    /// Whether it has everything on disk and knows what is committed, and has said so since it is connected.
+    /// Returns whether the follower has reported, on the current connection, that it has fsynced
+    /// the whole log and knows the commit index.
     pub(super) fn is_caught_up(&self, log: &OpLog, commit: OpIndex) -> bool {
         self.is_streaming() && self.durable >= log.end().index && self.commit >= commit
     }
 
-    /// Sends what there is to send. False: what it would have to be sent is not in the log any more, so that it needs a
-    /// copy.
+    /// Sends as many entries as the window allows. Returns `false` if the follower needs compacted
+    /// entries, and so a snapshot.
     #[must_use]
     pub(super) fn send(
         &mut self,
@@ -176,7 +183,8 @@ impl Progress {
         }
     }
 
-    /// Sends the entries after `prev`, and says how many; `None` if the log does not go back there.
+    /// Sends one message with the entries after `prev`, and returns their number. Returns `None` if
+    /// `prev` has been compacted.
     fn append(
         &mut self,
         header: LeaderHeader,
@@ -188,7 +196,8 @@ impl Progress {
         let before = Position { epoch: log.epoch_at(prev)?, index: prev };
         let mut entries = log.slice(OpIndex(prev.0 + 1), APPEND_BYTES_MAX);
         if matches!(self.flow, Flow::Probe { .. }) {
-            // One that takes long may be on its way still: the answer comes after it, and says whether it is needed again.
+            // Probes omit oversized entries. The original may still be in flight, and the probe's
+            // response shows whether to resend it.
             entries.retain(|entry| entry.byte_len() <= APPEND_BYTES_MAX);
         }
         let n = entries.len() as u64;
@@ -200,21 +209,21 @@ impl Progress {
         Some(n)
     }
 
-    /// Takes what the mirror says of itself. Rule R7: not what an earlier start of its node has said. False: it says
-    /// nothing that counts.
+    /// Records an ack, and returns `false` if it is ignored. Rule R7: acks from an earlier
+    /// incarnation do not count.
     pub(super) fn on_ack(&mut self, ack: &Ack, log: &OpLog, now: Timestamp) -> bool {
-        let known = self.incarnation.unwrap_or_default();
-        if ack.rid != self.rid || ack.incarnation < known {
+        let current = self.incarnation.unwrap_or_default();
+        if ack.rid != self.rid || ack.incarnation < current {
             return false;
         }
-        if ack.incarnation > known {
+        if ack.incarnation > current {
             self.incarnation = Some(ack.incarnation);
             (self.received, self.durable) = (ack.received, ack.durable);
             self.progress_at = now;
             self.flow = Flow::Stream { next: OpIndex(ack.received.0 + 1), bytes_in_flight: 0 };
         }
         if ack.lacks_upto != self.lacks_upto {
-            // A copy has taken the place of its log, which may have gone further.
+            // A snapshot has replaced the follower's log, so its indexes may have gone back.
             (self.received, self.durable) = (ack.received, ack.durable);
             self.progress_at = now;
         }
@@ -240,7 +249,8 @@ impl Progress {
         true
     }
 
-    /// The mirror lacks what comes before: the leader goes back to where both may agree.
+    /// Handles a log mismatch by moving the probe back to where the logs may match. Returns `false`
+    /// for an outdated response.
     pub(super) fn on_conflict(&mut self, conflict: &Conflict, log: &OpLog) -> bool {
         if conflict.rid != self.rid {
             return false;
@@ -252,7 +262,7 @@ impl Progress {
                 self.flow = Flow::Probe { prev: both, requested: false };
                 true
             }
-            // Something was lost on the way.
+            // A message was lost.
             Flow::Stream { next, .. } if (self.received..next).contains(&conflict.prev.index) => {
                 self.rewind();
                 true
@@ -261,7 +271,7 @@ impl Progress {
         }
     }
 
-    /// The connection is new, or an answer is overdue: what was sent may be lost.
+    /// Goes back to probing after a reconnect or a timeout, since messages may be lost.
     pub(super) fn rewind(&mut self) {
         self.flow = match self.flow {
             Flow::Probe { prev, .. } => Flow::Probe { prev, requested: false },
@@ -270,7 +280,7 @@ impl Progress {
         };
     }
 
-    /// Begins to copy the state after `at`, which has these publishes.
+    /// Starts a transfer of the snapshot at `at`, with its producer state.
     pub(super) fn begin_snapshot(
         &mut self,
         at: Position,
@@ -283,21 +293,22 @@ impl Progress {
         (self.sent_at, self.progress_at) = (now, now);
     }
 
-    /// Asks for the first part that the mirror lacks.
+    /// Requests the first part that the follower has not acknowledged.
     pub(super) fn request_part(&mut self, now: Timestamp, fx: &mut Effects) {
         if let (Flow::Snapshot { at, part }, Some(snapshot)) = (self.flow, &mut self.snapshot) {
             self.sent_at = now;
             (snapshot.requested, snapshot.bytes_in_flight, snapshot.continues) = (part, 0, false);
             snapshot.parts.clear();
             if part == 0 {
-                // What has arrived is to be said anew, since the others depend on what the mirror has.
+                // The later parts depend on the follower's response to part 0, so earlier acks no
+                // longer count.
                 snapshot.sent = 0;
             }
             fx.supplies.push(SnapshotRead { node: self.node, at, part, has: snapshot.has.clone() });
         }
     }
 
-    /// Sends a part of the copy, if it is the one that was asked for, and asks for the next unless enough is on its way.
+    /// Sends a part if it is the requested one, and requests the next unless the window is full.
     pub(super) fn send_part(
         &mut self,
         header: LeaderHeader,
@@ -305,7 +316,7 @@ impl Progress {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let PreparedPart { at, part, follows, natural, state } = prepared;
+        let PreparedPart { at, part, next_part, natural, state } = prepared;
         let Some(snapshot) = &mut self.snapshot else { return };
         if self.flow.snapshot_position() != Some(at) || snapshot.requested != part {
             return;
@@ -314,11 +325,11 @@ impl Progress {
         snapshot.sent = snapshot.sent.max(part + 1);
         snapshot.parts.push_back((part, state.len()));
         snapshot.bytes_in_flight += state.len();
-        // What has to be in the others is known when the first has arrived.
-        snapshot.continues = part > 0 && follows == NextPart::AtOnce;
+        // After part 0, wait for the follower to report the messages that it already has.
+        snapshot.continues = part > 0 && next_part == NextPart::AtOnce;
         let LeaderHeader { queue, epoch, leader, cfg, .. } = header;
-        let (rid, last) = (self.rid, follows == NextPart::Nothing);
-        // Of later publishes the entries tell, which follow.
+        let (rid, last) = (self.rid, next_part == NextPart::Nothing);
+        // Later publishes reach the follower through the log entries after the snapshot.
         let sessions = if last { snapshot.sessions.clone() } else { Vec::new() };
         let part = SnapshotPart {
             queue,
@@ -337,7 +348,7 @@ impl Progress {
         self.request_next_part(fx);
     }
 
-    /// Asks for the part behind those that are on their way, unless they are enough.
+    /// Requests the next part unless the window is full.
     fn request_next_part(&mut self, fx: &mut Effects) {
         if let (Flow::Snapshot { at, .. }, Some(snapshot)) = (self.flow, &mut self.snapshot)
             && snapshot.bytes_in_flight < WINDOW_BYTES_MAX
@@ -349,7 +360,8 @@ impl Progress {
         }
     }
 
-    /// Parts have arrived. Asks for the next if that makes room, or for an earlier one if the mirror begins again.
+    /// Records a snapshot ack. Requests the next part if the window has room, or an earlier one if
+    /// the follower has started over.
     pub(super) fn on_snapshot_ack(&mut self, ack: &SnapshotAck, now: Timestamp, fx: &mut Effects) {
         let (Flow::Snapshot { at, part }, Some(snapshot)) = (&mut self.flow, &mut self.snapshot)
         else {
@@ -373,20 +385,20 @@ impl Progress {
         }
     }
 
-    /// The state that is being copied: the log behind it must stay.
+    /// Returns the index of the snapshot that is being sent. The log after it must be retained.
     pub(super) fn snapshot_index(&self) -> Option<OpIndex> {
         self.flow.snapshot_position().map(|at| at.index)
     }
 
-    /// Bytes of that state that are on their way.
+    /// Returns the snapshot bytes in flight.
     pub(super) fn snapshot_bytes_in_flight(&self) -> usize {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.bytes_in_flight)
     }
 
-    /// When it is time to look after it again.
+    /// Returns when the resend timeout expires.
     pub(super) fn resend_at(&self) -> Timestamp {
-        let longer = self.snapshot_bytes_in_flight() / PART_BYTES_PER_MS;
-        self.sent_at.plus(RESEND_AFTER_MS + longer as u64)
+        let extra_ms = self.snapshot_bytes_in_flight() / PART_BYTES_PER_MS;
+        self.sent_at.plus(RESEND_AFTER_MS + extra_ms as u64)
     }
 }
 
@@ -396,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_part_of_a_copy_is_given_the_time_that_it_needs() {
+    fn large_snapshot_part_extends_the_resend_timeout() {
         let (now, at) = (Timestamp(1_000), Position::default());
         let (queue, epoch, leader) = (QueueId(1), Epoch(1), NodeId(1));
         let header =
@@ -405,7 +417,7 @@ mod tests {
         follower.begin_snapshot(at, Vec::new(), now);
         let state = vec![0; 8 << 20].into();
         let prepared =
-            PreparedPart { at, part: 0, follows: NextPart::AtOnce, natural: false, state };
+            PreparedPart { at, part: 0, next_part: NextPart::AtOnce, natural: false, state };
         follower.send_part(header, prepared, now, &mut Effects::default());
         assert_eq!(follower.resend_at(), now.plus(RESEND_AFTER_MS + 1024));
         let (node, rid) = (NodeId(2), ReplicaId(2));
@@ -417,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_copy_follow_each_other_until_enough_is_on_its_way() {
+    fn snapshot_parts_are_pipelined_up_to_the_window() {
         let (now, at, has) = (Timestamp(1_000), Position::default(), vec![(0, 7)]);
         let (queue, node, rid, epoch) = (QueueId(1), NodeId(2), ReplicaId(2), Epoch(1));
         let header = LeaderHeader {
@@ -433,11 +445,11 @@ mod tests {
         follower.request_part(now, &mut fx);
         let send = |follower: &mut Progress, fx: &mut Effects| {
             let mut sent = Vec::new();
-            while let Some(supply) = fx.supplies.pop() {
-                let (part, state) = (supply.part, vec![0; WINDOW_BYTES_MAX / 3].into());
-                assert!(part == 0 || supply.has == has);
-                let follows = if part == 6 { NextPart::Nothing } else { NextPart::AtOnce };
-                let prepared = PreparedPart { at, part, follows, natural: false, state };
+            while let Some(read) = fx.supplies.pop() {
+                let (part, state) = (read.part, vec![0; WINDOW_BYTES_MAX / 3].into());
+                assert!(part == 0 || read.has == has);
+                let next_part = if part == 6 { NextPart::Nothing } else { NextPart::AtOnce };
+                let prepared = PreparedPart { at, part, next_part, natural: false, state };
                 follower.send_part(header, prepared, now, fx);
                 sent.push(part);
             }
@@ -451,16 +463,16 @@ mod tests {
         };
         assert_eq!(send(&mut follower, &mut fx), [0]);
         assert_eq!(arrives(&mut follower, 1), [1, 2, 3, 4]);
-        // What was never sent cannot have arrived.
+        // An ack for a part that was never sent is ignored.
         assert!(arrives(&mut follower, 6).is_empty());
         assert_eq!(arrives(&mut follower, 2), [5]);
         assert_eq!(arrives(&mut follower, 5), [6]);
-        // It has lost what it had.
+        // The follower has lost the parts that it had.
         assert_eq!(arrives(&mut follower, 0), [0]);
     }
 
     #[test]
-    fn large_entries_wait_until_others_have_arrived() {
+    fn large_entries_are_limited_by_the_byte_window() {
         let (now, queue, epoch) = (Timestamp(1_000), QueueId(1), Epoch(1));
         let bytes: Arc<[u8]> = vec![0; WINDOW_BYTES_MAX / 4].into();
         let op = OpBytes { origin: None, bytes };

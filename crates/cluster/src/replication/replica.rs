@@ -1,8 +1,8 @@
-//! One copy of one queue on this node. What both a leader and a mirror have is here; what only one of them does is in
-//! `leader` and `mirror`.
+//! One replica of one queue: the state that both roles share. The role-specific logic is in
+//! `leader` and `follower`.
 //!
-//! The copy is the log and how far it is committed. What the ops mean is the queue's business: it applies what is
-//! committed, and when its copy begins to lead also what is behind that.
+//! A replica manages the log and the commit index, and treats ops as opaque. The queue applies
+//! committed ops, and also the uncommitted tail when its replica becomes the leader.
 
 use super::effects::{Effects, ReplicaEvent, Write, WriteKind};
 use super::follower::Follower;
@@ -17,33 +17,35 @@ use crate::metadata::{Handover, LeaderRef, QueueAssignment};
 use leveret_engine::{OpIndex, QueueId, Timestamp};
 use std::sync::Arc;
 
-/// How long a mirror may have something to do and get no further before its leader asks to go on without it, in
-/// milliseconds. Confirms wait for as long.
+/// How long a follower may be behind without progress before the leader proposes to remove it from
+/// the ISR, in milliseconds. Confirms stall for that long.
 pub const ISR_LAG_MS: u64 = 2_000;
 
-/// What was found on disk of a copy.
+/// A replica's state as recovered from disk.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveredReplica {
-    /// Its life; that of a copy that was never here is in the record of its queue.
+    /// The replica id. A new replica has the default, and takes its id from the assignment.
     pub rid: ReplicaId,
-    /// The history it belongs to.
+    /// The history that it belongs to: the number of unclean promotions.
     pub lineage: u32,
-    /// The last entry that went into its checkpoint.
+    /// The last entry that its checkpoint includes.
     pub base: Position,
-    /// The publishes of each session up to there, as [`Numbers::written`](super::Numbers::written) has them.
+    /// The producer state at `base`, in the form of
+    /// [`PublishSet::flatten`](super::PublishSet::flatten).
     pub sessions: Vec<(ProducerId, u64)>,
-    /// The copy has nothing of what ops up to here have done; 0 is a whole copy.
+    /// With manual sync, the replica lacks the effects of the ops up to this index; 0 for a
+    /// complete replica.
     pub lacks_upto: OpIndex,
-    /// The entries after the base.
+    /// The entries after `base`.
     pub entries: Vec<Entry>,
 }
 
-/// This copy does not lead: the op has to go to the one that does.
+/// This replica is not the leader, so the op must be sent to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this copy does not lead its queue")]
+#[error("this replica is not the queue's leader")]
 pub struct NotLeader;
 
-/// One copy of one queue.
+/// The replication state machine of one queue on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub(super) queue: QueueId,
@@ -55,16 +57,17 @@ pub struct Replica {
     pub(super) producers: ProducerTable,
     pub(super) commit: OpIndex,
     pub(super) lacks_upto: OpIndex,
-    /// The highest epoch that was heard of: nothing below it is accepted (rule R5).
+    /// The highest epoch seen. Rule R5: messages from lower epochs are rejected.
     pub(super) promised: Epoch,
-    /// What is agreed on of the queue, as far as it is known here. Rule R1: a copy does nothing before it knows.
+    /// The latest assignment seen. Rule R1: a replica does nothing until it has one.
     pub(super) assignment: Option<Arc<QueueAssignment>>,
-    /// From when on those who led before the present epoch deliver no more (rule R14).
+    /// The time from which earlier leaders' leases have expired (rule R14: no delivery without a
+    /// lease).
     deliver_from: Timestamp,
     pub(super) role: Role,
 }
 
-/// What a copy is.
+/// A replica's role, with its state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Role {
     Leader(Leader),
@@ -72,7 +75,7 @@ pub(super) enum Role {
 }
 
 impl Replica {
-    /// The copy of a queue on a node that was started as `incarnation`.
+    /// Creates a replica from its recovered state. It starts as a follower without an assignment.
     #[must_use]
     pub fn new(
         queue: QueueId,
@@ -99,77 +102,82 @@ impl Replica {
         }
     }
 
-    /// The same with tickets behind one that an earlier copy of the queue may have had: the disk may still tell of its writes.
+    /// Makes write tickets start after `ticket`. The disk may still report writes of an earlier
+    /// replica of the same queue.
     #[must_use]
     pub fn with_tickets_after(mut self, ticket: WriteTicket) -> Self {
         self.log.skip_tickets(ticket);
         self
     }
 
-    /// Its log.
+    /// Returns the log.
     #[must_use]
     pub fn log(&self) -> &OpLog {
         &self.log
     }
 
-    /// How far it is committed, as far as this copy knows.
+    /// Returns the commit index that this replica knows.
     #[must_use]
     pub fn commit(&self) -> OpIndex {
         self.commit
     }
 
-    /// The epoch in which it leads, if it does.
+    /// Returns the epoch if this replica is the leader.
     #[must_use]
     pub fn leader_epoch(&self) -> Option<Epoch> {
         if let Role::Leader(leader) = &self.role { Some(leader.epoch) } else { None }
     }
 
-    /// From when on those who led before the present epoch deliver no more, by this node's clock (rule R14).
+    /// Returns the local time from which earlier leaders can no longer deliver, because their
+    /// leases have expired (rule R14).
     #[must_use]
     pub fn deliver_from(&self) -> Timestamp {
         self.deliver_from
     }
 
-    /// The life of this copy.
+    /// Returns the replica id.
     #[must_use]
     pub fn replica_id(&self) -> ReplicaId {
         self.rid
     }
 
-    /// The history it belongs to (rule R13).
+    /// Returns the replica's history number. Rule R13: each unclean promotion starts a new history.
     #[must_use]
     pub fn lineage(&self) -> u32 {
         self.lineage
     }
 
-    /// It has nothing of what ops up to here have done; 0 is a whole copy.
+    /// Returns the index up to which a replica with manual sync lacks the queue's history; 0 for a
+    /// complete replica.
     #[must_use]
     pub fn lacks_upto(&self) -> OpIndex {
         self.lacks_upto
     }
 
-    /// The committed publishes of each session, as a checkpoint has them ([`Numbers::written`](super::Numbers::written)).
+    /// Returns the committed publishes of each producer, in the checkpoint form of
+    /// [`PublishSet::flatten`](super::PublishSet::flatten).
     #[must_use]
     pub fn producer_positions(&self) -> Vec<(ProducerId, u64)> {
         self.producers.flatten()
     }
 
-    /// What the log has of a session. Of a leader.
+    /// Returns a producer's logged and committed publishes. Only a leader tracks uncommitted ones.
     #[must_use]
-    pub fn producer_state(&self, session: ProducerId) -> ProducerState {
-        self.producers.state(session)
+    pub fn producer_state(&self, producer: ProducerId) -> ProducerState {
+        self.producers.state(producer)
     }
 
-    /// The sessions that have published and have not ended.
+    /// Returns the producers that have published and not ended.
     pub fn open_producers(&self) -> impl Iterator<Item = ProducerId> + '_ {
         self.producers.all()
     }
 
-    /// Takes what is agreed on of the queue. `registered` is the start of this node that is agreed on: rule R1, a process
-    /// that is not the registered one acts on nothing.
+    /// Applies the queue's committed assignment, which may change the role. `registered` is this
+    /// node's incarnation in the metadata. Rule R1: a process that is not the registered one does
+    /// nothing.
     pub fn apply_assignment(
         &mut self,
-        record: &Arc<QueueAssignment>,
+        assignment: &Arc<QueueAssignment>,
         registered: Incarnation,
         now: Timestamp,
         fx: &mut Effects,
@@ -177,65 +185,68 @@ impl Replica {
         let unregistered = registered != self.incarnation
             && !Bug::ActsUnregistered.is_planted()
             && !Bug::LeadsAfterRestart.is_planted();
-        let older = self.assignment.as_ref().is_some_and(|assignment| assignment.cfg > record.cfg);
-        let Some(mine) = record.replica(self.node).filter(|_| !unregistered && !older) else {
+        let older = self.assignment.as_ref().is_some_and(|current| current.cfg > assignment.cfg);
+        let Some(own) = assignment.replica(self.node).filter(|_| !unregistered && !older) else {
             return;
         };
-        if mine.rid != self.rid {
-            self.reset(mine.rid, record.lineage, fx);
+        if own.rid != self.rid {
+            self.reset(own.rid, assignment.lineage, fx);
         }
-        self.lineage = record.lineage;
-        if mine.is_in_sync() && !self.is_ahead_of(record) {
+        self.lineage = assignment.lineage;
+        if own.is_in_sync() && !self.is_ahead_of(assignment) {
             self.lacks_upto = OpIndex(0);
         }
-        if self.leader_epoch().is_some_and(|epoch| epoch < record.epoch) {
+        if self.leader_epoch().is_some_and(|epoch| epoch < assignment.epoch) {
             self.step_down(fx);
         }
-        if self.leader_epoch().is_none() && self.promised < record.epoch {
-            // Rule R5: the agreed state fences as much as a leader's message does.
+        if self.leader_epoch().is_none() && self.promised < assignment.epoch {
+            // Rule R5 (reject lower epochs): an epoch learned from Raft fences just like one in a
+            // leader's message.
             if !Bug::ActsUnregistered.is_planted() {
-                self.promise(record.epoch, fx);
+                self.promise(assignment.epoch, fx);
             }
         }
-        self.update_deliver_from(record, now);
-        let before = self.assignment.replace(record.clone());
+        self.update_deliver_from(assignment, now);
+        let before = self.assignment.replace(assignment.clone());
         let me = LeaderRef { node: self.node, incarnation: self.incarnation };
-        let elected = record.leader == Some(me) && self.promised <= record.epoch;
-        if elected && self.leader_epoch() != Some(record.epoch) {
-            self.become_leader(record, now, fx);
-        } else if self.leader_epoch().is_some() && before.as_ref() != Some(record) {
-            self.on_assignment_change(record, now, fx);
-        } else if let Some(leader) = record.leader.filter(|leader| leader.node != self.node)
+        let elected = assignment.leader == Some(me) && self.promised <= assignment.epoch;
+        if elected && self.leader_epoch() != Some(assignment.epoch) {
+            self.become_leader(assignment, now, fx);
+        } else if self.leader_epoch().is_some() && before.as_ref() != Some(assignment) {
+            self.on_assignment_change(assignment, now, fx);
+        } else if let Some(leader) = assignment.leader.filter(|leader| leader.node != self.node)
             && before.is_none()
             && self.log.end() == Position::default()
         {
-            // Its leader may have heard of it first, and what that has sent was not taken in.
+            // The leader may have seen the assignment first, in which case its messages were
+            // dropped. An ack makes it resend.
             self.ack_to(leader.node, OpIndex(0), fx);
         }
     }
 
-    /// Whether a leader has acted on a later record than this one: its word may come long before that of the agreement.
-    fn is_ahead_of(&self, record: &QueueAssignment) -> bool {
-        record.epoch < self.promised
-            || matches!(&self.role, Role::Follower(follower) if record.cfg <= follower.snapshot_config)
+    /// Returns whether a leader has already acted on a newer assignment. Its messages can arrive
+    /// long before the Raft entry does.
+    fn is_ahead_of(&self, assignment: &QueueAssignment) -> bool {
+        assignment.epoch < self.promised
+            || matches!(&self.role, Role::Follower(follower) if assignment.cfg <= follower.snapshot_config)
     }
 
-    /// Notes for how long earlier leaders may deliver, if somebody else leads now.
-    fn update_deliver_from(&mut self, record: &QueueAssignment, now: Timestamp) {
-        let before = self.assignment.as_ref().map(|assignment| assignment.epoch);
-        if before == Some(record.epoch) {
+    /// On a new epoch, computes how long earlier leaders may still deliver.
+    fn update_deliver_from(&mut self, assignment: &QueueAssignment, now: Timestamp) {
+        let before = self.assignment.as_ref().map(|current| current.epoch);
+        if before == Some(assignment.epoch) {
             return;
         }
-        let follows = before.map(Epoch::next) == Some(record.epoch);
-        self.deliver_from = match record.handover {
+        let is_next_epoch = before.map(Epoch::next) == Some(assignment.epoch);
+        self.deliver_from = match assignment.handover {
             Handover::Settled => now,
-            // As long as the last one had to wait.
-            Handover::EarlierMayRun if follows => self.deliver_from,
+            // Keep the deadline of the previous epoch.
+            Handover::EarlierMayRun if is_next_epoch => self.deliver_from,
             Handover::EarlierMayRun | Handover::LeaseMayRun => now.plus(LEASE_OVER_MS),
         };
     }
 
-    /// Everything up to this write is on the platter.
+    /// Reports that all writes up to `upto` are fsynced.
     pub fn on_durable(&mut self, upto: WriteTicket, now: Timestamp, fx: &mut Effects) {
         let before = self.log.durable();
         self.log.mark_durable(upto);
@@ -246,7 +257,8 @@ impl Replica {
         }
     }
 
-    /// Takes a message of another copy. One that is stale, or for another life of this copy, changes nothing.
+    /// Handles a message from another replica. A message from an old epoch, or for another replica
+    /// id, changes nothing.
     pub fn receive(&mut self, message: ReplicaMessage, now: Timestamp, fx: &mut Effects) {
         match message {
             ReplicaMessage::Append(append) => self.on_append(append, fx),
@@ -258,17 +270,19 @@ impl Replica {
         }
     }
 
-    /// Lets entries go that are committed and stored elsewhere; not those that have to follow a copy under way, unless the
-    /// log has more than `bytes_max` by then: that copy is followed by another one of what it lacks. Answers with what is
-    /// left.
+    /// Drops committed entries up to `upto`, which the caller has stored elsewhere, and returns the
+    /// new base index.
+    ///
+    /// The entries after a snapshot in transfer are retained unless the log exceeds `bytes_max`. In
+    /// that case the follower later gets another snapshot of the difference.
     pub fn compact(&mut self, upto: OpIndex, bytes_max: usize) -> OpIndex {
         let mut upto = upto.min(self.commit);
         if let Role::Leader(leader) = &self.role
             && self.log.byte_len() <= bytes_max
         {
-            // Where some of them are gone already, the others are of no use.
-            let followed = leader.snapshot_index().filter(|at| *at >= self.log.base().index);
-            upto = followed.fold(upto, OpIndex::min);
+            // Ignore a snapshot whose following entries are already partly gone.
+            let in_transfer = leader.snapshot_index().filter(|at| *at >= self.log.base().index);
+            upto = in_transfer.fold(upto, OpIndex::min);
         }
         if upto > self.log.base().index {
             self.log.compact(upto);
@@ -276,14 +290,14 @@ impl Replica {
         self.log.base().index
     }
 
-    /// Somebody knows of a later epoch.
+    /// Steps down if a peer has seen a later epoch.
     fn on_stale(&mut self, stale: &StaleEpoch, fx: &mut Effects) {
         if self.leader_epoch().is_some_and(|epoch| epoch < stale.promised) {
             self.promise(stale.promised, fx);
         }
     }
 
-    /// From now on nothing below this epoch is accepted.
+    /// Becomes a follower that rejects all epochs below `epoch`.
     pub(super) fn promise(&mut self, epoch: Epoch, fx: &mut Effects) {
         self.step_down(fx);
         self.promised = epoch;
@@ -298,11 +312,11 @@ impl Replica {
         }
     }
 
-    /// The copy has a new life: what it held is not a part of it.
+    /// Discards the replica's state, because the assignment has given it a new id.
     fn reset(&mut self, rid: ReplicaId, lineage: u32, fx: &mut Effects) {
         self.step_down(fx);
         if lineage > self.lineage && self.rid != ReplicaId::default() {
-            // Rule R13: set aside, so that an operator may look at it.
+            // Rule R13: after an unclean promotion the old data is quarantined for the operator.
             fx.happened.push(ReplicaEvent::Quarantined { rid: self.rid });
         }
         self.rid = rid;
@@ -321,7 +335,8 @@ impl Replica {
         fx.writes.push(Write { ticket, what });
     }
 
-    /// Says how far this mirror is. Rule R7: on disk is only what the disk has said so of.
+    /// Sends this follower's progress to the leader. Rule R7: only fsynced entries are reported as
+    /// durable.
     pub(super) fn ack(&self, fx: &mut Effects) {
         let Role::Follower(follower) = &self.role else { return };
         if let Some(leader) = follower.leader.filter(|_| follower.matched > OpIndex(0)) {

@@ -1,13 +1,14 @@
-//! What a disk keeps of a copy: what stands in group commits and at the head of checkpoints, and what a start makes of
-//! both. The bytes are postcard; what is written down has the variants by their number: new ones go to the end.
+//! A replica's disk formats: its log writes in commit records and the head of its checkpoints, and
+//! recovery from both. They are postcard-encoded, so add new variants at the end.
 //!
 //! ```text
 //!  group commits:  Begins ─ Append ─ Append ─ Truncate ─ Append ─ ...           ─ Ends
 //!  checkpoints:                          Head(base) + the queue's state, at or behind base
 //! ```
 //!
-//! A checkpoint is the state of the queue after some op that is committed. The log goes on from its `base`, which may lie
-//! before that op: what lies between is in the state already, but for messages that only the log has.
+//! A checkpoint is the queue's state after some committed op. The log continues from the head's
+//! `base`, which may be before that op. The entries in between are already reflected in the state,
+//! but the log holds the only copy of their messages.
 
 mod producers;
 
@@ -24,66 +25,68 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Which life of a copy something belongs to.
+/// Identifies the replica that stored data belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaIdentity {
-    /// The copy.
+    /// The replica id.
     pub rid: ReplicaId,
-    /// The history it belongs to.
+    /// The history that it belongs to: the number of unclean promotions.
     pub lineage: u32,
-    /// It has nothing of what ops up to here have done.
+    /// With manual sync, the replica lacks the effects of the ops up to this index.
     pub lacks_upto: OpIndex,
 }
 
-/// What a group commit keeps of one copy.
+/// One change of a replica's log, as stored in a commit record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogWrite {
-    /// The queue is a copy from here on. What it did before, up to `base`, stands in ops of its own.
+    /// The queue is replicated from here on. Its ops up to `base` are stored as those of an
+    /// unreplicated queue.
     Begins {
-        /// The copy.
+        /// The replica's identity.
         life: ReplicaIdentity,
-        /// The last op before.
+        /// The last op before replication began.
         base: Position,
     },
-    /// Something of its life has changed.
+    /// The replica's identity has changed.
     Life(ReplicaIdentity),
-    /// Entries that follow one another.
+    /// Appends consecutive entries.
     Append {
-        /// The index of the first.
+        /// The index of the first entry.
         first: OpIndex,
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// Nothing from this entry on counts any more.
+    /// Discards the entries from `first` on.
     Truncate {
-        /// The first that does not.
+        /// The first discarded index.
         first: OpIndex,
     },
-    /// The queue has no other copy from here on, and all of the log is done.
+    /// The queue is unreplicated from here on, and its whole log is applied.
     Ends,
 }
 
-/// What stands before the queue's state in the checkpoint of a copy.
+/// The replication state that precedes the queue's state in a replica's checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointHead {
-    /// The copy.
+    /// The replica's identity.
     pub life: ReplicaIdentity,
-    /// Where the log goes on.
+    /// The position after which the log continues.
     pub base: Position,
-    /// The committed publishes of each session, as [`Numbers::written`](super::Numbers::written) has them.
+    /// The committed publishes of each producer, in the form of
+    /// [`PublishSet::flatten`](super::PublishSet::flatten).
     pub sessions: Vec<(ProducerId, u64)>,
 }
 
-/// What one part of a copy on its way to a mirror holds.
+/// The contents of a [`SnapshotPart`](super::SnapshotPart).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotPayload {
     /// A chunk of messages.
     Chunk(SnapshotChunk),
-    /// A chunk that is gone meanwhile: nothing that was in it is to be told.
+    /// A chunk that has been deleted in the meantime; none of its messages is needed.
     Gone,
-    /// The queue's state, with the last part.
+    /// The queue's state, in the last part.
     State(#[serde(with = "shared_bytes")] Arc<[u8]>),
-    /// Nothing yet: the mirror says what it need not be sent.
+    /// The empty first part. The follower responds with the messages that it already has.
     Begins,
 }
 
@@ -96,13 +99,13 @@ pub struct SnapshotChunk {
     pub first: u64,
     /// The position after its last one.
     pub end: u64,
-    /// Messages in it.
+    /// The number of messages.
     pub n: u32,
-    /// Bytes of their bodies.
+    /// The total size of their bodies, in bytes.
     pub bytes: u64,
     /// The earliest expiry.
     pub min_expiry: u64,
-    /// When the first of them arrived.
+    /// The arrival time of the first message.
     pub first_at: u64,
     /// The flags of the store's index.
     pub flags: u8,
@@ -111,19 +114,21 @@ pub struct SnapshotChunk {
     pub data: Arc<[u8]>,
 }
 
-/// Bytes that are none of these.
+/// Stored or received replica data cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the replica data is corrupt or has an unknown format")]
 pub struct ReplicaDecodeError;
 
-/// Ops of so many bytes are told by [`write_kept`]: smaller ones are not worth it.
+/// The op size from which [`encode_writes`] reports an op's location. It does not pay off for
+/// smaller ops.
 const LARGE_OP: usize = 4096;
 
-/// Appends the bytes of what a group commit keeps of one copy. Says where there the large ops are, and of which entries.
-pub fn encode_writes(kept: &[LogWrite], out: &mut Vec<u8>) -> Vec<(Position, Range<usize>)> {
-    // Only a value that does not know its length fails, and this is none.
-    let runs = postcard::serialize_with_flavor(kept, SpanRecorder { out, runs: Vec::new() });
-    let entries = kept.iter().flat_map(|kept| match kept {
+/// Appends the encoded log writes of one replica to `out`. Returns the log position and the byte
+/// range in `out` of each large op.
+pub fn encode_writes(writes: &[LogWrite], out: &mut Vec<u8>) -> Vec<(Position, Range<usize>)> {
+    // Serialisation fails only for a sequence of unknown length, and there is none.
+    let spans = postcard::serialize_with_flavor(writes, SpanRecorder { out, spans: Vec::new() });
+    let entries = writes.iter().flat_map(|log_write| match log_write {
         LogWrite::Append { first, entries } => (first.0..).zip(entries.as_slice()),
         _ => (0..).zip(&[][..]),
     });
@@ -133,13 +138,14 @@ pub fn encode_writes(kept: &[LogWrite], out: &mut Vec<u8>) -> Vec<(Position, Ran
         }
         _ => None,
     });
-    large.zip(runs.unwrap_or_default()).collect()
+    large.zip(spans.unwrap_or_default()).collect()
 }
 
-/// Notes where long runs of bytes come to lie. Of what is kept only ops are any.
+/// A postcard flavor that records the range of each long byte string. In a [`LogWrite`] only ops
+/// are byte strings.
 struct SpanRecorder<'a> {
     out: &'a mut Vec<u8>,
-    runs: Vec<Range<usize>>,
+    spans: Vec<Range<usize>>,
 }
 
 impl Flavor for SpanRecorder<'_> {
@@ -149,7 +155,7 @@ impl Flavor for SpanRecorder<'_> {
         let start = self.out.len();
         self.out.extend_from_slice(bytes);
         if bytes.len() >= LARGE_OP {
-            self.runs.push(start..self.out.len());
+            self.spans.push(start..self.out.len());
         }
         Ok(())
     }
@@ -160,38 +166,38 @@ impl Flavor for SpanRecorder<'_> {
     }
 
     fn finalize(self) -> postcard::Result<Self::Output> {
-        Ok(self.runs)
+        Ok(self.spans)
     }
 }
 
-/// Reads what [`write_kept`] wrote.
+/// Decodes the output of [`encode_writes`].
 ///
 /// # Errors
-/// [`Unreadable`].
+/// [`ReplicaDecodeError`].
 pub fn decode_writes(bytes: &[u8]) -> Result<Vec<LogWrite>, ReplicaDecodeError> {
     match postcard::take_from_bytes(bytes) {
-        Ok((kept, [])) => Ok(kept),
+        Ok((writes, [])) => Ok(writes),
         _ => Err(ReplicaDecodeError),
     }
 }
 
 impl CheckpointHead {
-    /// Appends its bytes.
+    /// Appends the encoded head to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         write(self, out);
     }
 
-    /// Reads them, and gives what comes after.
+    /// Decodes a head, and returns the bytes after it.
     ///
     /// # Errors
-    /// [`Unreadable`].
+    /// [`ReplicaDecodeError`].
     pub fn read(bytes: &[u8]) -> Result<(Self, &[u8]), ReplicaDecodeError> {
         postcard::take_from_bytes(bytes).map_err(|_| ReplicaDecodeError)
     }
 }
 
 impl SnapshotPayload {
-    /// Its bytes.
+    /// Encodes the payload.
     #[must_use]
     pub fn to_bytes(&self) -> Arc<[u8]> {
         let mut out = Vec::new();
@@ -199,10 +205,10 @@ impl SnapshotPayload {
         out.into()
     }
 
-    /// Reads them.
+    /// Decodes a payload.
     ///
     /// # Errors
-    /// [`Unreadable`].
+    /// [`ReplicaDecodeError`].
     pub fn read(bytes: &[u8]) -> Result<Self, ReplicaDecodeError> {
         match postcard::take_from_bytes(bytes) {
             Ok((state, [])) => Ok(state),
@@ -212,13 +218,13 @@ impl SnapshotPayload {
 }
 
 fn write<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
-    // Only a value that does not know its length fails, and none of these is one.
+    // Serialisation fails only for a sequence of unknown length, and these types have none.
     if let Ok(bytes) = postcard::to_extend(value, std::mem::take(out)) {
         *out = bytes;
     }
 }
 
-/// A copy as a start finds it: first its checkpoint, then what the group commits keep, oldest first.
+/// Rebuilds a replica's log at startup, from its checkpoint and then its log writes, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaRecovery {
     head: CheckpointHead,
@@ -226,25 +232,25 @@ pub struct ReplicaRecovery {
 }
 
 impl ReplicaRecovery {
-    /// A copy of which there is a checkpoint.
+    /// Starts recovery from a checkpoint.
     #[must_use]
     pub fn with_head(head: CheckpointHead) -> Self {
         Self { head, entries: Vec::new() }
     }
 
-    /// A copy that begins in a group commit.
+    /// Starts recovery from a [`LogWrite::Begins`].
     #[must_use]
     pub fn starting_at(life: ReplicaIdentity, base: Position) -> Self {
         Self::with_head(CheckpointHead { life, base, sessions: Vec::new() })
     }
 
-    /// Takes in what is kept of it; not [`Kept::Ends`].
-    pub fn replay(&mut self, kept: LogWrite) {
-        match kept {
+    /// Replays one log write. The caller handles [`LogWrite::Ends`].
+    pub fn replay(&mut self, log_write: LogWrite) {
+        match log_write {
             LogWrite::Begins { life, base } if base.index > self.head.base.index => {
                 *self = Self::starting_at(life, base);
             }
-            // The checkpoint is of a later time.
+            // The checkpoint is newer.
             LogWrite::Begins { .. } | LogWrite::Ends => {}
             LogWrite::Life(life) => self.head.life = life,
             LogWrite::Append { first, entries } => self.append(first, entries),
@@ -258,33 +264,33 @@ impl ReplicaRecovery {
     fn append(&mut self, first: OpIndex, entries: Vec<Entry>) {
         let base = self.head.base.index.0;
         let next = base + self.entries.len() as u64 + 1;
-        // What went into the checkpoint before it was retired. Behind a gap is the tail of a log that was cut off and replaced:
-        // its record has stayed for another queue.
-        let Some(known) = next.checked_sub(first.0) else { return };
-        if next == base + 1 || known == 0 {
-            let known = usize::try_from(known).unwrap_or(usize::MAX);
-            self.entries.extend(entries.into_iter().skip(known));
+        // Skip entries that the checkpoint already covers. Entries after a gap are the tail of a
+        // log that was truncated and replaced; their commit record was retained for another queue.
+        let Some(overlap) = next.checked_sub(first.0) else { return };
+        if next == base + 1 || overlap == 0 {
+            let overlap = usize::try_from(overlap).unwrap_or(usize::MAX);
+            self.entries.extend(entries.into_iter().skip(overlap));
         }
     }
 
-    /// Where its log goes on.
+    /// Returns the position after which the log continues.
     #[must_use]
     pub fn base(&self) -> Position {
         self.head.base
     }
 
-    /// The entries of its log.
+    /// Returns the recovered entries.
     pub fn entries(&self) -> impl Iterator<Item = (OpIndex, &Entry)> {
         (self.head.base.index.0 + 1..).map(OpIndex).zip(&self.entries)
     }
 
-    /// The life it has.
+    /// Returns the replica's identity.
     #[must_use]
     pub fn identity(&self) -> ReplicaIdentity {
         self.head.life
     }
 
-    /// What a [`Replica`](super::Replica) begins with.
+    /// Returns the initial state for a [`Replica`](super::Replica).
     #[must_use]
     pub fn finish(self) -> RecoveredReplica {
         let CheckpointHead { life, base, sessions } = self.head;
@@ -308,32 +314,34 @@ mod tests {
         LogWrite::Append { first: OpIndex(first), entries: vec![entry; n] }
     }
 
-    fn epochs(copy: &ReplicaRecovery) -> Vec<(u64, u64)> {
-        copy.entries().map(|(index, entry)| (index.0, entry.epoch.0)).collect()
+    fn epochs(recovery: &ReplicaRecovery) -> Vec<(u64, u64)> {
+        recovery.entries().map(|(index, entry)| (index.0, entry.epoch.0)).collect()
     }
 
     #[test]
-    fn what_was_cut_off_does_not_come_back() {
-        let mut copy = ReplicaRecovery::starting_at(ReplicaIdentity::default(), at(0, 4));
-        for kept in [append(1, 5, 3), LogWrite::Truncate { first: OpIndex(6) }, append(2, 6, 1)] {
-            copy.replay(kept);
+    fn truncated_entries_are_not_recovered() {
+        let mut recovery = ReplicaRecovery::starting_at(ReplicaIdentity::default(), at(0, 4));
+        for log_write in
+            [append(1, 5, 3), LogWrite::Truncate { first: OpIndex(6) }, append(2, 6, 1)]
+        {
+            recovery.replay(log_write);
         }
-        assert_eq!(epochs(&copy), [(5, 1), (6, 2)]);
+        assert_eq!(epochs(&recovery), [(5, 1), (6, 2)]);
     }
 
     #[test]
-    fn the_tail_of_a_log_that_was_replaced_is_left_out() {
-        let mut copy = ReplicaRecovery::starting_at(ReplicaIdentity::default(), at(2, 6));
-        copy.replay(append(1, 9, 2));
-        assert_eq!(epochs(&copy), []);
+    fn tail_of_a_replaced_log_is_ignored() {
+        let mut recovery = ReplicaRecovery::starting_at(ReplicaIdentity::default(), at(2, 6));
+        recovery.replay(append(1, 9, 2));
+        assert_eq!(epochs(&recovery), []);
     }
 
     #[test]
-    fn of_a_log_only_what_is_behind_the_checkpoint_counts() {
+    fn only_entries_after_the_checkpoint_are_recovered() {
         let head = CheckpointHead { base: at(2, 6), ..CheckpointHead::default() };
-        let mut copy = ReplicaRecovery::with_head(head);
+        let mut recovery = ReplicaRecovery::with_head(head);
         let life = ReplicaIdentity { rid: ReplicaId(9), ..ReplicaIdentity::default() };
-        let kept = [
+        let writes = [
             LogWrite::Begins { life, base: at(0, 4) },
             append(1, 5, 3),
             LogWrite::Truncate { first: OpIndex(6) },
@@ -341,30 +349,30 @@ mod tests {
             append(2, 8, 1),
         ];
         let mut bytes = vec![7];
-        encode_writes(&kept, &mut bytes);
-        for kept in decode_writes(&bytes[1..]).unwrap() {
-            copy.replay(kept);
+        encode_writes(&writes, &mut bytes);
+        for log_write in decode_writes(&bytes[1..]).unwrap() {
+            recovery.replay(log_write);
         }
-        assert_eq!(epochs(&copy), [(7, 2), (8, 2)]);
-        assert_eq!(copy.identity(), ReplicaIdentity::default());
+        assert_eq!(epochs(&recovery), [(7, 2), (8, 2)]);
+        assert_eq!(recovery.identity(), ReplicaIdentity::default());
         assert_eq!(decode_writes(&bytes), Err(ReplicaDecodeError));
     }
 
     #[test]
-    fn where_large_ops_are_is_told() {
+    fn encode_writes_reports_the_ranges_of_large_ops() {
         let entry = |epoch, bytes: Vec<u8>| {
             let op = OpBytes { origin: None, bytes: bytes.into() };
             Entry { epoch: Epoch(epoch), payload: Payload::Op(op) }
         };
         let (small, large) = (entry(2, vec![1; 100]), entry(3, vec![2; LARGE_OP]));
         let entries = vec![small, large, entry(3, vec![3; 2 * LARGE_OP])];
-        let kept = [LogWrite::Append { first: OpIndex(7), entries }, LogWrite::Ends];
+        let writes = [LogWrite::Append { first: OpIndex(7), entries }, LogWrite::Ends];
         let mut bytes = vec![9; 5];
-        let told = encode_writes(&kept, &mut bytes);
-        assert_eq!(decode_writes(&bytes[5..]).unwrap(), kept);
-        let positions = told.iter().map(|(position, _)| *position);
+        let large_ops = encode_writes(&writes, &mut bytes);
+        assert_eq!(decode_writes(&bytes[5..]).unwrap(), writes);
+        let positions = large_ops.iter().map(|(position, _)| *position);
         assert_eq!(positions.collect::<Vec<_>>(), [at(3, 8), at(3, 9)]);
-        let ops = told.into_iter().map(|(_, op)| bytes[op].to_vec());
+        let ops = large_ops.into_iter().map(|(_, op)| bytes[op].to_vec());
         assert_eq!(ops.collect::<Vec<_>>(), [vec![2; LARGE_OP], vec![3; 2 * LARGE_OP]]);
     }
 }

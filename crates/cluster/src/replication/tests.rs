@@ -1,4 +1,4 @@
-//! The replication of queues under test: rules one by one, a model that is searched, and a simulator.
+//! Replication tests: scenarios for single rules, a model checker, and a seeded simulator.
 
 mod model;
 mod replicas;

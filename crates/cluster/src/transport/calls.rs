@@ -1,4 +1,4 @@
-//! Questions and answers: the calling end, and the called one.
+//! Request-response calls: the client and the server side of a call connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,59 +13,62 @@ use super::{CallHandler, Identity};
 use crate::ids::{Incarnation, NodeId};
 use crate::wire::{ClusterId, Frame, PAYLOAD_BYTES_MAX};
 
-/// Questions that wait to be written to one node, at most.
+/// The most requests queued for one peer.
 pub(super) const QUEUED_CALLS_MAX: usize = 256;
 
-/// Questions of one node that are answered at a time, at most; more are not read meanwhile.
+/// The most requests of one peer that are handled concurrently. Reading pauses at the limit.
 const CONCURRENT_CALLS_MAX: usize = 64;
 
-/// How long nothing comes over a connection on which something should before it is given up: a cut is not noticed
-/// otherwise for minutes.
+/// How long a connection may be silent while a response is due before it is closed. TCP alone takes
+/// minutes to detect a network partition.
 pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How often that is looked at.
+/// How often that timeout is checked.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why there is no answer. The question may have been heard all the same.
+/// Why a call got no response. The peer may still have handled the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It is not known where the node is.
-    #[error("there is no way to node {0}")]
+    /// The node's address is unknown.
+    #[error("the address of node {0} is unknown")]
     NoWay(NodeId),
-    /// There is no connection, or it has ended.
+    /// There is no connection, or it closed during the call.
     #[error("node {0} is not connected")]
     NotConnected(NodeId),
-    /// The answer takes too long.
-    #[error("node {0} does not answer")]
+    /// The call timed out.
+    #[error("the request to node {0} timed out")]
     Silent(NodeId),
-    /// The protocol version of the connection cannot carry the question, so it was not sent.
+    /// The connection's protocol version cannot carry the request, so it was not sent.
     #[error("node {0} speaks an older version of the cluster protocol")]
     OldProtocol(NodeId),
 }
 
-/// A question, and where its answer is waited for.
+/// A queued request, with the channel for its response.
 pub(super) struct PendingCall {
     frame: Frame,
-    /// Given `None` if the question is too new for the connection.
-    tell: oneshot::Sender<Option<Frame>>,
+    /// Receives `None` if the request is too new for the connection.
+    reply: oneshot::Sender<Option<Frame>>,
 }
 
-/// Asks over a peer's connection.
+/// Queues a request for a peer's connection and waits for the response.
 pub(super) async fn request(
     requests: &mpsc::Sender<PendingCall>,
     node: NodeId,
     frame: Frame,
     within: Duration,
 ) -> Result<Frame, CallError> {
-    let answered = timeout(within, async {
-        let (tell, told) = oneshot::channel();
-        requests.send(PendingCall { frame, tell }).await.map_err(|_| CallError::NoWay(node))?;
-        told.await.map_err(|_| CallError::NotConnected(node))?.ok_or(CallError::OldProtocol(node))
+    let result = timeout(within, async {
+        let (reply, response) = oneshot::channel();
+        requests.send(PendingCall { frame, reply }).await.map_err(|_| CallError::NoWay(node))?;
+        response
+            .await
+            .map_err(|_| CallError::NotConnected(node))?
+            .ok_or(CallError::OldProtocol(node))
     });
-    answered.await.unwrap_or(Err(CallError::Silent(node)))
+    result.await.unwrap_or(Err(CallError::Silent(node)))
 }
 
-/// Carries questions there and answers back until the connection ends, or nothing comes back over it.
+/// Sends requests and dispatches responses, until the connection closes or times out.
 pub(super) async fn run_client(
     connection: Connection,
     requests: &mut mpsc::Receiver<PendingCall>,
@@ -73,50 +76,51 @@ pub(super) async fn run_client(
     let version = connection.version();
     let Connection { mut reader, mut writer, .. } = connection;
     let mut waiting: HashMap<u32, oneshot::Sender<Option<Frame>>> = HashMap::new();
-    let mut last = 0_u32;
-    let mut look = tokio::time::interval(PROBE_INTERVAL);
-    let mut quiet = 0;
+    let mut last_id = 0_u32;
+    let mut probe = tokio::time::interval(PROBE_INTERVAL);
+    let mut silent_probes = 0;
     loop {
         tokio::select! {
             request = requests.recv() => {
-                let Some(PendingCall { frame, tell }) = request else { return StreamError::Closed };
+                let Some(PendingCall { frame, reply }) = request else { return StreamError::Closed };
                 if frame.min_version() > version {
-                    // The caller may have given up.
-                    let _ = tell.send(None);
+                    // The caller may have timed out.
+                    let _ = reply.send(None);
                     continue;
                 }
-                last = last.wrapping_add(1);
-                waiting.insert(last, tell);
-                let written = timeout(LINK_TIMEOUT, write(&mut writer, version, &frame, last)).await;
+                last_id = last_id.wrapping_add(1);
+                waiting.insert(last_id, reply);
+                let written = timeout(LINK_TIMEOUT, write(&mut writer, version, &frame, last_id)).await;
                 if let Err(error) = written.unwrap_or(Err(StreamError::TimedOut)) {
                     return error;
                 }
             }
-            answer = reader.next(PAYLOAD_BYTES_MAX) => match answer {
-                Ok((frame, number)) => {
-                    quiet = 0;
-                    if let Some(tell) = waiting.remove(&number) {
-                        // Whoever asked may have given up.
-                        let _ = tell.send(Some(frame));
+            response = reader.next(PAYLOAD_BYTES_MAX) => match response {
+                Ok((frame, id)) => {
+                    silent_probes = 0;
+                    if let Some(reply) = waiting.remove(&id) {
+                        // The caller may have timed out.
+                        let _ = reply.send(Some(frame));
                     }
                 }
                 Err(error) => return error,
             },
-            _ = look.tick() => {
-                quiet = if waiting.is_empty() { 0 } else { quiet + 1 };
-                if PROBE_INTERVAL * quiet > LINK_TIMEOUT {
+            _ = probe.tick() => {
+                silent_probes = if waiting.is_empty() { 0 } else { silent_probes + 1 };
+                if PROBE_INTERVAL * silent_probes > LINK_TIMEOUT {
                     return StreamError::TimedOut;
                 }
-                // Those who have given up leave nothing behind, but what is asked of a node that is there is answered.
-                if quiet == 0 {
-                    waiting.retain(|_, tell| !tell.is_closed());
+                // Drop abandoned calls only while the peer is responsive, so that they still count
+                // towards the timeout.
+                if silent_probes == 0 {
+                    waiting.retain(|_, reply| !reply.is_closed());
                 }
             }
         }
     }
 }
 
-/// Drops questions while there is no connection, so that whoever asks is told at once.
+/// Runs `work` while there is no connection, and fails incoming calls at once.
 pub(super) async fn reject_calls_during<T>(
     requests: &mut mpsc::Receiver<PendingCall>,
     work: impl Future<Output = T>,
@@ -130,7 +134,7 @@ pub(super) async fn reject_calls_during<T>(
     }
 }
 
-/// Answers what comes over a connection until it ends.
+/// Handles requests until the connection closes.
 pub(super) async fn run_server(
     connection: Connection,
     from: NodeId,
@@ -141,26 +145,26 @@ pub(super) async fn run_server(
     let writer = Arc::new(Mutex::new(writer));
     let permits = Arc::new(Semaphore::new(CONCURRENT_CALLS_MAX));
     loop {
-        let (frame, number) = match reader.next(PAYLOAD_BYTES_MAX).await {
+        let (frame, id) = match reader.next(PAYLOAD_BYTES_MAX).await {
             Ok(read) => read,
             Err(error) => return error,
         };
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return StreamError::Closed;
         };
-        let answer = calls.call_in_version(from, version, frame);
+        let response = calls.call_in_version(from, version, frame);
         let writer = Arc::clone(&writer);
         tokio::spawn(async move {
             let _place = permit;
-            let Some(answer) = answer.await else { return };
+            let Some(response) = response.await else { return };
             let mut writer = writer.lock().await;
-            // The reader notices that the connection has ended.
-            let _ = write(&mut *writer, version, &answer, number).await;
+            // The reader detects a broken connection.
+            let _ = write(&mut *writer, version, &response, id).await;
         });
     }
 }
 
-/// Asks a node once, as one that belongs to no cluster.
+/// Makes one call as a node that is not in a cluster.
 pub(super) async fn call_as_non_member(
     identity: &Identity,
     address: &str,
@@ -176,9 +180,9 @@ pub(super) async fn call_as_non_member(
         reader.next(PAYLOAD_BYTES_MAX).await
     });
     let exchanged = exchanged.await.unwrap_or(Err(StreamError::TimedOut));
-    let unreached = |error: StreamError| HandshakeError::Unreached {
+    let unreachable = |error: StreamError| HandshakeError::Unreached {
         address: address.to_owned(),
         reason: error.to_string(),
     };
-    Ok((exchanged.map_err(unreached)?.0, theirs.cluster))
+    Ok((exchanged.map_err(unreachable)?.0, theirs.cluster))
 }

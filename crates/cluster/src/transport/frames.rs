@@ -1,4 +1,4 @@
-//! Frames on their way to other nodes, and from them.
+//! One-way frames: the outbox, sender and receiver of a frame connection.
 
 use std::sync::{Arc, Weak};
 
@@ -16,17 +16,18 @@ use super::{FrameHandler, Transport};
 use crate::ids::{Incarnation, NodeId};
 use crate::wire::{Frame, PAYLOAD_BYTES_MAX};
 
-/// Encoded bytes for one node beyond which no more frames are taken for it until they are written. A node that stops reading
-/// is disconnected after [`DEAD_AFTER`].
+/// The encoded bytes per peer at which no more frames are taken until they are written. A peer that
+/// stops reading is disconnected after [`LINK_TIMEOUT`].
 const OUTBOX_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes that the buffer of a connection keeps when it is empty.
+/// The capacity that an empty buffer retains.
 const IDLE_BUFFER_BYTES: usize = 1 << 20;
 
-/// Bytes of which a connection has to take some within [`DEAD_AFTER`]; a slow network may need longer for all that waits.
+/// Each piece of this size must be written within [`LINK_TIMEOUT`]. A slow network may need longer
+/// for the whole buffer.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// What waits to be sent to one node, as bytes.
+/// The encoded frames that wait to be sent to one peer.
 #[derive(Default)]
 pub(super) struct Outbox {
     inner: Mutex<Inner>,
@@ -46,18 +47,18 @@ struct Inner {
 }
 
 impl Outbox {
-    /// A connection is there, with this protocol version.
+    /// Opens the outbox for a new connection with this protocol version.
     pub(super) fn open(&self, version: u16) {
         *self.inner.lock() = Inner { open: true, version, ..Inner::default() };
     }
 
-    /// It is not any more; what waits is dropped.
+    /// Closes the outbox and drops its frames.
     pub(super) fn close(&self) {
         let before = std::mem::take(&mut *self.inner.lock());
         before.sender_waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether it takes no more frames now; `waker` is woken when it does.
+    /// Returns whether the outbox is full. If so, `waker` is woken when it has room.
     fn is_full(&self, waker: &Waker) -> bool {
         let mut inner = self.inner.lock();
         let is_full = inner.bytes.len() >= OUTBOX_BYTES_MAX;
@@ -72,17 +73,18 @@ impl Outbox {
         if !inner.open || inner.broken {
             return;
         }
-        // A frame that is too large or too new is a defect of whoever made it; the node gets nothing more until it begins again.
+        // A frame that is too large or too new is a bug in its sender. The peer gets no more frames
+        // until the connection is re-established.
         let written = frame.encode_as(inner.version, 0, &mut inner.bytes);
         if let Err(error) = &written {
-            tracing::error!(node = %to, "cannot send {error}; the connection is reset");
+            tracing::error!(node = %to, %error, "cannot encode frame; resetting the peer connection");
         }
         inner.broken = written.is_err();
         drop(inner);
         self.more.notify_one();
     }
 
-    /// What waits, in exchange for an empty buffer.
+    /// Swaps the queued bytes for an empty buffer.
     fn take(&self, mut empty: Vec<u8>) -> Result<Vec<u8>, StreamError> {
         let mut inner = self.inner.lock();
         if inner.broken {
@@ -95,7 +97,7 @@ impl Outbox {
     }
 }
 
-/// Puts what is to be sent where it waits for its connection.
+/// Moves outgoing frames from the handler to the peers' outboxes.
 pub(super) async fn distribute(transport: Weak<Transport>, frames: Arc<dyn FrameHandler>) {
     loop {
         let taken = poll_fn(|context| {
@@ -107,14 +109,14 @@ pub(super) async fn distribute(transport: Weak<Transport>, frames: Arc<dyn Frame
         let taken = taken.await;
         let Some(transport) = transport.upgrade() else { return };
         for (to, frame) in taken {
-            // Not locked while a large frame is encoded: heartbeats look for their way there, too.
+            // Release the lock before encoding a large frame, because heartbeats need it too.
             let outbox = transport.peers.lock().get(&to).and_then(super::Peer::outbox);
             if let Some(outbox) = outbox {
                 outbox.push(to, &frame);
             }
         }
         drop(transport);
-        // The writers run on this runtime, too.
+        // Yield to the writer tasks, which share this runtime.
         tokio::task::coop::consume_budget().await;
     }
 }
@@ -125,14 +127,14 @@ fn full_outboxes(transport: &Transport, waker: &Waker) -> Vec<NodeId> {
     full.map(|(node, _)| *node).collect()
 }
 
-/// Sends what waits until the connection ends, or the other side no longer says that it is there.
+/// Writes the outbox to the connection, until it closes or keepalives go unanswered.
 pub(super) async fn send(connection: Connection, outbox: &Outbox) -> StreamError {
     let version = connection.version();
     let Connection { mut reader, mut writer, .. } = connection;
-    let mut look = tokio::time::interval(PROBE_INTERVAL);
-    // After a long write the other side is given time to answer.
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut asked, mut heard) = (0_u64, 0);
+    let mut probe = tokio::time::interval(PROBE_INTERVAL);
+    // After a long write, give the peer time to respond.
+    probe.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut sent, mut acked) = (0_u64, 0);
     let mut buffer = Vec::new();
     let durable = 0;
     loop {
@@ -146,19 +148,19 @@ pub(super) async fn send(connection: Connection, outbox: &Outbox) -> StreamError
                     return error;
                 }
             }
-            answer = reader.next(PAYLOAD_BYTES_MAX) => match answer {
-                Ok((Frame::Heard { number }, _)) => heard = number,
+            response = reader.next(PAYLOAD_BYTES_MAX) => match response {
+                Ok((Frame::Heard { number }, _)) => acked = number,
                 Ok(_) => {}
                 Err(error) => return error,
             },
-            _ = look.tick() => {
-                if PROBE_INTERVAL * u32::try_from(asked - heard).unwrap_or(u32::MAX) > LINK_TIMEOUT {
+            _ = probe.tick() => {
+                if PROBE_INTERVAL * u32::try_from(sent - acked).unwrap_or(u32::MAX) > LINK_TIMEOUT {
                     return StreamError::TimedOut;
                 }
-                asked += 1;
+                sent += 1;
                 let incarnation = Incarnation::default();
-                let alive = Frame::Heartbeat { number: asked, incarnation, durable };
-                match timeout(LINK_TIMEOUT, write(&mut writer, version, &alive, 0)).await {
+                let keepalive = Frame::Heartbeat { number: sent, incarnation, durable };
+                match timeout(LINK_TIMEOUT, write(&mut writer, version, &keepalive, 0)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => return error,
                     Err(_) => return StreamError::TimedOut,
@@ -168,7 +170,7 @@ pub(super) async fn send(connection: Connection, outbox: &Outbox) -> StreamError
     }
 }
 
-/// Writes for as long as the other side goes on taking it.
+/// Writes `bytes`, and fails only if the peer stops reading.
 async fn write_pieces<W: AsyncWrite + Unpin>(
     writer: &mut W,
     bytes: &[u8],
@@ -183,7 +185,7 @@ async fn write_pieces<W: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// Takes what comes over a connection until it ends.
+/// Passes incoming frames to the handler until the connection closes.
 pub(super) async fn receive(
     connection: Connection,
     from: NodeId,
@@ -191,22 +193,22 @@ pub(super) async fn receive(
 ) -> StreamError {
     let version = connection.version();
     let Connection { mut reader, mut writer, .. } = connection;
-    let heard = ReceiveGuard { from, frames: &*frames };
+    let guard = ReceiveGuard { from, frames: &*frames };
     loop {
         match reader.next(PAYLOAD_BYTES_MAX).await {
             Ok((Frame::Heartbeat { number, .. }, _)) => {
-                let heard = Frame::Heard { number };
-                if let Err(error) = write(&mut writer, version, &heard, 0).await {
+                let ack = Frame::Heard { number };
+                if let Err(error) = write(&mut writer, version, &ack, 0).await {
                     return error;
                 }
             }
-            Ok((frame, _)) => heard.frames.frame(from, frame),
+            Ok((frame, _)) => guard.frames.frame(from, frame),
             Err(error) => return error,
         }
     }
 }
 
-/// That frames come from a node. It is silent when this is gone, also when the task is aborted.
+/// Calls [`FrameHandler::silent`] when dropped, including when the task is aborted.
 struct ReceiveGuard<'a> {
     from: NodeId,
     frames: &'a dyn FrameHandler,
@@ -247,21 +249,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_network_is_given_the_time_that_it_needs_and_a_dead_one_is_not() {
+    async fn slow_link_succeeds_and_stalled_link_times_out() {
         const PIECES: usize = 8;
-        let (mut near, mut far) = tokio::io::duplex(PIECE_BYTES);
+        let (mut local, mut remote) = tokio::io::duplex(PIECE_BYTES);
         let bytes = vec![0; PIECES * PIECE_BYTES];
         let slow = tokio::spawn(async move {
             let mut piece = vec![0; PIECE_BYTES];
             for _ in 0..PIECES {
                 tokio::time::sleep(LINK_TIMEOUT / 2).await;
-                far.read_exact(&mut piece).await.unwrap();
+                remote.read_exact(&mut piece).await.unwrap();
             }
-            far
+            remote
         });
-        write_pieces(&mut near, &bytes).await.unwrap();
+        write_pieces(&mut local, &bytes).await.unwrap();
         let _not_read = slow.await.unwrap();
-        let written = write_pieces(&mut near, &bytes).await;
+        let written = write_pieces(&mut local, &bytes).await;
         assert!(matches!(written, Err(StreamError::TimedOut)), "{written:?}");
     }
 }

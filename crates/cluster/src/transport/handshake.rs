@@ -1,8 +1,9 @@
-//! The first frames of a connection: each side greets, and proves that it knows the secret.
+//! The connection handshake. Each side sends a hello, and then proves that it has the cluster
+//! secret.
 //!
 //! ```text
-//!   caller: Hello(class) ──►            ──► Proof ──►
-//!   called:               ◄── Hello ◄──              ◄── Proof
+//! dialer:   Hello(kind) ──►           Proof ──►
+//! acceptor:                 ◄── Hello           ◄── Proof
 //! ```
 
 use std::io::ErrorKind;
@@ -18,18 +19,18 @@ use crate::wire::{
     AuthProof, ClusterId, Frame, HANDSHAKE_BYTES_MAX, HandshakeRefusal, Hello, Side,
 };
 
-/// How long it may take until a connection is there.
+/// The timeout for the TCP connection.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long the greetings may take.
+/// The timeout for the handshake, including TLS.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a connection is for: the stream of its first frame.
+/// The purpose of a connection, sent in the stream field of its first frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionKind {
     Calls = 1,
     Frames = 2,
-    /// What a person asks, in bytes that the transport does not look at.
+    /// Management requests, which are opaque to the transport.
     Streams = 3,
 }
 
@@ -44,62 +45,64 @@ impl ConnectionKind {
     }
 }
 
-/// Why there is no connection.
+/// Why a connection to a peer could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// The other node is not there.
+    /// The peer is unreachable.
     #[error("no node answers at {address}: {reason}")]
     Unreached {
-        /// Where it was looked for.
+        /// The dialled address.
         address: String,
-        /// What went wrong.
+        /// The cause.
         reason: String,
     },
-    /// Its machine is, and says that nobody listens there.
-    #[error("no node answers at {address}: nobody listens there")]
+    /// The peer's host refused the TCP connection.
+    #[error("no node answers at {address}: connection refused")]
     Gone {
-        /// Where it was looked for.
+        /// The dialled address.
         address: String,
     },
-    /// The other node refuses this one.
-    #[error("the node at {address} refuses: {refused}")]
+    /// The peer refused this node.
+    #[error("the node at {address} refused the connection: {refused}")]
     Refused {
-        /// Where it is.
+        /// The dialled address.
         address: String,
-        /// Why.
+        /// The reason.
         refused: HandshakeRefusal,
     },
-    /// This node refuses the other one.
-    #[error("the node at {address} is refused: {refused}")]
+    /// This node refused the peer.
+    #[error("refused the node at {address}: {refused}")]
     Refuses {
-        /// Where it is.
+        /// The dialled address.
         address: String,
-        /// Why.
+        /// The reason.
         refused: HandshakeRefusal,
     },
 }
 
-/// A connection whose other end has proved who it is.
+/// An authenticated connection.
 pub(super) struct Connection {
     pub(super) reader: FrameReader<Reader>,
     pub(super) writer: Writer,
-    /// What the other side has said of itself.
+    /// The peer's hello.
     pub(super) theirs: Hello,
 }
 
 impl Connection {
-    /// The negotiated protocol version.
+    /// Returns the negotiated protocol version.
     pub(super) fn version(&self) -> u16 {
         self.reader.version
     }
 
-    /// The connection without frames; none if the other side did not wait for the end of the greeting.
+    /// Converts the connection into a raw stream. Returns `None` if the peer sent data before the
+    /// handshake ended.
     pub(super) fn into_stream(self) -> Option<Stream> {
         Some(Box::new(tokio::io::join(self.reader.into_inner()?, self.writer)))
     }
 }
 
-/// Calls the node at an address. `wanted` says whether it is the one that is looked for, before it takes this for a connection.
+/// Dials `address` and performs the handshake. `check_peer` runs before this node authenticates, so
+/// that a wrong peer never replaces one of its connections with this one.
 pub(super) async fn connect(
     identity: &Identity,
     ours: Hello,
@@ -107,15 +110,15 @@ pub(super) async fn connect(
     address: &str,
     check_peer: impl FnOnce(&Hello) -> Result<(), PeerMismatch>,
 ) -> Result<Connection, HandshakeError> {
-    let unreached =
+    let unreachable =
         |reason: String| HandshakeError::Unreached { address: address.to_owned(), reason };
     let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let socket = socket.map_err(|_| unreached("it takes too long".into()))?;
+    let socket = socket.map_err(|_| unreachable("connection timed out".into()))?;
     let socket = socket.map_err(|error| match error.kind() {
         ErrorKind::ConnectionRefused => HandshakeError::Gone { address: address.to_owned() },
-        _ => unreached(error.to_string()),
+        _ => unreachable(error.to_string()),
     })?;
-    // Small frames go at once; a socket that does not know that is as good.
+    // A failure only costs latency.
     let _ = socket.set_nodelay(true);
     let connection = timeout(HANDSHAKE_TIMEOUT, async {
         let halves = match &identity.wrap {
@@ -127,25 +130,25 @@ pub(super) async fn connect(
     let connection = connection.await;
     connection.unwrap_or(Err(Failure::Stream(StreamError::TimedOut))).map_err(|failure| {
         match failure {
-            Failure::Stream(error) => unreached(error.to_string()),
+            Failure::Stream(error) => unreachable(error.to_string()),
             Failure::RefusedByPeer(refused) => {
                 HandshakeError::Refused { address: address.to_owned(), refused }
             }
             Failure::RefusedByUs(refused) => {
                 HandshakeError::Refuses { address: address.to_owned(), refused }
             }
-            Failure::WrongNode(reconnect, check_peer) => {
-                unreached(format!("node {reconnect} is there, and not node {check_peer}"))
+            Failure::WrongNode(found, expected) => {
+                unreachable(format!("expected node {expected}, but found node {found}"))
             }
         }
     })
 }
 
-/// Why a node that has greeted is not talked to.
+/// Why the node that responded is not accepted.
 pub(super) enum PeerMismatch {
-    /// Another one is looked for.
+    /// This node id was expected instead.
     WrongNode(NodeId),
-    /// It is refused.
+    /// The node is refused.
     Refused(HandshakeRefusal),
 }
 
@@ -177,11 +180,11 @@ async fn initiate(
         _ => return Err(StreamError::Closed.into()),
     };
     if ours.cluster == ClusterId::default() {
-        // Whoever belongs to no cluster talks to any.
+        // A node without a cluster accepts any cluster.
         ours.cluster = theirs.cluster;
     }
     reader.version = ours.check(&theirs, (identity.clock)()).map_err(Failure::RefusedByUs)?;
-    check_peer(&theirs).map_err(|unwanted| match unwanted {
+    check_peer(&theirs).map_err(|mismatch| match mismatch {
         PeerMismatch::WrongNode(node) => Failure::WrongNode(theirs.node, node),
         PeerMismatch::Refused(refused) => Failure::RefusedByUs(refused),
     })?;
@@ -201,7 +204,8 @@ async fn initiate(
     Ok(Connection { reader, writer, theirs })
 }
 
-/// Answers the greeting of a caller. None: it was told why not, or it was no node.
+/// Performs the handshake on an inbound connection. Returns `None` if the caller was refused or did
+/// not follow the protocol.
 pub(super) async fn accept(
     identity: &Identity,
     ours: Hello,
@@ -239,12 +243,13 @@ pub(super) async fn accept(
     Ok(Some((Connection { reader, writer, theirs }, kind)))
 }
 
-/// Whether to talk to a caller, and in which protocol version. One that belongs to no cluster may ask to join this one.
+/// Checks a caller's hello and returns the protocol version. A caller without a cluster is
+/// accepted, so that it can ask to join.
 fn check(ours: &Hello, theirs: &Hello, identity: &Identity) -> Result<u16, HandshakeRefusal> {
     if ours.cluster == ClusterId::default() {
         return Err(HandshakeRefusal::NoCluster { name: theirs.name.clone() });
     }
-    let stranger = theirs.cluster == ClusterId::default() && theirs.node == NodeId::default();
+    let is_non_member = theirs.cluster == ClusterId::default() && theirs.node == NodeId::default();
     let named = Hello { cluster: ours.cluster, ..theirs.clone() };
-    ours.check(if stranger { &named } else { theirs }, (identity.clock)())
+    ours.check(if is_non_member { &named } else { theirs }, (identity.clock)())
 }

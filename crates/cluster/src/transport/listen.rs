@@ -1,4 +1,4 @@
-//! Answering other nodes that connect.
+//! Accepts inbound peer connections.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,17 +14,17 @@ use super::{Transport, calls, frames};
 use crate::ids::NodeId;
 use crate::wire::Hello;
 
-/// Connections that have not greeted yet, at most. Nodes greet at once.
+/// The most concurrent unfinished handshakes. Real peers complete theirs at once.
 const PENDING_HANDSHAKES_MAX: usize = 64;
 
-/// How long the loop rests when the system has no descriptor left.
+/// The delay after a failed `accept`, such as when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The connection of each class that a node has made last. One that it has made before ends first, so that nothing is read
-/// in another order than it was sent in.
+/// The latest inbound connection of each node and kind. Its predecessor is closed before it is
+/// read, so that frames are never reordered.
 pub(super) type Incoming = Vec<((NodeId, ConnectionKind), JoinHandle<()>)>;
 
-/// Accepts until it is aborted or the transport is gone.
+/// Accepts connections until the task is aborted or the transport is dropped.
 pub(super) async fn run(transport: Weak<Transport>, listener: TcpListener) {
     let permits = Arc::new(Semaphore::new(PENDING_HANDSHAKES_MAX));
     loop {
@@ -42,7 +42,7 @@ pub(super) async fn run(transport: Weak<Transport>, listener: TcpListener) {
                 });
             }
             Err(error) => {
-                warn!(%error, "cannot accept connections of other nodes");
+                warn!(%error, "cannot accept a peer connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
@@ -55,13 +55,13 @@ async fn accept_handshake(
 ) -> Option<(Connection, ConnectionKind)> {
     let calls = transport.calls.get();
     if transport.identity.node != NodeId::default() && calls.is_none() {
-        // This node does not know yet what it has agreed to: it is called again.
+        // This member has not opened its Raft log yet. The peer will retry.
         return None;
     }
     let refuses = |theirs: &Hello| calls.and_then(|calls| calls.refuses(theirs));
     let connection =
         handshake::accept(&transport.identity, transport.hello(), socket, refuses).await;
-    connection.inspect_err(|error| debug!(%error, "a greeting failed")).ok().flatten()
+    connection.inspect_err(|error| debug!(%error, "peer handshake failed")).ok().flatten()
 }
 
 fn serve_stream(transport: &Transport, from: NodeId, connection: Connection) {
@@ -85,14 +85,15 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind) {
     let mut incoming = transport.incoming.lock();
     incoming.retain(|(_, task)| !task.is_finished());
     let key = (from, kind);
-    // Strangers come one by one, and have nothing in common.
-    let before = incoming.iter().position(|(other, _)| *other == key && from != NodeId::default());
-    let before = before.map(|at| incoming.swap_remove(at).1);
+    // Non-members all have id 0, so they must not replace each other's connections.
+    let previous =
+        incoming.iter().position(|(other, _)| *other == key && from != NodeId::default());
+    let previous = previous.map(|at| incoming.swap_remove(at).1);
     let task = tokio::spawn(async move {
-        if let Some(before) = before {
-            before.abort();
-            // It has ended, in one way or the other.
-            let _ = before.await;
+        if let Some(previous) = previous {
+            previous.abort();
+            // Wait until the old task has stopped; its result does not matter.
+            let _ = previous.await;
         }
         let ended = match (kind, calls, frames) {
             (ConnectionKind::Calls, Some(calls), _) => {
@@ -101,10 +102,10 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind) {
             (ConnectionKind::Frames, _, Some(frames)) if from != NodeId::default() => {
                 frames::receive(connection, from, frames).await
             }
-            // Not yet: it calls again.
+            // There is no handler yet. The peer will retry.
             _ => return,
         };
-        debug!(node = %from, %ended, "a connection of a node has ended");
+        debug!(node = %from, %ended, "inbound peer connection closed");
     });
     incoming.push((key, task));
 }

@@ -1,4 +1,5 @@
-//! One other node: a task for each of the two connections to it, which calls again whenever one ends.
+//! The outbound connections to one peer. Each of the two has a task that reconnects whenever it
+//! closes.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,74 +15,74 @@ use super::handshake::{self, ConnectionKind, HandshakeError};
 use super::{FrameHandler, Transport};
 use crate::ids::{Incarnation, NodeId};
 
-/// How long a node is left alone after it was not reached, at first and at most.
+/// The first and the longest reconnect delay.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// How often a node that starts looks whether it knows what it had agreed to.
+/// How often a starting node checks whether its Raft log is open.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long it takes until frames are tried again. A node that starts takes none yet.
+/// The reconnect delay of the frame connection. A starting peer accepts no frames yet.
 const FRAMES_RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Whether a node is reached by calls.
+/// The state of the call connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reachability {
-    /// Not yet, or not any more.
+    /// Not connected yet, or no longer.
     Disconnected,
     Connected,
-    /// Its machine says that nobody listens there.
+    /// The peer's host refuses TCP connections.
     ConnectionRefused,
 }
 
-/// The same for those who only look.
+/// A [`Reachability`] that is shared without a lock.
 #[derive(Default)]
 struct AtomicReachability(AtomicU8);
 
 impl AtomicReachability {
-    fn set(&self, reached: Reachability) {
-        self.0.store(reached as u8, Ordering::Relaxed);
+    fn set(&self, state: Reachability) {
+        self.0.store(state as u8, Ordering::Relaxed);
     }
 
-    fn is(&self, reached: Reachability) -> bool {
-        self.0.load(Ordering::Relaxed) == reached as u8
+    fn is(&self, state: Reachability) -> bool {
+        self.0.load(Ordering::Relaxed) == state as u8
     }
 }
 
-/// A node that is called.
+/// The handle to a peer's connection tasks.
 pub(super) struct Peer {
     address: Arc<str>,
     requests: mpsc::Sender<PendingCall>,
-    reach: Arc<AtomicReachability>,
+    reachability: Arc<AtomicReachability>,
     outbox: Option<Arc<Outbox>>,
-    /// Told when the node has called: it is there.
+    /// Notified when the peer dials this node, which shows that it is up.
     reconnect: Arc<Notify>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Peer {
     pub(super) fn start(transport: &Arc<Transport>, node: NodeId, address: &str) -> Self {
-        let (requests, asked) = mpsc::channel(QUEUED_CALLS_MAX);
-        let (address, reach): (Arc<str>, _) = (address.into(), Arc::default());
+        let (requests, receiver) = mpsc::channel(QUEUED_CALLS_MAX);
+        let (address, reachability): (Arc<str>, _) = (address.into(), Arc::default());
         let reconnect: Arc<Notify> = Arc::default();
-        let caller = Dialer {
+        let dialer = Dialer {
             transport: Arc::downgrade(transport),
             node,
             address,
             reconnect: Arc::clone(&reconnect),
         };
-        let address = Arc::clone(&caller.address);
-        let task = transport.runtime.spawn(caller.run_calls(asked, Arc::clone(&reach)));
-        Self { address, requests, reach, outbox: None, reconnect, tasks: vec![task] }
+        let address = Arc::clone(&dialer.address);
+        let task = transport.runtime.spawn(dialer.run_calls(receiver, Arc::clone(&reachability)));
+        Self { address, requests, reachability, outbox: None, reconnect, tasks: vec![task] }
     }
 
-    /// Sends frames as well.
+    /// Starts the frame connection.
     pub(super) fn start_frames(&mut self, transport: &Arc<Transport>, node: NodeId) {
         let Some(frames) = transport.frames.get().cloned() else { return };
         let outbox: Arc<Outbox> = Arc::default();
         let (address, reconnect) = (Arc::clone(&self.address), Arc::clone(&self.reconnect));
-        let caller = Dialer { transport: Arc::downgrade(transport), node, address, reconnect };
-        self.tasks.push(transport.runtime.spawn(caller.run_frames(Arc::clone(&outbox), frames)));
+        let dialer = Dialer { transport: Arc::downgrade(transport), node, address, reconnect };
+        self.tasks.push(transport.runtime.spawn(dialer.run_frames(Arc::clone(&outbox), frames)));
         self.outbox = Some(outbox);
     }
 
@@ -97,13 +98,13 @@ impl Peer {
         self.outbox.clone()
     }
 
-    /// The node has called: it is called back at once.
+    /// Reconnects at once, because the peer has just dialled this node.
     pub(super) fn skip_backoff(&self) {
         self.reconnect.notify_waiters();
     }
 
-    pub(super) fn is(&self, reached: Reachability) -> bool {
-        self.reach.is(reached)
+    pub(super) fn is(&self, state: Reachability) -> bool {
+        self.reachability.is(state)
     }
 }
 
@@ -113,7 +114,7 @@ impl Drop for Peer {
     }
 }
 
-/// Calls a node again and again.
+/// Keeps one connection to a peer established.
 struct Dialer {
     transport: Weak<Transport>,
     node: NodeId,
@@ -121,22 +122,22 @@ struct Dialer {
     reconnect: Arc<Notify>,
 }
 
-/// How long to wait before the next try, and what was said of the last one: each reason is told once.
+/// The exponential reconnect delay, and the last logged error so that repeats are not logged.
 struct Backoff {
     pause: Duration,
-    told: Option<String>,
+    logged: Option<String>,
 }
 
 impl Backoff {
     fn new() -> Self {
-        Self { pause: BACKOFF_MIN, told: None }
+        Self { pause: BACKOFF_MIN, logged: None }
     }
 
     fn failed(&mut self, node: NodeId, reason: &impl std::fmt::Display) -> Duration {
         let reason = reason.to_string();
-        if self.told.as_ref() != Some(&reason) {
+        if self.logged.as_ref() != Some(&reason) {
             warn!(%node, "{reason}");
-            self.told = Some(reason);
+            self.logged = Some(reason);
         }
         let pause = self.pause;
         self.pause = (pause * 2).min(BACKOFF_MAX);
@@ -145,13 +146,13 @@ impl Backoff {
 }
 
 impl Dialer {
-    /// Leaves the node alone, until it calls by itself.
+    /// Waits for `pause`, or until the peer dials this node.
     async fn wait_for_retry(&self, pause: Duration) {
-        // The time is over, or it has called.
+        // Either outcome ends the wait.
         let _ = tokio::time::timeout(pause, self.reconnect.notified()).await;
     }
 
-    /// The transport, once this node knows whom to talk to.
+    /// Waits until the call handler is set, and returns the transport.
     async fn ready(&self) -> Option<Arc<Transport>> {
         loop {
             let transport = self.transport.upgrade()?;
@@ -177,7 +178,7 @@ impl Dialer {
     async fn run_calls(
         self,
         mut requests: mpsc::Receiver<PendingCall>,
-        reach: Arc<AtomicReachability>,
+        reachability: Arc<AtomicReachability>,
     ) {
         let mut backoff = Backoff::new();
         loop {
@@ -187,16 +188,16 @@ impl Dialer {
             let pause = match connection {
                 None => return,
                 Some(Ok(connection)) => {
-                    info!(node = %self.node, name = %connection.theirs.name, protocol = connection.version(), "connected to a node of the cluster");
+                    info!(node = %self.node, name = %connection.theirs.name, protocol = connection.version(), "connected to peer");
                     backoff = Backoff::new();
-                    reach.set(Reachability::Connected);
+                    reachability.set(Reachability::Connected);
                     let ended = calls::run_client(connection, &mut requests).await;
-                    reach.set(Reachability::Disconnected);
+                    reachability.set(Reachability::Disconnected);
                     backoff.failed(self.node, &format_args!("connection lost: {ended}"))
                 }
                 Some(Err(error)) => {
                     let gone = matches!(error, HandshakeError::Gone { .. });
-                    reach.set(if gone {
+                    reachability.set(if gone {
                         Reachability::ConnectionRefused
                     } else {
                         Reachability::Disconnected
@@ -212,7 +213,8 @@ impl Dialer {
         loop {
             match self.connect(ConnectionKind::Frames).await {
                 None => return,
-                // It has not registered, and may do so before it looks at this connection.
+                // The peer has not registered yet. It may do so before it reads this connection,
+                // which would then carry the wrong incarnation.
                 Some(Ok(connection)) if connection.theirs.incarnation == Incarnation::default() => {
                 }
                 Some(Ok(connection)) => {
@@ -222,9 +224,9 @@ impl Dialer {
                     to.up(self.node, incarnation);
                     let ended = frames::send(connection, &outbox).await;
                     drop(up);
-                    debug!(node = %self.node, %ended, "frames no longer reach a node");
+                    debug!(node = %self.node, %ended, "outbound frame connection closed");
                 }
-                // The other connection tells why.
+                // The call connection logs the reason.
                 Some(Err(_)) => {}
             }
             self.wait_for_retry(FRAMES_RETRY_DELAY).await;
@@ -232,7 +234,8 @@ impl Dialer {
     }
 }
 
-/// That frames reach a node. It is down when this is gone, also when the task is aborted.
+/// Closes the outbox and calls [`FrameHandler::down`] when dropped, including when the task is
+/// aborted.
 struct LinkGuard<'a> {
     node: NodeId,
     outbox: &'a Outbox,

@@ -1,4 +1,4 @@
-//! Frames on a socket.
+//! Reads and writes frames on a socket.
 
 use std::io;
 
@@ -8,76 +8,77 @@ use tokio::net::TcpStream;
 use super::Stream;
 use crate::wire::{Frame, VERSION, WireError};
 
-/// Bytes that are read at a time, at most.
+/// The most bytes per read.
 const READ_BYTES: usize = 64 << 10;
 
-/// Bytes that the buffer keeps when it is empty.
+/// The capacity that an empty buffer retains.
 const IDLE_BUFFER_BYTES: usize = 1 << 20;
 
-/// One half of a connection.
+/// The read half of a connection.
 pub(super) type Reader = Box<dyn AsyncRead + Send + Unpin>;
 
-/// The other half.
+/// The write half of a connection.
 pub(super) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// The two halves of a connection.
 pub(super) type Halves = (Reader, Writer);
 
-/// The halves of a connection as it is.
+/// Splits a plaintext connection.
 pub(super) fn split(socket: TcpStream) -> Halves {
     let (reader, writer) = socket.into_split();
     (Box::new(reader), Box::new(writer))
 }
 
-/// The halves of a connection that is encrypted.
+/// Splits a TLS connection.
 pub(super) fn split_wrapped(stream: Stream) -> Halves {
     let (reader, writer) = tokio::io::split(stream);
     (Box::new(reader), Box::new(writer))
 }
 
-/// Why a connection ends.
+/// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StreamError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("it has sent {0}")]
+    #[error("protocol error: {0}")]
     Wire(#[from] WireError),
-    #[error("it has closed the connection")]
+    #[error("the peer closed the connection")]
     Closed,
-    #[error("it does not answer")]
+    #[error("the peer timed out")]
     TimedOut,
 }
 
-/// The reading end.
+/// A buffered frame decoder.
 pub(super) struct FrameReader<R> {
     socket: R,
     buffer: Vec<u8>,
-    /// Bytes of the buffer that were read as frames.
-    done: usize,
-    /// The protocol version of the connection. Greetings do not depend on it.
+    /// The number of buffered bytes that have been decoded.
+    decoded: usize,
+    /// The connection's protocol version. Handshake frames do not depend on it.
     pub(super) version: u16,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(super) fn new(socket: R) -> Self {
-        Self { socket, buffer: Vec::new(), done: 0, version: VERSION }
+        Self { socket, buffer: Vec::new(), decoded: 0, version: VERSION }
     }
 
-    /// The socket, if nothing was read beyond the last frame.
+    /// Returns the socket, unless bytes after the last frame have been buffered.
     pub(super) fn into_inner(self) -> Option<R> {
-        (self.done == self.buffer.len()).then_some(self.socket)
+        (self.decoded == self.buffer.len()).then_some(self.socket)
     }
 
-    /// The next frame and its stream; a payload beyond `limit` is an error. Nothing is lost when the future is dropped.
+    /// Reads the next frame and its stream id. A payload above `limit` is an error. This method is
+    /// cancel safe.
     pub(super) async fn next(&mut self, limit: usize) -> Result<(Frame, u32), StreamError> {
         loop {
-            let unread = &self.buffer[self.done..];
+            let unread = &self.buffer[self.decoded..];
             if let Some((frame, stream, n)) = Frame::decode_as(self.version, unread, limit)? {
-                self.done += n;
+                self.decoded += n;
                 return Ok((frame, stream));
             }
-            self.buffer.drain(..self.done);
-            self.done = 0;
+            self.buffer.drain(..self.decoded);
+            self.decoded = 0;
             if self.buffer.is_empty() {
                 self.buffer.shrink_to(IDLE_BUFFER_BYTES);
             }
@@ -90,7 +91,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Writes one frame of a greeting; these are the same in every protocol version.
+/// Writes a handshake frame. These are the same in every protocol version.
 pub(super) async fn write_handshake<W: AsyncWrite + Unpin>(
     socket: &mut W,
     frame: &Frame,
@@ -109,7 +110,7 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
     let mut bytes = Vec::new();
     frame.encode_as(version, stream, &mut bytes)?;
     socket.write_all(&bytes).await?;
-    // What encrypts may keep a rest.
+    // TLS may buffer the tail.
     socket.flush().await?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Nodes on this machine that call each other.
+//! Transports that connect to each other over loopback.
 
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::wire::CLOCK_SKEW_MAX_MS;
 
-/// How long anything may take on a slow day.
+/// A generous timeout for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -34,10 +34,11 @@ fn identity(node: u64) -> Identity {
     }
 }
 
-/// Answers a heartbeat with its number, plus 100 times who asks. Node 9 is forgotten, and node 8 had more than it says.
+/// Responds to a heartbeat with its number plus 100 times the caller's id. It refuses node 9 as
+/// forgotten and node 8 as rolled back.
 struct Echo;
 
-/// How far nodes have the log.
+/// The last Raft log index that test nodes report.
 const LOG: u64 = 70;
 
 impl CallHandler for Echo {
@@ -58,9 +59,9 @@ impl CallHandler for Echo {
     }
 }
 
-/// What a node is told, and what it has to send.
+/// A frame handler that records its events and queues outgoing frames.
 struct Mailbox {
-    told: mpsc::Sender<Event>,
+    events: mpsc::Sender<Event>,
     to_send: Mutex<Vec<(NodeId, Frame)>>,
     waker: Mutex<Option<Waker>>,
 }
@@ -80,49 +81,52 @@ impl FrameHandler for Mailbox {
     }
 
     fn frame(&self, from: NodeId, frame: Frame) {
-        self.told.try_send(Event::Frame(from, frame)).unwrap();
+        self.events.try_send(Event::Frame(from, frame)).unwrap();
     }
 
     fn up(&self, node: NodeId, incarnation: Incarnation) {
         // The test may be over.
-        let _ = self.told.try_send(Event::Up(node, incarnation));
+        let _ = self.events.try_send(Event::Up(node, incarnation));
     }
 
     fn silent(&self, node: NodeId) {
-        let _ = self.told.try_send(Event::Silent(node));
+        let _ = self.events.try_send(Event::Silent(node));
     }
 
     fn down(&self, node: NodeId) {
-        let _ = self.told.try_send(Event::Down(node));
+        let _ = self.events.try_send(Event::Down(node));
     }
 }
 
 impl Mailbox {
     fn new() -> (Arc<Self>, mpsc::Receiver<Event>) {
-        let (tell, told) = mpsc::channel(EVENTS_MAX);
-        (Arc::new(Self { told: tell, to_send: Mutex::default(), waker: Mutex::default() }), told)
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        (
+            Arc::new(Self { events: sender, to_send: Mutex::default(), waker: Mutex::default() }),
+            events,
+        )
     }
 
     fn send(&self, to: u64, number: u64) {
-        self.to_send.lock().push((NodeId(to), beat(number)));
+        self.to_send.lock().push((NodeId(to), numbered_frame(number)));
         if let Some(waker) = self.waker.lock().take() {
             waker.wake();
         }
     }
 }
 
-/// More than any test is told.
+/// More events than any test produces.
 const EVENTS_MAX: usize = 1000;
 
 struct Node {
     transport: Arc<Transport>,
     address: String,
     frames: Arc<Mailbox>,
-    told: mpsc::Receiver<Event>,
+    events: mpsc::Receiver<Event>,
 }
 
-/// Not a heartbeat of the connection: agreement's bytes.
-fn beat(number: u64) -> Frame {
+/// Returns a numbered Raft frame, which the transport does not interpret.
+fn numbered_frame(number: u64) -> Frame {
     Frame::Agreement(number.to_be_bytes()[..].into())
 }
 
@@ -130,7 +134,7 @@ async fn start(identity: Identity) -> Node {
     start_at(identity, "127.0.0.1:0").await
 }
 
-/// Another connection of the machine may have an address for a moment that was free before.
+/// Binds `address`, and retries while another local socket briefly occupies it.
 async fn listen(address: &str) -> TcpListener {
     let free = async {
         loop {
@@ -151,68 +155,68 @@ async fn start_at(identity: Identity, address: &str) -> Node {
     let address = listener.local_addr().unwrap().to_string();
     transport.listen(listener);
     transport.set_call_handler(Arc::new(Echo));
-    let (frames, told) = Mailbox::new();
+    let (frames, events) = Mailbox::new();
     let node = transport.identity().node.0;
     transport.start_frames(Incarnation(10 * node), Arc::clone(&frames) as _);
-    Node { transport, address, frames, told }
+    Node { transport, address, frames, events }
 }
 
 impl Node {
-    async fn told(&mut self) -> Event {
-        tokio::time::timeout(TIMEOUT, self.told.recv()).await.expect("nothing is told").unwrap()
+    async fn next_event(&mut self) -> Event {
+        tokio::time::timeout(TIMEOUT, self.events.recv()).await.expect("no event arrived").unwrap()
     }
 
-    /// Asks until there is an answer.
-    async fn requests(&self, to: u64, number: u64) -> Frame {
-        let asked = async {
+    /// Repeats a call until it gets a response.
+    async fn call_until_ok(&self, to: u64, number: u64) -> Frame {
+        let call = async {
             loop {
                 let (incarnation, durable) = (Incarnation(1), 0);
                 let frame = Frame::Heartbeat { number, incarnation, durable };
                 match self.transport.call(NodeId(to), frame, TIMEOUT).await {
-                    Ok(answer) => return answer,
+                    Ok(response) => return response,
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
             }
         };
-        tokio::time::timeout(TIMEOUT, asked).await.expect("no answer")
+        tokio::time::timeout(TIMEOUT, call).await.expect("no response arrived")
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_ask_and_are_answered() {
+async fn calls_get_responses() {
     let (a, b) = (start(identity(1)).await, start(identity(2)).await);
     a.transport.add_peer(NodeId(2), &b.address);
-    assert_eq!(a.requests(2, 5).await, Frame::Heard { number: 105 });
-    assert_eq!(a.requests(2, 6).await, Frame::Heard { number: 106 });
+    assert_eq!(a.call_until_ok(2, 5).await, Frame::Heard { number: 105 });
+    assert_eq!(a.call_until_ok(2, 6).await, Frame::Heard { number: 106 });
     let nowhere = a.transport.call(NodeId(3), Frame::Heard { number: 1 }, TIMEOUT).await;
     assert_eq!(nowhere, Err(CallError::NoWay(NodeId(3))));
     assert_eq!(a.transport.connected(), [NodeId(2)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn frames_come_in_order_after_a_node_is_up_and_it_is_down_when_the_other_ends() {
+async fn frames_arrive_in_order_and_the_link_reconnects() {
     let (mut a, mut b) = (start(identity(1)).await, start(identity(2)).await);
     a.transport.add_peer(NodeId(2), &b.address);
-    assert_eq!(a.told().await, Event::Up(NodeId(2), Incarnation(20)));
+    assert_eq!(a.next_event().await, Event::Up(NodeId(2), Incarnation(20)));
     for number in 0..100 {
         a.frames.send(2, number);
     }
     for number in 0..100 {
-        assert_eq!(b.told().await, Event::Frame(NodeId(1), beat(number)));
+        assert_eq!(b.next_event().await, Event::Frame(NodeId(1), numbered_frame(number)));
     }
     b.transport.shutdown();
     drop(b.transport);
-    assert_eq!(a.told().await, Event::Down(NodeId(2)));
-    assert_eq!(b.told.recv().await, Some(Event::Silent(NodeId(1))));
-    // It comes again in its place.
+    assert_eq!(a.next_event().await, Event::Down(NodeId(2)));
+    assert_eq!(b.events.recv().await, Some(Event::Silent(NodeId(1))));
+    // The node restarts at the same address.
     let mut again = start_at(identity(2), &b.address).await;
-    assert_eq!(a.told().await, Event::Up(NodeId(2), Incarnation(20)));
+    assert_eq!(a.next_event().await, Event::Up(NodeId(2), Incarnation(20)));
     a.frames.send(2, 7);
-    assert_eq!(again.told().await, Event::Frame(NodeId(1), beat(7)));
+    assert_eq!(again.next_event().await, Event::Frame(NodeId(1), numbered_frame(7)));
 }
 
 #[tokio::test]
-async fn a_node_that_is_reached_just_as_frames_begin_gets_them_over_one_connection() {
+async fn peer_added_during_start_frames_gets_one_frame_connection() {
     const NODES: u64 = 20;
     for _ in 0..1_000 {
         let (transport, (frames, _)) = (Transport::new(identity(1)), Mailbox::new());
@@ -225,12 +229,12 @@ async fn a_node_that_is_reached_just_as_frames_begin_gets_them_over_one_connecti
             }
             transport.start_frames(Incarnation(1), Arc::clone(&frames) as _);
         });
-        // This test, the transport, who distributes them, and one sender for each node.
+        // This test, the transport, the distributor task, and one sender per node.
         assert_eq!(Arc::strong_count(&frames) as u64, 3 + NODES);
     }
 }
 
-/// What node 3, which is not as it should be, is told by node 1.
+/// Returns the error that a misconfigured node 3 gets from node 1.
 async fn refused(other: impl FnOnce(&mut Identity)) -> String {
     let a = start(identity(1)).await;
     let mut identity = identity(3);
@@ -238,34 +242,34 @@ async fn refused(other: impl FnOnce(&mut Identity)) -> String {
     let hello = identity.hello(Incarnation(1), LOG);
     let called =
         handshake::connect(&identity, hello, ConnectionKind::Calls, &a.address, |_| Ok(())).await;
-    called.err().expect("it is not refused").to_string()
+    called.err().expect("the handshake must fail").to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_does_not_belong_to_it_is_told_why() {
+async fn refused_peer_gets_the_reason() {
     let text = refused(|other| other.cluster = ClusterId(8)).await;
     assert!(text.contains("belongs to cluster 00000000000000000000000000000008"), "{text}");
     let text = refused(|other| other.secret = b"another secret"[..].into()).await;
     assert!(text.contains("does not have this cluster's secret"), "{text}");
     let late = Timestamp(NOW + CLOCK_SKEW_MAX_MS + 1);
     let text = refused(|other| other.clock = Arc::new(move || late)).await;
-    assert!(text.contains("clocks") && text.contains("set them by NTP"), "{text}");
+    assert!(text.contains("clocks") && text.contains("synchronise them with NTP"), "{text}");
     let text = refused(|other| other.node = NodeId(9)).await;
     assert!(text.contains("was forgotten"), "{text}");
     let text = refused(|other| other.node = NodeId(8)).await;
-    assert!(text.contains("an older copy (70 entries, and it had 71)"), "{text}");
+    assert!(text.contains("an older copy (last index 70, previously 71)"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_belongs_to_no_cluster_may_ask_one_and_learns_which_it_is() {
+async fn non_member_can_call_and_learns_the_cluster_id() {
     let a = start(identity(1)).await;
-    let stranger =
+    let non_member =
         Identity { cluster: ClusterId::default(), node: NodeId::default(), ..identity(0) };
     let frame = Frame::Heartbeat { number: 4, incarnation: Incarnation(0), durable: 0 };
-    let answered = call_as_non_member(&stranger, &a.address, frame.clone()).await.unwrap();
-    assert_eq!(answered, (Frame::Heard { number: 4 }, CLUSTER));
-    let alone = start(stranger.clone()).await;
-    let refused = call_as_non_member(&stranger, &alone.address, frame).await.unwrap_err();
+    let result = call_as_non_member(&non_member, &a.address, frame.clone()).await.unwrap();
+    assert_eq!(result, (Frame::Heard { number: 4 }, CLUSTER));
+    let standalone = start(non_member.clone()).await;
+    let refused = call_as_non_member(&non_member, &standalone.address, frame).await.unwrap_err();
     let no_cluster =
         |refused: &HandshakeRefusal| matches!(refused, HandshakeRefusal::NoCluster { .. });
     assert!(
@@ -275,12 +279,12 @@ async fn who_belongs_to_no_cluster_may_ask_one_and_learns_which_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_looks_for_another_node_disturbs_no_connection() {
+async fn dialling_the_wrong_node_does_not_replace_a_connection() {
     let (mut a, b) = (start(identity(1)).await, start(identity(2)).await);
     a.transport.add_peer(NodeId(2), &b.address);
-    assert_eq!(a.told().await, Event::Up(NodeId(2), Incarnation(20)));
-    assert_eq!(a.requests(2, 5).await, Frame::Heard { number: 105 });
-    // Node 3 was there before, and node 1 does not know yet that it is gone.
+    assert_eq!(a.next_event().await, Event::Up(NodeId(2), Incarnation(20)));
+    assert_eq!(a.call_until_ok(2, 5).await, Frame::Heard { number: 105 });
+    // Node 3 had this address, and node 1 does not know yet that it is gone.
     let hello = a.transport.hello();
     let check_peer = a.transport.peer_check(NodeId(3));
     let called = handshake::connect(
@@ -291,9 +295,9 @@ async fn who_looks_for_another_node_disturbs_no_connection() {
         check_peer,
     )
     .await;
-    let error = called.err().expect("another node is there").to_string();
-    assert!(error.contains("node 2 is there, and not node 3"), "{error}");
+    let error = called.err().expect("the handshake must fail").to_string();
+    assert!(error.contains("expected node 3, but found node 2"), "{error}");
     a.frames.send(2, 7);
-    assert_eq!(a.requests(2, 6).await, Frame::Heard { number: 106 });
-    assert!(a.told.try_recv().is_err(), "the connection has ended");
+    assert_eq!(a.call_until_ok(2, 6).await, Frame::Heard { number: 106 });
+    assert!(a.events.try_recv().is_err(), "the connection has ended");
 }

@@ -1,27 +1,29 @@
-//! That a node knows the cluster's secret, without its being sent: an HMAC over what both sides have drawn.
+//! Mutual authentication with the cluster secret. Each side sends an HMAC over both nonces, so the
+//! secret is never transmitted.
 
 use super::ClusterId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::fmt;
 
-/// Bytes that HMAC-SHA-256 works on at a time.
+/// The block size of SHA-256, in bytes.
 const BLOCK: usize = 64;
 
-/// What a node has drawn for one connection.
+/// A random challenge, generated for one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nonce(pub [u8; 32]);
 
-/// Which end of a connection.
+/// One end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The one that has connected.
+    /// The side that connected.
     Caller,
-    /// The one that was connected to.
+    /// The side that accepted.
     Called,
 }
 
-/// That one side of one connection knows the secret. Of no use on another connection or for the other side.
+/// Proves that one side of one connection has the secret. It cannot be replayed on another
+/// connection or by the other side.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthProof([u8; 32]);
 
@@ -32,7 +34,7 @@ impl fmt::Debug for AuthProof {
 }
 
 impl AuthProof {
-    /// The proof of one side.
+    /// Computes the proof of one side.
     #[must_use]
     pub fn new(
         secret: &[u8],
@@ -48,7 +50,7 @@ impl AuthProof {
         Self(hmac(secret, &[role, &cluster.0.to_be_bytes(), &caller.0, &called.0]))
     }
 
-    /// Whether it is the one that was expected, in a time that does not depend on where it differs.
+    /// Compares two proofs in constant time.
     #[must_use]
     pub fn matches(&self, expected: &Self) -> bool {
         let different = self.0.iter().zip(&expected.0).fold(0, |all, (a, b)| all | (a ^ b));
@@ -56,7 +58,7 @@ impl AuthProof {
     }
 }
 
-/// HMAC-SHA-256 of several parts.
+/// Computes the HMAC-SHA-256 of the concatenated `parts`.
 // spec: RFC 2104
 fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     let mut block = [0; BLOCK];
@@ -78,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_code_is_that_of_the_standard() {
+    fn hmac_matches_the_rfc_test_vectors() {
         // spec: RFC 4231, test cases 2 and 6
         let short = hmac(b"Jefe", &[b"what do ya want ", b"for nothing?"]);
         assert_eq!(hex(&short), "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843");
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_of_one_secret_side_and_connection() {
+    fn proof_depends_on_secret_side_cluster_and_nonces() {
         let (a, b) = (Nonce([1; 32]), Nonce([2; 32]));
         let id = ClusterId(7);
         let proof = AuthProof::new(b"secret", id, Side::Caller, a, b);

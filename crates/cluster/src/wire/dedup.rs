@@ -12,17 +12,17 @@ pub type ExchangeName = (Arc<str>, Arc<str>);
 pub enum DedupMessage {
     /// Keys whose messages the sender is about to confirm.
     Remember {
-        /// Counts the batches of the sending process.
+        /// The batch's sequence number within the sending process.
         batch: u64,
         /// The keys, by exchange.
         keys: Vec<(ExchangeName, Vec<StampedKey>)>,
     },
-    /// The answer to [`Self::Remember`].
+    /// The response to [`Self::Remember`].
     Remembered {
         /// The batch.
         batch: u64,
     },
-    /// The sender has connected anew, so the receiver may have missed keys and should fetch them.
+    /// The sender has reconnected, so the receiver may have missed keys and should fetch them.
     Resync,
     /// Asks for a page of keys, newest first.
     Fetch {
@@ -31,7 +31,7 @@ pub enum DedupMessage {
         /// The page holds keys with earlier stamps.
         before: Stamp,
     },
-    /// The answer to [`Self::Fetch`].
+    /// The response to [`Self::Fetch`].
     Page {
         /// As in the request.
         exchange: ExchangeName,

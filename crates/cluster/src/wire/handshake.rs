@@ -1,4 +1,5 @@
-//! How two nodes find out whether they belong together. Whoever is refused is told why, and what to do.
+//! The handshake messages, by which two nodes check cluster id, protocol version and clocks. A
+//! refusal gives the reason and the remedy.
 
 use super::HANDSHAKE_BYTES_MAX;
 use super::auth::Nonce;
@@ -8,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// How far the clocks of two nodes may be apart, in milliseconds. Messages expire by the clock of the leader, so that
-/// a leader change would make them live longer or shorter by as much.
+/// The largest allowed clock difference between two nodes, in milliseconds. Messages expire by the
+/// leader's clock, so a failover shifts their expiry by that difference.
 pub const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 
-/// Bytes of a node's name, at most, so that a greeting fits its limit.
+/// The longest node name, in bytes, so that a handshake frame fits its size limit.
 const NAME_BYTES_MAX: usize = HANDSHAKE_BYTES_MAX / 4;
 
-/// The name of a cluster, drawn when it was founded.
+/// A cluster's random id, generated when it is founded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
@@ -25,123 +26,124 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// The first thing a node says.
+/// The first frame of the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The oldest version of frames it speaks.
+    /// The oldest protocol version that the sender supports.
     pub oldest: u16,
-    /// The newest.
+    /// The newest protocol version that the sender supports.
     pub newest: u16,
-    /// Its cluster.
+    /// The sender's cluster.
     pub cluster: ClusterId,
-    /// Its number there; 0 before it has one.
+    /// The sender's node id; 0 before it has joined.
     pub node: NodeId,
-    /// Its start; 0 before it has registered.
+    /// The sender's incarnation; 0 before it has registered.
     pub incarnation: Incarnation,
-    /// The last entry of the log of what is agreed on that it has on disk.
+    /// The last Raft log index on the sender's disk.
     pub log: u64,
-    /// Its name.
+    /// The sender's node name.
     pub name: Arc<str>,
-    /// Its clock.
+    /// The sender's current time.
     pub now: Timestamp,
-    /// What the other side has to answer for.
+    /// The challenge for the other side's [`AuthProof`](super::AuthProof).
     pub nonce: Nonce,
 }
 
-/// Why a node is refused.
+/// Why a handshake was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HandshakeRefusal {
-    /// They have no version of frames in common.
+    /// The nodes have no protocol version in common.
     #[error(
         "node '{name}' speaks versions {oldest} to {newest} of the cluster protocol, and this node version {ours}; \
-         upgrade one node after the other, no more than one release at a time"
+         upgrade one node at a time, and do not skip a release"
     )]
     Version {
-        /// The node that is refused.
+        /// The name of the refused node.
         name: Arc<str>,
-        /// Its oldest version.
+        /// Its oldest protocol version.
         oldest: u16,
-        /// Its newest version.
+        /// Its newest protocol version.
         newest: u16,
-        /// The version here.
+        /// The refusing node's protocol version.
         ours: u16,
     },
-    /// They belong to different clusters.
+    /// The nodes belong to different clusters.
     #[error(
-        "node '{name}' belongs to cluster {theirs}, and the one that it calls to cluster {ours}; \
-         see whether an address or a data directory is another node's. Who is to change its cluster leaves the old one first"
+        "node '{name}' belongs to cluster {theirs}, and its peer to cluster {ours}; \
+         check for a wrong address or data directory. A node must leave its cluster before joining another"
     )]
     Cluster {
-        /// The node that is refused.
+        /// The name of the refused node.
         name: Arc<str>,
         /// Its cluster.
         theirs: ClusterId,
-        /// The cluster here.
+        /// The refusing node's cluster.
         ours: ClusterId,
     },
-    /// It does not know the secret.
+    /// The node does not have the cluster secret.
     #[error(
         "node '{name}' does not have this cluster's secret; set the same `cluster.secret` on all nodes"
     )]
     Secret {
-        /// The node that is refused.
+        /// The name of the refused node.
         name: Arc<str>,
     },
-    /// It is no member.
+    /// The node is not a member.
     #[error(
         "node '{name}' ({node}) is not a member of this cluster, or was forgotten; \
          it must start with an empty data directory and join again"
     )]
     Unknown {
-        /// The node that is refused.
+        /// The name of the refused node.
         name: Arc<str>,
-        /// Its number.
+        /// Its node id.
         node: NodeId,
     },
-    /// Its clock is wrong, or the one here.
+    /// The clocks differ by more than [`CLOCK_SKEW_MAX_MS`].
     #[error(
-        "the clocks of node '{name}' and of this node are {apart_ms} ms apart; set them by NTP"
+        "the clocks of node '{name}' and of this node are {apart_ms} ms apart; synchronise them with NTP"
     )]
     Clock {
-        /// The node that is refused.
+        /// The name of the refused node.
         name: Arc<str>,
-        /// How far, in milliseconds.
+        /// The difference, in milliseconds.
         apart_ms: u64,
     },
-    /// Its name is too long.
-    #[error("the name of a node has at most {NAME_BYTES_MAX} bytes")]
+    /// The node's name is too long.
+    #[error("a node name must not exceed {NAME_BYTES_MAX} bytes")]
     Name,
-    /// There is no cluster here.
+    /// The called node is not in any cluster.
     #[error(
-        "it belongs to no cluster that node '{name}' could join; found one there first, with `leveret cluster init`"
+        "the called node belongs to no cluster that node '{name}' could join; run `leveret cluster init` on it first"
     )]
     NoCluster {
-        /// The node that is refused.
+        /// The name of the refused node.
         name: Arc<str>,
     },
-    /// It has less than it once had.
+    /// The node's Raft log has been rolled back.
     #[error(
-        "node '{name}' ({node}) has forgotten what it had agreed to: its data directory is an older copy ({has} entries, and it \
-         had {had}). Stop it, `leveret cluster forget {name}` on another node, and let it join with an empty directory"
+        "node '{name}' ({node}) has lost Raft entries that it had acknowledged: its data directory is an older copy \
+         (last index {has}, previously {had}). Stop it, run `leveret cluster forget {name}` on another node, \
+         and rejoin it with an empty directory"
     )]
     SetBack {
-        /// The node that is refused.
+        /// The name of the refused node.
         name: Arc<str>,
-        /// Its number.
+        /// Its node id.
         node: NodeId,
-        /// The last entry of the log that it has.
+        /// Its last Raft log index.
         has: u64,
-        /// One that it had.
+        /// A later index that it had acknowledged.
         had: u64,
     },
 }
 
 impl Hello {
-    /// Whether to talk to a node that has greeted, from the point of view of this one: the newest version that both offer. That
-    /// it knows the secret, and that it is a member, is found out after this.
+    /// Checks a peer's hello against this one, and returns the newest protocol version that both
+    /// support. The secret and the membership are checked separately.
     ///
     /// # Errors
-    /// [`Refused`].
+    /// [`HandshakeRefusal`].
     pub fn check(&self, theirs: &Self, now: Timestamp) -> Result<u16, HandshakeRefusal> {
         let name = || theirs.name.clone();
         if theirs.name.len() > NAME_BYTES_MAX {

@@ -1,8 +1,9 @@
-//! What the node of a client and the leader of a queue tell each other, so that a client may be connected to any node.
+//! The proxy protocol between a client's origin node and a queue's leader, which lets a client
+//! connect to any node.
 //!
-//! An [`Ask`] goes to the leader, a [`Tell`] comes from it. Both are read in the order they were sent in; when a
-//! connection ends they may be lost: the leader then suspends that node's consumers, and the client's node sends
-//! every unanswered request again and resumes its consumers.
+//! A [`ProxyRequest`] goes to the leader and a [`ProxyEvent`] comes from it. Both arrive in order,
+//! but may be lost when a connection breaks. The leader then suspends that node's consumers, and
+//! the origin node resends every unanswered request and resumes its consumers.
 
 use crate::ids::{Epoch, ProducerId};
 use crate::shared_bytes;
@@ -12,67 +13,72 @@ use leveret_engine::{
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// To the leader of a queue.
+/// A request from an origin node to a queue's leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ProxyRequest {
-    /// Messages. Each is [settled](Tell::Settled), though its publisher may not want to know.
+    /// Publishes messages. Each is [confirmed or rejected](ProxyEvent::Settled), even if its
+    /// publisher does not use confirms.
     Publish {
         /// The queue.
         queue: QueueId,
-        /// Whose.
+        /// The producer.
         session: ProducerId,
-        /// All publishes of the session behind this one and before `first` have been settled.
+        /// The producer's publishes after this number and before `first` have all been confirmed or
+        /// rejected.
         after: u64,
-        /// The number of the first message; the others follow.
+        /// The sequence number of the first message; the others are consecutive.
         first: u64,
-        /// The messages, as the engine packs them.
+        /// The messages, as an engine block.
         #[serde(with = "shared_bytes")]
         block: Arc<[u8]>,
     },
-    /// A session will not publish to this queue any more, and nothing of it is unsettled.
+    /// Ends a producer, which has no unconfirmed publishes to this queue.
     EndSession {
         /// The queue.
         queue: QueueId,
-        /// The session.
+        /// The producer.
         session: ProducerId,
     },
-    /// What became of messages that were delivered.
+    /// Acks, requeues or rejects delivered messages.
     Settle {
         /// The queue.
         queue: QueueId,
-        /// What became of which, in order.
+        /// The settlements, in order.
         settles: Vec<SettledRange>,
     },
-    /// A client consumes. Answered by [`Told::Consuming`].
+    /// Starts a consumer. The response is [`ProxyResponse::Consuming`].
     Consume {
-        /// For the answer.
+        /// The request id, echoed in the response.
         request: u64,
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: Box<RemoteConsumerSpec>,
     },
-    /// A consumer is gone. What it took stays with its channel, but for what never reached the client.
+    /// Removes a consumer. Its channel keeps the unacked messages, except those that never reached
+    /// the client.
     Cancel {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
-        /// What never reached the client.
+        /// The messages that never reached the client.
         untaken: Vec<SeqRange>,
-        /// When the next single active consumer begins.
+        /// When the next single active consumer takes over.
         hand_over: HandOver,
     },
-    /// A client cancels a consumer. Answered by [`Told::Finished`], behind the last messages for it.
+    /// A client's `basic.cancel`. The response, [`ProxyResponse::Finished`], follows the consumer's
+    /// last deliveries.
     Finish {
-        /// For the answer.
+        /// The request id, echoed in the response.
         request: u64,
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
     },
-    /// A consumer has been handed so many bytes of what was delivered: as many more may be on their way.
+    /// Grants flow control credit: this many bytes were passed to the consumer, so as many more may
+    /// be sent.
     Room {
         /// The queue.
         queue: QueueId,
@@ -81,74 +87,77 @@ pub enum ProxyRequest {
         /// Bytes, as [`delivery_weight`] counts them.
         bytes: u64,
     },
-    /// One message. Answered by [`Told::Got`].
+    /// A `basic.get`. The response is [`ProxyResponse::Got`].
     Get {
-        /// For the answer.
+        /// The request id, echoed in the response.
         request: u64,
         /// The queue.
         queue: QueueId,
     },
-    /// Answered by [`Told::Purged`].
+    /// A `queue.purge`. The response is [`ProxyResponse::Purged`].
     Purge {
-        /// For the answer.
+        /// The request id, echoed in the response.
         request: u64,
         /// The queue.
         queue: QueueId,
     },
-    /// A change of the queue or of its bindings, which is not durable. Answered by [`Told::Applied`].
+    /// Applies a transient change of the queue or its bindings. The response is
+    /// [`ProxyResponse::Applied`].
     Apply {
-        /// For the answer.
+        /// The request id, echoed in the response.
         request: u64,
         /// The queue.
         queue: QueueId,
-        /// The change.
+        /// The command.
         command: Box<Command>,
     },
-    /// What a declare tells; for the queue's expiry this is a use. Answered by [`Told::Counts`].
+    /// Requests the counts for `queue.declare-ok`, and counts as a use for `x-expires`. The
+    /// response is [`ProxyResponse::Counts`].
     Counts {
-        /// For the answer.
+        /// The request id, echoed in the response.
         request: u64,
         /// The queue.
         queue: QueueId,
     },
-    /// The last leader to the next one: it delivers no more.
+    /// Tells the new leader that the previous leader has stopped delivering.
     StoodDown {
         /// The queue.
         queue: QueueId,
-        /// The reign of the next one.
+        /// The new leader's epoch.
         reign: Epoch,
-        /// What clients have and have not settled.
+        /// The messages that clients hold unacknowledged.
         had: Vec<SeqRange>,
     },
-    /// The limit that a consumer shares with the others of its channel is new, or may have room again.
+    /// The consumer's channel-wide prefetch limit has changed, or may have room again.
     Credit {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
-        /// How many unacknowledged messages they may have together; 0 is no limit.
+        /// The most unacknowledged messages on the channel; 0 is unlimited.
         limit: u32,
     },
-    /// What has come for a consumer waits, since other queues have used up that limit. May be followed by [`Tell::Recall`].
+    /// Deliveries for a consumer are blocked on the origin node, because other queues have used up
+    /// the channel-wide limit. The leader may respond with [`ProxyEvent::Recall`].
     HeldUp {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
     },
-    /// What was recalled. The consumer wants nothing until [`Ask::Credit`].
+    /// Returns recalled messages. The consumer gets no more until [`ProxyRequest::Credit`].
     PutBack {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
-        /// What never reached the client.
+        /// The messages that never reached the client.
         untaken: Vec<SeqRange>,
     },
-    /// A consumer continues after a link reset or a leader change. Answered by
-    /// [`Told::Consuming`]. Feature level 1.
+    /// Resumes a consumer after a link reset or a leader change. The response is
+    /// [`ProxyResponse::Consuming`]. Feature level 1.
     Resume {
-        /// For the answer.
+        /// The request id, echoed in the response.
         request: u64,
         /// The queue.
         queue: QueueId,
@@ -159,18 +168,18 @@ pub enum ProxyRequest {
         /// Whether it has received messages, so that it was the single active consumer.
         was_active: bool,
     },
-    /// All of a node's consumers of a queue, sent after their [`Ask::Resume`] and in answer to
-    /// [`Tell::RollCall`]. Feature level 1.
+    /// Lists all of a node's consumers of a queue. It is sent after their [`ProxyRequest::Resume`]
+    /// and in response to [`ProxyEvent::RollCall`]. Feature level 1.
     Roster {
         /// The queue.
         queue: QueueId,
         /// The consumers.
         roster: Roster,
     },
-    /// A `queue.delete` with a condition. Answered by [`Told::Counts`]; if those counts meet the
-    /// condition, the leader has begun to delete the queue. Feature level 1.
+    /// A conditional `queue.delete`. The response is [`ProxyResponse::Counts`]; if those counts
+    /// meet the condition, the leader has begun to delete the queue. Feature level 1.
     DeleteIf {
-        /// For the answer.
+        /// The request id, echoed in the response.
         request: u64,
         /// The queue.
         queue: QueueId,
@@ -190,90 +199,94 @@ pub struct Roster {
     pub starting: Vec<ConsumerId>,
     /// Unacknowledged messages of cancelled consumers and of `basic.get`.
     pub held: Vec<SeqRange>,
-    /// Whether a client cancelled a consumer while no leader could be told.
+    /// Whether a client cancelled a consumer while no leader was reachable.
     pub consumer_left: bool,
 }
 
-/// What a node has that is not durable, for the others to know.
+/// A node's transient topology, as sent to its peers at feature level 0.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TransientUpdate {
-    /// Whether this is all of it, which is what comes first when a node has connected with another one, or what has changed.
+    /// `true` for the full state, which is sent first on a new connection; `false` for an
+    /// incremental change.
     pub all: bool,
-    /// Its number; those of one start of a node grow.
+    /// The update's sequence number, which increases within an incarnation.
     pub number: u64,
-    /// As commands.
+    /// The state or the change, as commands.
     pub commands: Vec<Command>,
 }
 
-/// From the leader of a queue.
+/// A message from a queue's leader to an origin node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ProxyEvent {
-    /// What became of publishes.
+    /// Confirms or rejects publishes.
     Settled {
         /// The queue.
         queue: QueueId,
-        /// Whose.
+        /// The producer.
         session: ProducerId,
-        /// The first.
+        /// The first sequence number.
         first: u64,
-        /// How many.
+        /// The number of publishes.
         n: u32,
-        /// Whether the queue holds them as safely as it promises to, or has refused them.
+        /// `true` confirms them: the queue holds them as durably as it promises. `false` rejects
+        /// them.
         taken: bool,
     },
-    /// Publishes are missing: all that are not settled are to be sent again.
+    /// Reports a sequence gap. The origin node must resend all unconfirmed publishes.
     Missing {
         /// The queue.
         queue: QueueId,
-        /// Whose.
+        /// The producer.
         session: ProducerId,
     },
-    /// This node has begun to lead a queue that it was asked something of before it did.
+    /// The sender has become the leader of a queue for which it had received requests too early.
     Leads {
         /// The queue.
         queue: QueueId,
     },
-    /// Messages for a consumer.
+    /// Delivers messages to a consumer.
     Deliver {
         /// The queue.
         queue: QueueId,
-        /// For whom.
+        /// The consumer.
         consumer: ConsumerId,
         /// The messages.
         messages: DeliveryBatch,
     },
-    /// The queue is gone, or its leader leads no more and the consumer did not want to be moved.
+    /// Cancels a consumer, because the queue was deleted, or its leader changed and the consumer
+    /// asked not to fail over.
     Cancelled {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
     },
-    /// A message for the direct reply-to consumer of a client there.
+    /// A message for a direct reply-to consumer on the receiving node.
     Reply {
-        /// Its address.
+        /// The consumer's reply address.
         token: Arc<str>,
-        /// The message, as the engine packs it.
+        /// The message, as an engine block.
         #[serde(with = "shared_bytes")]
         block: Arc<[u8]>,
     },
-    /// An answer.
+    /// The response to a request.
     Answer {
-        /// To what.
+        /// The request id.
         request: u64,
         /// The queue.
         queue: QueueId,
-        /// What it is.
+        /// The response.
         told: ProxyResponse,
     },
-    /// Somebody else would take what is [held up](Ask::HeldUp) for a consumer: it is to be [put back](Ask::PutBack).
+    /// Asks the origin node to [return](ProxyRequest::PutBack) a consumer's
+    /// [blocked](ProxyRequest::HeldUp) deliveries, because another consumer can take them.
     Recall {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerId,
     },
-    /// The leader requests an [`Ask::Roster`]. Feature level 1.
+    /// Requests a [`ProxyRequest::Roster`]. Feature level 1.
     RollCall {
         /// The queue.
         queue: QueueId,
@@ -282,96 +295,99 @@ pub enum ProxyEvent {
     },
 }
 
-/// Messages on their way to a client.
+/// Messages for delivery to a client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeliveryBatch {
-    /// The position of the first; the others follow.
+    /// The queue position of the first message; the others are consecutive.
     pub first: Seq,
     /// Whether they were delivered before.
     pub redelivered: bool,
-    /// How often each came back, and how often after a failed delivery.
+    /// How often each was requeued, and how many of those were failed deliveries.
     pub returns: (u32, u32),
     /// Whether they are read from a stream.
     pub from_stream: bool,
-    /// The messages, as the engine packs them.
+    /// The messages, as an engine block.
     #[serde(with = "shared_bytes")]
     pub block: Arc<[u8]>,
 }
 
-/// What became of messages that were delivered.
+/// The settlement of a range of delivered messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettledRange {
-    /// Who took them; `None` is `basic.get`.
+    /// The consumer that received them; `None` for `basic.get`.
     pub consumer: Option<ConsumerId>,
-    /// Which.
+    /// The messages.
     pub range: SeqRange,
-    /// What became of them.
+    /// How they are settled.
     pub how: SettleAction,
 }
 
-/// What a client says about a message.
+/// How a client settles a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettleAction {
-    /// It is done.
+    /// Acknowledges it.
     Ack,
-    /// Back in its place.
+    /// Requeues it at its original position.
     Requeue,
-    /// The same, and its delivery has failed.
+    /// Requeues it, and counts a failed delivery.
     RequeueFailed,
-    /// Dead-lettered or dropped.
+    /// Dead-letters or drops it.
     Reject,
-    /// The same, and its delivery has failed.
+    /// Dead-letters or drops it, and counts a failed delivery.
     RejectFailed,
 }
 
-/// A consumer on another node.
+/// The settings of a consumer on another node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RemoteConsumerSpec {
-    /// The consumer; its number says on which node it is.
+    /// The consumer id, which also identifies its node.
     pub id: ConsumerId,
-    /// Its channel.
+    /// The consumer's channel.
     pub channel: ChannelKey,
     /// The consumer tag.
     pub tag: Arc<str>,
-    /// Whether its client does not acknowledge. Its node does.
+    /// Whether the client uses automatic acknowledgement. The origin node then acks for it.
     pub no_ack: bool,
-    /// Whether it wants to be the only one.
+    /// Whether the consumer is exclusive.
     pub exclusive: bool,
-    /// How many unacknowledged messages it may have; 0 is no limit.
+    /// The most unacknowledged messages; 0 is unlimited.
     pub prefetch: u16,
-    /// The same together with the others of its channel, if that has ever had such a limit.
+    /// The channel-wide prefetch limit, if the channel has ever had one.
     pub channel_limit: Option<u32>,
-    /// Its priority.
+    /// The consumer priority.
     pub priority: i32,
-    /// Where in a stream it reads on, if it has begun to.
+    /// The stream offset to resume from, if it has started reading.
     pub from: Option<u64>,
-    /// The arguments.
+    /// The consumer arguments.
     pub arguments: Table,
-    /// Who consumes.
+    /// The user name.
     pub user: Arc<str>,
 }
 
-/// The answer to a question.
+/// The response to a [`ProxyRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ProxyResponse {
-    /// To [`Ask::Consume`]: where in a stream it begins, so that it begins there too if it is moved before it has read.
+    /// For [`ProxyRequest::Consume`]: the starting offset in a stream, so that a consumer that
+    /// fails over before its first delivery starts at the same offset.
     Consuming(Result<Option<u64>, BrokerError>),
-    /// To [`Ask::Finish`].
+    /// For [`ProxyRequest::Finish`].
     Finished,
-    /// To [`Ask::Get`]: the message, and how many are ready behind it. It has to be settled.
+    /// For [`ProxyRequest::Get`]: the message, which must be settled, and the number of remaining
+    /// ready messages.
     Got(Option<(DeliveryBatch, u64)>),
-    /// To [`Ask::Purge`].
+    /// For [`ProxyRequest::Purge`]: the number of purged messages.
     Purged(u64),
-    /// To [`Ask::Apply`].
+    /// For [`ProxyRequest::Apply`].
     Applied(Result<Outcome, BrokerError>),
-    /// To [`Ask::Counts`]: ready messages and consumers. `None`: the queue is gone.
+    /// For [`ProxyRequest::Counts`]: the numbers of ready messages and consumers; `None` if the
+    /// queue is gone.
     Counts(Option<(u64, u32)>),
 }
 
-/// What a message counts for that is on its way to a consumer, besides its body.
+/// The flow control overhead per message, in addition to its body.
 const MESSAGE_BYTES: u64 = 64;
 
-/// What messages count for that are on their way to a consumer, of which there are `n` with `body_bytes` in all.
+/// Returns the flow control cost of `n` messages with `body_bytes` in total.
 #[must_use]
 pub const fn delivery_weight(n: u32, body_bytes: u64) -> u64 {
     body_bytes + n as u64 * MESSAGE_BYTES

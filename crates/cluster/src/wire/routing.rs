@@ -1,8 +1,9 @@
-//! Replication of non-durable queues, exchanges and bindings, from feature level 1 on.
+//! Replication of transient (non-durable) queues, exchanges and bindings, from feature level 1 on.
 //!
-//! They form an observed-remove set. Each addition has a unique [`Tag`], a removal names the tags that its node has seen, and a
-//! [`VersionVector`] tells a removed entry from one that has not arrived. Messages may be lost, duplicated or reordered, so they
-//! can travel through a third node when two nodes have no connection.
+//! They form an observed-remove set. Each addition has a unique [`Tag`], a removal names the tags
+//! that its node has seen, and a [`VersionVector`] tells a removed entry from one that has not
+//! arrived. Messages may be lost, duplicated or reordered, so they can travel through a third node
+//! when two nodes have no connection.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, Incarnation, NodeId};
 
-/// The last batch of changes that a node has merged from each process. It has merged all earlier ones too.
+/// The last batch of changes that a node has merged from each process. It has merged all earlier
+/// ones too.
 pub type VersionVector = BTreeMap<Incarnation, u64>;
 
 /// A message with its sender and recipient.
@@ -19,7 +21,7 @@ pub type VersionVector = BTreeMap<Incarnation, u64>;
 pub struct Routing {
     /// The sender.
     pub from: NodeId,
-    /// The sender's process.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
     /// The recipient. Any other node forwards the message to it, once.
     pub to: NodeId,
@@ -38,7 +40,7 @@ pub enum Body {
         set: FullSet,
         /// How far the sender has applied the Raft log.
         position: LogPosition,
-        /// The recipient's process, if the sender waits for its acknowledgements from now on.
+        /// The recipient's incarnation, if the sender waits for its acknowledgements from now on.
         awaits: Option<Incarnation>,
         /// Whether this message opens a new connection.
         opens_link: bool,
@@ -52,7 +54,7 @@ pub enum Body {
     },
     /// The sender routes by the recipient's changes.
     Ack {
-        /// The recipient's process.
+        /// The recipient's incarnation.
         origin: Incarnation,
         /// Its last batch that is in effect at the sender.
         batch: u64,
@@ -106,13 +108,14 @@ pub struct Tag {
 pub struct Entry {
     /// Its identity.
     pub tag: Tag,
-    /// How far its origin had applied the Raft log. This orders it against the deletion of a durable exchange or a vhost.
+    /// How far its origin had applied the Raft log. This orders it against the deletion of a
+    /// durable exchange or a vhost.
     pub made_at: LogPosition,
     /// The queue, exchange or binding.
     pub item: Item,
 }
 
-/// A non-durable part of the topology.
+/// A transient part of the topology.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Item {
     /// A queue, with its id.
@@ -124,7 +127,7 @@ pub enum Item {
         /// Whether it has been the source of a binding, so that auto-delete applies.
         bound: bool,
     },
-    /// A binding with at least one non-durable end.
+    /// A binding with at least one transient end.
     Binding {
         /// Its definition.
         spec: BindingSpec,

@@ -1,4 +1,5 @@
-//! Frames of every kind, with every kind of message in them: what tests read back and fuzzers begin with.
+//! Sample frames for round-trip tests and as fuzzing seeds. The frozen values of the released
+//! formats are separate, in `released`.
 
 use super::proxy::{
     DeliveryBatch, ProxyEvent, ProxyRequest, ProxyResponse, RemoteConsumerSpec, Roster,
@@ -17,7 +18,7 @@ use leveret_engine::{
     OpIndex, Outcome, QueueId, ResourceName, Seq, SeqRange, Table, Timestamp, Value,
 };
 
-/// A greeting.
+/// Returns a sample hello.
 pub(super) fn hello() -> Hello {
     Hello {
         oldest: VERSION,
@@ -32,7 +33,7 @@ pub(super) fn hello() -> Hello {
     }
 }
 
-/// What copies tell each other, one of each kind.
+/// Returns one replica message of each kind.
 pub(super) fn messages() -> Vec<ReplicaMessage> {
     let (queue, rid, epoch) = (QueueId(300), ReplicaId(5), Epoch(1 << 40));
     let (leader, node, incarnation) = (NodeId(1), NodeId(2), Incarnation(3));
@@ -91,11 +92,11 @@ pub(super) fn messages() -> Vec<ReplicaMessage> {
     ]
 }
 
-/// Frames of every kind.
+/// Returns sample frames with every kind of replica message.
 #[must_use]
 pub fn frames() -> Vec<Frame> {
     let (caller, called) = (Nonce([1; 32]), Nonce([2; 32]));
-    let alteration = IsrChange {
+    let isr_change = IsrChange {
         queue: QueueId(1),
         leader: NodeId(1),
         incarnation: Incarnation(1),
@@ -114,14 +115,14 @@ pub fn frames() -> Vec<Frame> {
         Frame::Heard { number: 1 },
         Frame::Copies(messages()),
         Frame::Copies(Vec::new()),
-        Frame::Alter(alteration),
+        Frame::Alter(isr_change),
         Frame::Agreement(vec![1, 2, 3].into()),
         Frame::Notified(timed_events()),
         Frame::Alarm(Some("low on disk".into())),
         Frame::Knows { upto: 7 },
     ]
     .into_iter()
-    .chain(proxy_requests().into_iter().map(|ask| Frame::Ask(Epoch(2), ask)))
+    .chain(proxy_requests().into_iter().map(|request| Frame::Ask(Epoch(2), request)))
     .chain(proxy_events().into_iter().map(Frame::Tell))
     .chain([Frame::Transient(TransientUpdate { all: true, number: 7, commands: Vec::new() })])
     .chain(routing())
@@ -239,7 +240,7 @@ fn proxy_events() -> Vec<ProxyEvent> {
         block: [7; 40].into(),
     };
     let name = ResourceName::queue(&"/".into(), "q");
-    let answer = |told| ProxyEvent::Answer { request, queue, told };
+    let response = |told| ProxyEvent::Answer { request, queue, told };
     vec![
         ProxyEvent::Settled { queue, session, first: 4, n: 2, taken: false },
         ProxyEvent::Missing { queue, session },
@@ -249,10 +250,10 @@ fn proxy_events() -> Vec<ProxyEvent> {
         ProxyEvent::Reply { token: "2.x".into(), block: [9; 3].into() },
         ProxyEvent::Deliver { queue, consumer, messages: messages.clone() },
         ProxyEvent::Cancelled { queue, consumer },
-        answer(ProxyResponse::Consuming(Err(BrokerError::ExclusiveUse(name)))),
-        answer(ProxyResponse::Got(Some((messages, 3)))),
-        answer(ProxyResponse::Purged(5)),
-        answer(ProxyResponse::Counts(None)),
-        answer(ProxyResponse::Applied(Ok(Outcome::Done))),
+        response(ProxyResponse::Consuming(Err(BrokerError::ExclusiveUse(name)))),
+        response(ProxyResponse::Got(Some((messages, 3)))),
+        response(ProxyResponse::Purged(5)),
+        response(ProxyResponse::Counts(None)),
+        response(ProxyResponse::Applied(Ok(Outcome::Done))),
     ]
 }

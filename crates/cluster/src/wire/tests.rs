@@ -1,4 +1,4 @@
-//! Frames survive the way, and nothing else does.
+//! Frames round-trip, and corrupt input is rejected.
 
 use super::samples::{frames, hello, messages};
 use super::*;
@@ -13,7 +13,7 @@ fn bytes_of(frame: &Frame) -> Vec<u8> {
 }
 
 #[test]
-fn frames_are_read_as_they_were_written() {
+fn frames_round_trip() {
     let all: Vec<_> = frames().iter().flat_map(bytes_of).collect();
     let (mut rest, mut read) = (&all[..], Vec::new());
     while let Some((frame, stream, n)) = Frame::decode(rest, PAYLOAD_BYTES_MAX).unwrap() {
@@ -26,7 +26,7 @@ fn frames_are_read_as_they_were_written() {
 }
 
 #[test]
-fn a_part_of_a_frame_is_waited_for() {
+fn incomplete_frame_decodes_to_none() {
     for frame in frames() {
         let bytes = bytes_of(&frame);
         for n in 0..bytes.len() {
@@ -36,7 +36,7 @@ fn a_part_of_a_frame_is_waited_for() {
 }
 
 #[test]
-fn a_changed_byte_is_found() {
+fn corrupt_byte_is_detected() {
     for frame in frames() {
         let bytes = bytes_of(&frame);
         for at in (0..bytes.len()).filter(|at| !(0..4).contains(at)) {
@@ -48,22 +48,22 @@ fn a_changed_byte_is_found() {
 }
 
 #[test]
-fn a_frame_beyond_the_limit_is_refused_by_its_header() {
+fn oversized_frame_is_rejected_by_its_header() {
     let bytes = bytes_of(&Frame::Copies(messages()));
     let header = &bytes[..HEADER_BYTES];
     let n = bytes.len() - HEADER_BYTES;
     let refused = Err(WireError::TooLarge { bytes: n, limit: n - 1 });
     assert_eq!(Frame::decode(header, n - 1), refused);
     assert_eq!(Frame::decode(header, n), Ok(None));
-    // A stranger's limit holds whatever the connection's is.
-    let mut stranger = bytes_of(&Frame::Hello(hello()));
-    stranger[..4].copy_from_slice(&5_000_u32.to_be_bytes());
+    // The handshake limit applies whatever the connection's limit is.
+    let mut oversized_hello = bytes_of(&Frame::Hello(hello()));
+    oversized_hello[..4].copy_from_slice(&5_000_u32.to_be_bytes());
     let refused = Err(WireError::TooLarge { bytes: 5_000, limit: HANDSHAKE_BYTES_MAX });
-    assert_eq!(Frame::decode(&stranger, PAYLOAD_BYTES_MAX), refused);
+    assert_eq!(Frame::decode(&oversized_hello, PAYLOAD_BYTES_MAX), refused);
 }
 
 #[test]
-fn another_version_of_a_frame_is_refused_by_its_number() {
+fn unknown_version_or_kind_is_rejected() {
     let mut bytes = bytes_of(&Frame::Heard { number: 1 });
     bytes[7] = 9;
     assert_eq!(Frame::decode(&bytes, 100), Err(WireError::Version(9)));
@@ -72,7 +72,7 @@ fn another_version_of_a_frame_is_refused_by_its_number() {
 }
 
 #[test]
-fn strangers_are_told_why_they_are_refused() {
+fn handshake_refusals_give_the_reason() {
     let (ours, now) = (hello(), Timestamp(1_000_000));
     assert_eq!(ours.check(&hello(), now), Ok(VERSION));
     let text = |theirs: Hello| ours.check(&theirs, now).unwrap_err().to_string();
@@ -81,14 +81,14 @@ fn strangers_are_told_why_they_are_refused() {
     let other = Hello { cluster: ClusterId(10), ..hello() };
     assert!(text(other).contains("belongs to cluster 0000000000000000000000000000000a, and"));
     let ahead = Hello { now: Timestamp(1_600_000), ..hello() };
-    assert!(text(ahead).contains("600000 ms apart; set them by NTP"));
+    assert!(text(ahead).contains("600000 ms apart; synchronise them with NTP"));
     let long = Hello { name: "n".repeat(300).into(), ..hello() };
     assert_eq!(ours.check(&long, now), Err(HandshakeRefusal::Name));
 }
 
-/// Bytes with a right checksum and a wrong payload, and bytes that are nothing.
+/// Covers corrupt payloads with a valid checksum, and corrupt headers.
 #[test]
-fn no_bytes_make_it_panic() {
+fn corrupt_frames_never_panic() {
     let mut random = StdRng::seed_from_u64(1);
     let frames = frames();
     for _ in 0..20_000 {

@@ -14,7 +14,8 @@ pub const VERSION: u16 = 3;
 pub const VERSION_MAX: u16 = 4;
 
 impl FeatureLevel {
-    /// The protocol version that every member speaks at this level. A node with an older one is refused.
+    /// Returns the protocol version that every member supports at this level. A node with an older
+    /// one is refused.
     #[must_use]
     pub fn protocol_version(self) -> u16 {
         if self == Self::V0 { VERSION } else { VERSION_MAX }
@@ -22,10 +23,11 @@ impl FeatureLevel {
 }
 
 impl Frame {
-    /// The oldest protocol version that can carry this frame.
+    /// Returns the oldest protocol version that can carry this frame.
     ///
-    /// The variants of version 3 are listed, so a variant that is appended to one of these enums needs version 4 without a
-    /// change here. A new variant of any other type inside a frame needs a case of its own.
+    /// The variants of version 3 are listed, so a variant that is appended to one of these enums
+    /// needs version 4 without a change here. A new variant of any other type inside a frame needs
+    /// a case of its own.
     #[must_use]
     pub fn min_version(&self) -> u16 {
         let is_v3 = match self {
@@ -41,8 +43,8 @@ impl Frame {
             | Self::Alarm(_)
             | Self::Knows { .. } => true,
             Self::Copies(messages) => messages.iter().all(is_v3_message),
-            Self::Ask(_, ask) => is_v3_request(ask),
-            Self::Tell(tell) => is_v3_event(tell),
+            Self::Ask(_, request) => is_v3_request(request),
+            Self::Tell(event) => is_v3_event(event),
             _ => false,
         };
         if is_v3 { VERSION } else { VERSION_MAX }
@@ -57,14 +59,14 @@ fn is_v3_message(message: &ReplicaMessage) -> bool {
     )
 }
 
-fn is_v3_request(ask: &ProxyRequest) -> bool {
-    if let ProxyRequest::Settle { settles, .. } = ask {
+fn is_v3_request(request: &ProxyRequest) -> bool {
+    if let ProxyRequest::Settle { settles, .. } = request {
         use SettleAction::{Ack, Reject, RejectFailed, Requeue, RequeueFailed};
         let is_v3 = |how| matches!(how, Ack | Requeue | RequeueFailed | Reject | RejectFailed);
-        return settles.iter().all(|done| is_v3(done.how));
+        return settles.iter().all(|settled| is_v3(settled.how));
     }
     matches!(
-        ask,
+        request,
         ProxyRequest::Publish { .. }
             | ProxyRequest::EndSession { .. }
             | ProxyRequest::Consume { .. }
@@ -82,16 +84,16 @@ fn is_v3_request(ask: &ProxyRequest) -> bool {
     )
 }
 
-fn is_v3_event(tell: &ProxyEvent) -> bool {
-    if let ProxyEvent::Answer { told, .. } = tell {
+fn is_v3_event(event: &ProxyEvent) -> bool {
+    if let ProxyEvent::Answer { told: response, .. } = event {
         use ProxyResponse::{Applied, Consuming, Counts, Finished, Got, Purged};
         return matches!(
-            told,
+            response,
             Consuming(_) | Finished | Got(_) | Purged(_) | Applied(_) | Counts(_)
         );
     }
     matches!(
-        tell,
+        event,
         ProxyEvent::Settled { .. }
             | ProxyEvent::Missing { .. }
             | ProxyEvent::Leads { .. }

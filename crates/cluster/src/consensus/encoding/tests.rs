@@ -1,4 +1,4 @@
-//! What was once written is read for ever: the bytes lie in `fixtures`.
+//! Every released format stays readable. The golden bytes are in `fixtures`.
 
 use std::path::{Path, PathBuf};
 
@@ -163,7 +163,7 @@ fn routes() -> Vec<Command> {
     ]
 }
 
-/// One command of each kind, every field filled.
+/// Returns one topology command of each kind, with every field set.
 fn samples() -> Vec<Command> {
     [user_commands(), records(), routes()].concat()
 }
@@ -172,7 +172,7 @@ const AT: Timestamp = Timestamp(1_700_000_000_123);
 
 const BATCH_ID: BatchId = BatchId { node: 3, start: 300, number: 1 << 40 };
 
-/// One change of nodes and copies of each kind, every field filled.
+/// Returns one cluster command of each kind, with every field set.
 fn cluster_commands() -> Vec<ClusterCommand> {
     use ClusterCommand as C;
     let (node, incarnation, queue) = (NodeId(2), Incarnation(300), QueueId(70_000));
@@ -209,7 +209,7 @@ fn cluster_commands() -> Vec<ClusterCommand> {
     ]
 }
 
-/// Nodes, and a record of a queue.
+/// Returns metadata with three nodes and one queue assignment.
 fn metadata() -> Metadata {
     let mut metadata = Metadata::default();
     let mut changes = MetadataChanges::default();
@@ -260,69 +260,71 @@ fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)
 }
 
-/// What was written then is what is written now. A new version gets new fixtures, and keeps these as bytes to read.
-fn golden(name: &str, now: &[u8]) -> Vec<u8> {
+/// Asserts that `encoded` equals the fixture. A new format version gets new fixtures; the old ones
+/// remain as decoder input.
+fn golden(name: &str, encoded: &[u8]) -> Vec<u8> {
     let path = fixture(name);
     if std::env::var_os("LEVERET_WRITE_FIXTURES").is_some() && !path.exists() {
-        std::fs::write(&path, now).unwrap();
+        std::fs::write(&path, encoded).unwrap();
     }
-    let then = std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    assert!(then == now, "{name} is written in another way than by version {VERSION}");
-    then
+    let expected =
+        std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    assert!(expected == encoded, "{name} no longer encodes as in version {VERSION}");
+    expected
 }
 
-/// What was written before there were clusters, and is written no more.
-fn old(name: &str) -> Vec<u8> {
+/// Reads a fixture in a legacy format that is no longer written.
+fn legacy_fixture(name: &str) -> Vec<u8> {
     std::fs::read(fixture(name)).unwrap()
 }
 
 #[test]
-fn entries_from_before_there_were_clusters_are_read() {
-    let (stored_log_id, body) = read_entry(&old("v1-commands.bin")).unwrap();
+fn legacy_command_entries_decode() {
+    let (log_id, body) = read_entry(&legacy_fixture("v1-commands.bin")).unwrap();
     let EntryBody::Changes(read) = body else { panic!("{body:?}") };
-    assert_eq!((stored_log_id, read.batch_id()), (LOG_ID, BatchId::default()));
+    assert_eq!((log_id, read.batch_id()), (LOG_ID, BatchId::default()));
     let stamped = |command| StampedEntry { at: AT, change: MetadataEntry::Topology(command) };
-    let then: Vec<_> = samples().into_iter().map(stamped).collect();
-    // NaN is not itself, its text is.
-    assert_eq!(format!("{:?}", read.changes()), format!("{then:?}"));
-    // Whoever sends it to another node writes it as it is written now.
-    let again = entry(stored_log_id, &EntryBody::Changes(read.clone())).unwrap();
+    let expected: Vec<_> = samples().into_iter().map(stamped).collect();
+    // Compare the debug output, because NaN does not equal itself.
+    assert_eq!(format!("{:?}", read.changes()), format!("{expected:?}"));
+    // A legacy entry is sent to peers in the current format.
+    let again = entry(log_id, &EntryBody::Changes(read.clone())).unwrap();
     let (_, EntryBody::Changes(again)) = read_entry(&again).unwrap() else { panic!("{again:?}") };
     assert_eq!(format!("{again:?}"), format!("{read:?}"));
 }
 
 #[test]
-fn snapshots_from_before_there_were_clusters_are_read() {
-    let (state, applied, watermarks) = read_snapshot(&old("v1-snapshot.bin")).unwrap();
+fn version_1_snapshots_decode() {
+    let (state, applied, watermarks) = read_snapshot(&legacy_fixture("v1-snapshot.bin")).unwrap();
     assert_eq!(format!("{:?}", state.commands), format!("{:?}", samples()));
     assert_eq!((state.metadata, applied, watermarks), (Metadata::default(), vec![], vec![]));
 }
 
 #[test]
-fn snapshots_that_do_not_say_how_far_nodes_had_the_log_are_read() {
-    let (state, applied, watermarks) = read_snapshot(&old("v2-snapshot.bin")).unwrap();
+fn version_2_snapshots_decode_without_watermarks() {
+    let (state, applied, watermarks) = read_snapshot(&legacy_fixture("v2-snapshot.bin")).unwrap();
     assert_eq!(format!("{:?}", state.commands), format!("{:?}", samples()));
     assert_eq!((state.metadata, applied, watermarks), (metadata(), vec![BATCH_ID], vec![]));
 }
 
 #[test]
-fn entries_are_read_as_they_were_written() {
+fn entries_round_trip_and_match_fixtures() {
     let changes = entry(LOG_ID, &EntryBody::Changes(batch())).unwrap();
-    let (stored_log_id, body) = read_entry(&golden("v1-changes.bin", &changes)).unwrap();
+    let (log_id, body) = read_entry(&golden("v1-changes.bin", &changes)).unwrap();
     let EntryBody::Changes(read) = body else { panic!("{body:?}") };
-    assert_eq!((stored_log_id, read.batch_id()), (LOG_ID, BATCH_ID));
+    assert_eq!((log_id, read.batch_id()), (LOG_ID, BATCH_ID));
     assert_eq!(read.bytes(), batch().bytes());
     assert_eq!(format!("{:?}", read.changes()), format!("{:?}", batch().changes()));
     let bytes = entry(LOG_ID, &EntryBody::Members(members())).unwrap();
-    let (stored_log_id, body) = read_entry(&golden("v1-members.bin", &bytes)).unwrap();
+    let (log_id, body) = read_entry(&golden("v1-members.bin", &bytes)).unwrap();
     assert!(matches!(body, EntryBody::Members(read) if read == members()));
-    assert_eq!(stored_log_id, LOG_ID);
+    assert_eq!(log_id, LOG_ID);
     let blank = entry(LOG_ID, &EntryBody::Blank).unwrap();
     assert!(matches!(read_entry(&golden("v1-blank.bin", &blank)), Ok((LOG_ID, EntryBody::Blank))));
 }
 
 #[test]
-fn snapshots_and_votes_are_read_as_they_were_written() {
+fn snapshots_and_votes_round_trip_and_match_fixtures() {
     let state = StateSnapshot { commands: samples(), metadata: metadata() };
     let watermarks = vec![(1, 70), (300, 1 << 33)];
     let bytes = golden("v3-snapshot.bin", &snapshot(&state, &[BATCH_ID], &watermarks).unwrap());
@@ -339,7 +341,7 @@ fn snapshots_and_votes_are_read_as_they_were_written() {
 }
 
 #[test]
-fn notes_of_how_far_nodes_have_the_log_are_read_as_they_were_written() {
+fn watermark_entries_round_trip_and_match_fixtures() {
     let note = ClusterCommand::NoteLog { node: NodeId(2), last: 1 << 33 };
     let mut notes = [StampedEntry { at: AT, change: MetadataEntry::Cluster(note) }].into_iter();
     let batch = Batch::collect(BATCH_ID, &mut notes, 1, usize::MAX).unwrap();
@@ -355,7 +357,7 @@ fn value_bytes<T: Serialize>(of: &T) -> Vec<u8> {
 }
 
 #[test]
-fn bytes_of_another_version_are_refused_by_number() {
+fn unknown_format_version_is_rejected() {
     let mut bytes = entry(LOG_ID, &EntryBody::Blank).unwrap();
     bytes[0] = 9;
     assert_eq!(read_entry(&bytes).unwrap_err(), FormatError::Version(9));
@@ -364,7 +366,7 @@ fn bytes_of_another_version_are_refused_by_number() {
 }
 
 #[test]
-fn bytes_that_were_cut_are_refused() {
+fn truncated_or_padded_entry_is_rejected() {
     let whole = entry(LOG_ID, &EntryBody::Changes(batch())).unwrap();
     let one = |n| {
         let stamped = |command| StampedEntry { at: AT, change: MetadataEntry::Topology(command) };
@@ -373,7 +375,7 @@ fn bytes_that_were_cut_are_refused() {
         entry(LOG_ID, &EntryBody::Changes(few)).unwrap().len()
     };
     let (none, first) = (one(0), one(1));
-    // An entry without changes is what is left when the cut is right before them.
+    // A cut just before the first change leaves a valid empty batch.
     for len in (0..first - 1).filter(|len| *len != none) {
         assert!(read_entry(&whole[..len]).is_err(), "{len}");
     }
@@ -383,7 +385,7 @@ fn bytes_that_were_cut_are_refused() {
 }
 
 #[test]
-fn a_group_has_no_more_changes_and_bytes_than_it_may() {
+fn batch_respects_change_and_byte_limits() {
     let stamped =
         |command| StampedEntry { at: Timestamp(0), change: MetadataEntry::Topology(command) };
     let mut waiting = samples().into_iter().map(stamped);
@@ -393,5 +395,5 @@ fn a_group_has_no_more_changes_and_bytes_than_it_may() {
     assert_eq!((three.changes().len(), one.changes().len(), waiting.len()), (3, 1, all - 4));
 }
 
-/// More than an origin, and less than an origin and a change.
+/// Larger than a batch id, and smaller than a batch id plus one change.
 const ONE_MAX: usize = 24;

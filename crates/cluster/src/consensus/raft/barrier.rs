@@ -1,8 +1,8 @@
-//! That a change is known wherever clients are served: its proposer is answered only then. A client that has declared a
-//! queue may so use it at once by way of any node.
+//! Delays the result of a topology change until every node that serves clients has applied it. A
+//! client that declares a queue can then use it at once through any node.
 //!
-//! A node without a lease serves nobody, and a lease is given only to a node that has applied what was agreed on when it
-//! asked for it. So nobody is waited for any longer than a lease lasts.
+//! The wait is bounded by one lease period. A node without a lease serves no clients, and a lease
+//! is renewed only after the node has applied everything that was committed when it asked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,48 +19,48 @@ use crate::consensus::{ProposalCallback, TopologyOutcome};
 use crate::ids::NodeId;
 use crate::liveness::{LEASE_MS, LEASE_OVER_MS};
 
-/// How long one question waits for its answer.
+/// The timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(LEASE_MS / 4);
 
-/// How long to wait before a node that was not reached is asked again.
+/// The delay before a failed request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How long an answer is held back at most.
+/// The longest time that results are delayed.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(LEASE_OVER_MS);
 
-/// Answers that are held back. They are given when this is dropped, also because the node ends.
+/// Delayed proposal results. They are delivered when this value is dropped, including at shutdown.
 pub(super) struct ApplyBarrier {
     proposals: Arc<Proposals>,
     shared: Arc<Shared>,
-    answers: Vec<(TopologyOutcome, Timestamp, ProposalCallback)>,
+    results: Vec<(TopologyOutcome, Timestamp, ProposalCallback)>,
 }
 
 impl ApplyBarrier {
     pub(super) fn new(
         proposals: &Arc<Proposals>,
         shared: &Arc<Shared>,
-        answers: Vec<(TopologyOutcome, Timestamp, ProposalCallback)>,
+        results: Vec<(TopologyOutcome, Timestamp, ProposalCallback)>,
     ) -> Self {
-        Self { proposals: Arc::clone(proposals), shared: Arc::clone(shared), answers }
+        Self { proposals: Arc::clone(proposals), shared: Arc::clone(shared), results }
     }
 
-    /// Gives the answers once all nodes have applied what is applied here.
+    /// Delivers the results once all serving nodes have applied the log as far as this node has.
     pub(super) fn release_when_applied(self, network: &Network, me: u64) {
-        let others = self.shared.with_metadata(|metadata| {
+        let peers = self.shared.with_metadata(|metadata| {
             metadata.nodes().map(|(id, _)| id).filter(|id| id.0 != me).collect::<Vec<_>>()
         });
-        let mut serving = others.unwrap_or_default();
+        let mut serving = peers.unwrap_or_default();
         serving.retain(|node| self.shared.may_serve(*node, BARRIER_TIMEOUT));
-        if serving.is_empty() || self.answers.is_empty() {
+        if serving.is_empty() || self.results.is_empty() {
             return;
         }
-        let (upto, mut known) = (self.shared.applied_upto(), JoinSet::new());
+        let (upto, mut waits) = (self.shared.applied_upto(), JoinSet::new());
         for node in serving {
-            known.spawn(wait_until_applied(network.clone(), Arc::clone(&self.shared), node, upto));
+            waits.spawn(wait_until_applied(network.clone(), Arc::clone(&self.shared), node, upto));
         }
         tokio::spawn(async move {
-            // Whoever has not said so by then serves nobody.
-            let _ = timeout(BARRIER_TIMEOUT, async { while known.join_next().await.is_some() {} })
+            // A node that has not responded by then has no lease.
+            let _ = timeout(BARRIER_TIMEOUT, async { while waits.join_next().await.is_some() {} })
                 .await;
             drop(self);
         });
@@ -70,18 +70,18 @@ impl ApplyBarrier {
 impl Drop for ApplyBarrier {
     fn drop(&mut self) {
         let machine = self.shared.machine();
-        for (settled, at, done) in self.answers.drain(..) {
-            self.proposals.finish(machine.as_ref(), settled, at, done);
+        for (outcome, at, done) in self.results.drain(..) {
+            self.proposals.finish(machine.as_ref(), outcome, at, done);
         }
     }
 }
 
-/// Returns when a node has applied the log up to an entry, or is fenced and has no lease any more.
+/// Waits until `node` has applied the log up to `upto`, or is fenced and its lease has expired.
 async fn wait_until_applied(network: Network, shared: Arc<Shared>, node: NodeId, upto: u64) {
     while shared.may_serve(node, BARRIER_TIMEOUT) {
-        let asked =
+        let response =
             network.request(node.0, &RaftRequest::AwaitApplied(upto), REQUEST_TIMEOUT).await;
-        if matches!(asked, Ok(RaftResponse::Done)) {
+        if matches!(response, Ok(RaftResponse::Done)) {
             return;
         }
         sleep(RETRY_DELAY).await;

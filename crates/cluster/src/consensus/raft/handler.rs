@@ -1,4 +1,4 @@
-//! What this node answers to others about agreement.
+//! Handles Raft requests, heartbeats and join requests from peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::metadata::{ClusterCommand, ClusterReply, FeatureLevel};
 use crate::transport::{BoxFuture, CallHandler, Clock};
 use crate::wire::{Frame, HandshakeRefusal, Hello, OpaqueBytes, VERSION_MAX};
 
-/// Who answers.
+/// This node's [`CallHandler`].
 #[derive(Clone)]
 pub(super) struct RequestHandler {
     pub(super) raft: Raft<Config>,
@@ -33,7 +33,8 @@ pub(super) struct RequestHandler {
     pub(super) controller: Arc<Mutex<Controller>>,
     pub(super) me: u64,
     pub(super) clock: Clock,
-    /// Told when a node has joined or registered: it is to learn, or to vote.
+    /// Notified when a node has joined or registered, so that it becomes a learner or voter
+    /// promptly.
     pub(super) arrived: Arc<Notify>,
 }
 
@@ -73,13 +74,14 @@ impl CallHandler for RequestHandler {
 }
 
 impl RequestHandler {
-    /// Whether this node leads the agreement, as far as it knows.
+    /// Returns whether this node believes that it is the Raft leader and is not transferring
+    /// leadership.
     pub(super) fn is_leader(&self) -> bool {
         !self.proposals.is_transferring()
             && self.raft.metrics().borrow().current_leader == Some(self.me)
     }
 
-    /// The cluster feature level, if a node whose newest protocol version is `version` cannot support it.
+    /// Returns the cluster feature level if it needs a newer protocol than `version`.
     fn level_beyond(&self, version: u16) -> Option<FeatureLevel> {
         self.shared.feature_level().filter(|level| level.protocol_version() > version)
     }
@@ -93,26 +95,30 @@ impl RequestHandler {
                 return messages::frame(&RaftResponse::NotLeader).ok();
             }
             self.controller.lock().heartbeat(from, incarnation, durable, (self.clock)());
-            // Rule R14: only who leads after it was heard may say so.
-            let answered = match self.raft.ensure_linearizable().await {
-                Ok(agreed) => {
-                    RaftResponse::HeartbeatAck { number, agreed: agreed.map(|last| last.index) }
-                }
+            // Rule R14 (no delivery without a lease): grant the lease only after confirming, with a
+            // majority, that this node is still the leader.
+            let reply = match self.raft.ensure_linearizable().await {
+                Ok(commit_index) => RaftResponse::HeartbeatAck {
+                    number,
+                    commit_index: commit_index.map(|last| last.index),
+                },
                 Err(_) => RaftResponse::NotLeader,
             };
-            return messages::frame(&answered).ok();
+            return messages::frame(&reply).ok();
         }
         let request = messages::read(&frame).ok().flatten()?;
-        let stranger = from == NodeId::default();
-        let answered = match request {
+        let is_non_member = from == NodeId::default();
+        let reply = match request {
             RaftRequest::Join(join) => self.join(join, version).await,
-            _ if stranger => RaftResponse::Refused("a node that is not in the cluster".into()),
+            _ if is_non_member => {
+                RaftResponse::Refused("the caller is not a cluster member".into())
+            }
             request => self
                 .handle_request(request, version)
                 .await
                 .unwrap_or_else(|error| RaftResponse::Refused(error.to_string())),
         };
-        messages::frame(&answered).ok()
+        messages::frame(&reply).ok()
     }
 
     async fn handle_request(
@@ -136,17 +142,17 @@ impl RequestHandler {
                     Err(error) => refused(&error),
                 }
             }
-            RaftRequest::Snapshot { stored_vote: of, header, data } => {
+            RaftRequest::Snapshot { stored_vote: leader_vote, header, data } => {
                 let snapshot = snapshot_request(&header, &data);
                 let snapshot = snapshot.inspect_err(|error| self.shared.fail(error))?;
-                match self.raft.install_full_snapshot(vote(of), snapshot).await {
+                match self.raft.install_full_snapshot(vote(leader_vote), snapshot).await {
                     Ok(response) => RaftResponse::Installed(stored_vote(&response.vote)),
                     Err(error) => refused(&error),
                 }
             }
             RaftRequest::Propose(batch) => self.propose(&batch, version).await?,
             RaftRequest::TimeoutNow if self.is_leader() => RaftResponse::Done,
-            // Not in turn with proposals: they may be waiting for a leader.
+            // Bypass the proposal loop, which may be waiting for a leader.
             RaftRequest::TimeoutNow => match self.raft.trigger().elect().await {
                 Ok(()) => RaftResponse::Done,
                 Err(error) => refused(&error),
@@ -160,15 +166,16 @@ impl RequestHandler {
                 RaftResponse::Done
             }
             RaftRequest::AwaitApplied(_) => {
-                RaftResponse::Refused("it is not known here yet".into())
+                RaftResponse::Refused("the entry is not applied on this node yet".into())
             }
         })
     }
 
-    /// Waits until the log is applied here up to an entry, for as long as a lease lasts; says whether it is.
+    /// Waits, for at most one lease period, until the log is applied up to `upto`. Returns whether
+    /// it is.
     pub(super) async fn has_applied(&self, upto: Option<u64>) -> bool {
         let wait = self.raft.wait(Some(Duration::from_millis(LEASE_MS)));
-        wait.applied_index_at_least(upto, "what was agreed on is applied").await.is_ok()
+        wait.applied_index_at_least(upto, "committed entries are applied").await.is_ok()
     }
 
     async fn propose(
@@ -181,18 +188,18 @@ impl RequestHandler {
         }
         let batch = Batch::decode(bytes)?;
         let _admitted = self.shared.level.admit(&batch).await;
-        // The connection may be older than the level.
+        // The connection may predate the current feature level.
         if let Some(level) = self.level_beyond(version) {
             return Ok(level_refusal(level));
         }
         if let Some(note) = self.data_loss_batch(&batch) {
-            // What becomes of it is seen in the record.
+            // The outcome shows in the node's metadata.
             let _ = self.raft.client_write(note?).await;
         }
-        let arrives = batch.adds_or_registers_node();
+        let adds_node = batch.adds_or_registers_node();
         Ok(match self.raft.client_write(batch).await {
             Ok(_) => {
-                if arrives {
+                if adds_node {
                     self.arrived.notify_one();
                 }
                 RaftResponse::Committed
@@ -204,8 +211,9 @@ impl RequestHandler {
         })
     }
 
-    /// Rule R3: a node that starts with less on its disk than it last told of has lost some of it. What it told of is agreed
-    /// on first, so that everybody sees that.
+    /// Rule R3 (a node that lost data leaves every ISR): if a node registers with fewer group
+    /// commits than its last heartbeat reported, returns a batch that records the reported number.
+    /// It is committed before the registration, so that every node detects the loss.
     fn data_loss_batch(&self, batch: &Batch) -> Option<Result<Batch, RaftDataError>> {
         let notes: Vec<_> = batch
             .changes()
@@ -239,13 +247,13 @@ impl RequestHandler {
             return level_refusal(level);
         }
         let JoinRequest { name, address, role } = join;
-        // It may have asked before, and not have heard the answer.
-        let known = self.shared.with_metadata(|metadata| {
+        // The request may be a retry whose response was lost.
+        let existing = self.shared.with_metadata(|metadata| {
             let (id, node) = metadata.node_named(&name)?;
             let same = node.addresses == [Arc::clone(&address)] && node.role == role;
             (same && node.store.is_none()).then_some(id)
         });
-        let node = match known.flatten() {
+        let node = match existing.flatten() {
             Some(node) => node,
             None => {
                 let addresses = vec![address];
@@ -278,23 +286,23 @@ impl RequestHandler {
     }
 
     async fn decide(&self, command: ClusterCommand) -> Result<ClusterReply, String> {
-        let (tell, told) = oneshot::channel();
-        let done = Box::new(move |decided| {
-            // Whoever asked may have gone.
-            let _ = tell.send(decided);
+        let (sender, receiver) = oneshot::channel();
+        let done = Box::new(move |result| {
+            // The requester may be gone.
+            let _ = sender.send(result);
         });
         let now: Timestamp = (self.clock)();
         self.proposals.decide(command, now, done);
-        match told.await {
-            Ok(decided) => decided.map_err(|error| error.to_string()),
-            Err(_) => Err("the node ends".into()),
+        match receiver.await {
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(_) => Err("the node is shutting down".into()),
         }
     }
 }
 
-/// The refusal for a node whose release does not support the cluster's feature level.
+/// Returns the refusal for a node whose release does not support the cluster's feature level.
 fn level_refusal(level: FeatureLevel) -> RaftResponse {
     RaftResponse::Refused(format!(
-        "it is at feature level {level}, which this node's release of leveret does not support; upgrade this node first"
+        "the cluster is at feature level {level}, which this node's release of leveret does not support; upgrade this node first"
     ))
 }

@@ -1,5 +1,5 @@
-//! Who is alive: this node says so twice a second, and whoever leads the agreement acts on what it hears and does not
-//! hear. It also makes those vote that should.
+//! The heartbeat loop of a cluster member. Twice a second it renews the node's lease. On the Raft
+//! leader it also runs the [`Controller`], records log watermarks and reconciles the Raft voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,47 +21,47 @@ use crate::liveness::{Controller, HEARTBEAT_MS, LEASE_MS, Lease};
 use crate::metadata::{ClusterCommand, NodeInfo};
 use crate::wire::Frame;
 
-/// Nodes that vote, at most: each vote costs the ones who wait for it.
+/// The most Raft voters. Each additional voter makes commits slower.
 const VOTERS_MAX: usize = 5;
 
-/// How often it is noted how far nodes have the log, in milliseconds. One whose data directory is set back by less may not be
-/// known when another node leads by then.
+/// How often the leader records log watermarks, in milliseconds. A data directory that is rolled
+/// back by less than this may go undetected if the leader changes meanwhile.
 const WATERMARK_INTERVAL_MS: u64 = 10_000;
 
-/// Entries that a node may lack and still be made to vote.
+/// How many entries a learner may lag and still be promoted to voter.
 const LEARNER_LAG_MAX: u64 = 256;
 
-/// How often it is looked at who is to vote while that changes, and how many times in a row.
+/// The polling interval during a membership change, and the most polls in one attempt.
 const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const VOTER_POLLS_MAX: u32 = 50;
 
-/// Whether everybody votes who is to.
+/// Whether the Raft membership has reached its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum VoterChange {
     InProgress,
     Complete,
 }
 
-/// This node among the living.
+/// The heartbeat loop's state.
 pub(super) struct HeartbeatTask {
     pub(super) handler: RequestHandler,
     pub(super) network: Network,
     pub(super) incarnation: Incarnation,
-    /// The last group commit on disk.
+    /// Returns the number of the last fsynced group commit.
     pub(super) durable: Arc<dyn Fn() -> u64 + Send + Sync>,
     pub(super) lease: Arc<Mutex<Lease>>,
-    /// The end of the lease, in ms, for those who have no time for a lock.
+    /// The lease expiry in milliseconds, for lock-free readers.
     pub(super) until: Arc<AtomicU64>,
     pub(super) changing: Arc<AtomicBool>,
 }
 
 impl HeartbeatTask {
-    /// Runs until it is dropped.
+    /// Runs until the future is dropped.
     pub(super) async fn run(self) {
         let this = Arc::new(self);
         let mut interval = tokio::time::interval(Duration::from_millis(HEARTBEAT_MS));
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut led, mut noted_at) = (false, (this.handler.clock)());
+        let (mut was_leader, mut recorded_at) = (false, (this.handler.clock)());
         loop {
             tokio::select! {
                 _ = interval.tick() => {}
@@ -74,20 +74,21 @@ impl HeartbeatTask {
             }
             this.sync_peers();
             tokio::spawn(Arc::clone(&this).send_heartbeat());
-            let leads = this.handler.is_leader();
-            if leads {
-                this.run_controller(!led);
+            let is_leader = this.handler.is_leader();
+            if is_leader {
+                this.run_controller(!was_leader);
             }
             let now = (this.handler.clock)();
-            if leads && now.since(noted_at) >= WATERMARK_INTERVAL_MS {
-                noted_at = now;
+            if is_leader && now.since(recorded_at) >= WATERMARK_INTERVAL_MS {
+                recorded_at = now;
                 this.record_watermarks(now);
             }
-            led = leads;
+            was_leader = is_leader;
         }
     }
 
-    /// Notes in the log how far each node has it, unless nothing has changed since the last time.
+    /// Records each node's log watermark in the Raft log, unless nothing has changed since the last
+    /// time.
     fn record_watermarks(self: &Arc<Self>, now: Timestamp) {
         let (applied, mut logs) = {
             let metrics = self.handler.raft.metrics();
@@ -99,17 +100,17 @@ impl HeartbeatTask {
         };
         logs.insert(self.handler.me, applied);
         let shared = &self.handler.shared;
-        let notes = logs.into_iter().filter_map(|(node, has)| {
-            // What was not agreed on yet may still be taken back.
-            let (last, noted) = (has.min(applied), shared.watermarks.get(node));
-            let news = noted < last && noted < shared.changed_upto();
-            news.then_some(ClusterCommand::NoteLog { node: NodeId(node), last })
+        let commands = logs.into_iter().filter_map(|(node, matched)| {
+            // Uncommitted entries may still be truncated, so they do not count.
+            let (last, recorded) = (matched.min(applied), shared.watermarks.get(node));
+            let has_advanced = recorded < last && recorded < shared.changed_upto();
+            has_advanced.then_some(ClusterCommand::NoteLog { node: NodeId(node), last })
         });
-        self.write_as_leader(notes.collect(), now);
+        self.write_as_leader(commands.collect(), now);
     }
 
-    /// Every node calls every other one, whoever leads: copies of queues are anywhere. Those that were forgotten are not called
-    /// any more; another node may be where they were.
+    /// Connects to every member, since replicas can be on any node. Disconnects from forgotten
+    /// nodes, whose addresses may have been reused.
     fn sync_peers(&self) {
         let Some(transport) = &self.network.0 else { return };
         let nodes = self.handler.shared.with_metadata(|metadata| {
@@ -123,13 +124,14 @@ impl HeartbeatTask {
         }
     }
 
-    /// Says that this node is alive, and notes the lease when that was heard and this node knows what was agreed on by then.
+    /// Sends a heartbeat. The lease is renewed once the leader has acknowledged it and this node
+    /// has applied the log up to the leader's commit index.
     async fn send_heartbeat(self: Arc<Self>) {
         let now = (self.handler.clock)();
         let number = self.lease.lock().heartbeat_sent(now);
         let leader = self.handler.raft.metrics().borrow().current_leader;
         let Some(leader) = leader else { return };
-        let heard = if leader == self.handler.me {
+        let is_acked = if leader == self.handler.me {
             if !self.handler.is_leader() {
                 return;
             }
@@ -137,36 +139,39 @@ impl HeartbeatTask {
             let me = NodeId(leader);
             self.handler.controller.lock().heartbeat(me, self.incarnation, durable, now);
             let confirmed = self.handler.raft.ensure_linearizable();
-            let within = Duration::from_millis(LEASE_MS);
-            matches!(tokio::time::timeout(within, confirmed).await, Ok(Ok(_)))
+            let timeout = Duration::from_millis(LEASE_MS);
+            matches!(tokio::time::timeout(timeout, confirmed).await, Ok(Ok(_)))
         } else {
             let (incarnation, durable) = (self.incarnation, (self.durable)());
-            let beat = Frame::Heartbeat { number, incarnation, durable };
+            let heartbeat = Frame::Heartbeat { number, incarnation, durable };
             let Some(transport) = &self.network.0 else { return };
-            let within = Duration::from_millis(LEASE_MS);
-            let answer = transport.call(NodeId(leader), beat, within).await;
-            match answer.ok().and_then(|frame| messages::read(&frame).ok()).flatten() {
-                Some(RaftResponse::HeartbeatAck { number: heard, agreed }) if heard == number => {
-                    self.handler.has_applied(agreed).await
+            let timeout = Duration::from_millis(LEASE_MS);
+            let response = transport.call(NodeId(leader), heartbeat, timeout).await;
+            match response.ok().and_then(|frame| messages::read(&frame).ok()).flatten() {
+                Some(RaftResponse::HeartbeatAck { number: acked, commit_index })
+                    if acked == number =>
+                {
+                    self.handler.has_applied(commit_index).await
                 }
                 _ => false,
             }
         };
-        if heard {
+        if is_acked {
             let mut lease = self.lease.lock();
             lease.heartbeat_acked(number);
             self.until.store(lease.until().0, Ordering::Release);
         }
     }
 
-    /// Acts on who is heard of and who is not. A leader that hears of nobody may not lead any more, and is the last to know.
-    fn run_controller(self: &Arc<Self>, anew: bool) {
+    /// Runs the controller and commits its commands. They are discarded without a valid lease: a
+    /// leader that hears no heartbeats may itself be partitioned.
+    fn run_controller(self: &Arc<Self>, is_new_leader: bool) {
         let now: Timestamp = (self.handler.clock)();
-        let current = self.lease.lock().is_valid(now);
+        let has_lease = self.lease.lock().is_valid(now);
         let handler = &self.handler;
         let commands = {
             let mut controller = handler.controller.lock();
-            if anew {
+            if is_new_leader {
                 *controller = Controller::new();
                 controller.heartbeat(NodeId(handler.me), self.incarnation, (self.durable)(), now);
             }
@@ -175,14 +180,14 @@ impl HeartbeatTask {
             let is_gone = |node| network.as_ref().is_some_and(|transport| transport.is_gone(node));
             handler.shared.with_metadata(|metadata| controller.tick(metadata, is_gone, now))
         };
-        let commands = commands.filter(|_| current).unwrap_or_default();
+        let commands = commands.filter(|_| has_lease).unwrap_or_default();
         for command in &commands {
             match command {
                 ClusterCommand::Fence { node, .. } => {
-                    warn!(%node, "a node of the cluster is not heard of; others take over what it leads");
+                    warn!(%node, "fencing unresponsive node; its queues fail over");
                 }
                 ClusterCommand::Unfence { node, .. } => {
-                    info!(%node, "a node of the cluster is heard of again");
+                    info!(%node, "fenced node is responding again; unfencing it");
                 }
                 _ => {}
             }
@@ -191,7 +196,7 @@ impl HeartbeatTask {
         self.reconcile_voters();
     }
 
-    /// Goes on until everybody votes who is to, unless that is being done.
+    /// Starts a task that moves the Raft membership to its target, unless one is running.
     fn reconcile_voters(self: &Arc<Self>) {
         if self.changing.swap(true, Ordering::AcqRel) {
             return;
@@ -203,7 +208,7 @@ impl HeartbeatTask {
                     Ok(VoterChange::InProgress) => tokio::time::sleep(VOTER_POLL_INTERVAL).await,
                     Ok(VoterChange::Complete) => break,
                     Err(error) => {
-                        debug!(error, "who votes is not changed yet");
+                        debug!(error, "Raft membership change is not complete yet");
                         break;
                     }
                 }
@@ -212,8 +217,8 @@ impl HeartbeatTask {
         });
     }
 
-    /// Has something agreed on that is true now, and may not be later: it is written by this node as the leader that it is, and
-    /// not sent to the next one. What comes of it is seen at the next beat.
+    /// Appends commands that are valid only now. They are never forwarded to a later leader. The
+    /// next heartbeat observes the outcome.
     fn write_as_leader(self: &Arc<Self>, commands: Vec<ClusterCommand>, now: Timestamp) {
         if commands.is_empty() {
             return;
@@ -230,8 +235,8 @@ impl HeartbeatTask {
         });
     }
 
-    /// Makes the members of the agreement those that the cluster has, one step at a time: new nodes learn first, and vote
-    /// when they have everything and the number of votes stays odd.
+    /// Takes one step towards a Raft membership that matches the cluster's nodes. New nodes start
+    /// as learners, and become voters once they have caught up and the voter count stays odd.
     async fn step_membership(&self) -> Result<VoterChange, String> {
         let raft = &self.handler.raft;
         let (members, replication, last) = {
@@ -252,14 +257,15 @@ impl HeartbeatTask {
             return Ok(VoterChange::Complete);
         };
         if members.get_joint_config().len() > 1 {
-            // Whoever led before did not end a change. Until that is done nothing goes without those who voted before it.
+            // The previous leader left a joint configuration. Until it is resolved, every commit
+            // also needs the old voters.
             let change = ChangeMembers::AddVoterIds(BTreeSet::new());
             raft.change_membership(change, true).await.map_err(|error| error.to_string())?;
             return Ok(VoterChange::InProgress);
         }
-        let known: BTreeSet<u64> = members.nodes().map(|(id, _)| *id).collect();
+        let raft_nodes: BTreeSet<u64> = members.nodes().map(|(id, _)| *id).collect();
         let voters: BTreeSet<u64> = members.voter_ids().collect();
-        let new: Vec<_> = nodes.iter().filter(|(id, _)| !known.contains(id)).collect();
+        let new: Vec<_> = nodes.iter().filter(|(id, _)| !raft_nodes.contains(id)).collect();
         if !new.is_empty() {
             for (id, (address, _)) in new {
                 let node = BasicNode { addr: address.clone() };
@@ -267,7 +273,7 @@ impl HeartbeatTask {
             }
             return Ok(VoterChange::InProgress);
         }
-        let gone = |ids: &BTreeSet<u64>| -> BTreeSet<u64> {
+        let removed = |ids: &BTreeSet<u64>| -> BTreeSet<u64> {
             ids.iter().filter(|id| !nodes.contains_key(id)).copied().collect()
         };
         let has_log = |id: &u64| {
@@ -275,24 +281,24 @@ impl HeartbeatTask {
             matched.is_some_and(|at| at + LEARNER_LAG_MAX >= last.unwrap_or(0))
         };
         let live = |id: &&u64| nodes.get(id).is_some_and(|(_, live)| *live);
-        let others = known.iter().filter(|id| !voters.contains(id)).filter(live);
-        let (mut ready, late): (Vec<u64>, Vec<u64>) = others.copied().partition(has_log);
-        let gone_voters = gone(&voters);
-        if !gone_voters.is_empty() {
-            if gone_voters == voters {
-                // Somebody has to be left.
+        let others = raft_nodes.iter().filter(|id| !voters.contains(id)).filter(live);
+        let (mut ready, lagging): (Vec<u64>, Vec<u64>) = others.copied().partition(has_log);
+        let removed_voters = removed(&voters);
+        if !removed_voters.is_empty() {
+            if removed_voters == voters {
+                // Add a voter first, so that the set never becomes empty.
                 let next: BTreeSet<u64> = ready.into_iter().take(1).collect();
                 let change = ChangeMembers::AddVoterIds(next);
                 raft.change_membership(change, true).await.map_err(|error| error.to_string())?;
                 return Ok(VoterChange::InProgress);
             }
-            let change = ChangeMembers::RemoveVoters(gone_voters);
+            let change = ChangeMembers::RemoveVoters(removed_voters);
             raft.change_membership(change, false).await.map_err(|error| error.to_string())?;
             return Ok(VoterChange::InProgress);
         }
-        let gone = gone(&known);
-        if !gone.is_empty() {
-            let change = ChangeMembers::RemoveNodes(gone);
+        let removed = removed(&raft_nodes);
+        if !removed.is_empty() {
+            let change = ChangeMembers::RemoveNodes(removed);
             raft.change_membership(change, false).await.map_err(|error| error.to_string())?;
             return Ok(VoterChange::InProgress);
         }
@@ -301,10 +307,10 @@ impl HeartbeatTask {
             ready.pop();
         }
         if !ready.is_empty() {
-            info!(nodes = ?ready, "nodes vote from now on");
+            info!(nodes = ?ready, "promoting learners to Raft voters");
             let change = ChangeMembers::AddVoterIds(ready.into_iter().collect());
             raft.change_membership(change, true).await.map_err(|error| error.to_string())?;
         }
-        Ok(if late.is_empty() { VoterChange::Complete } else { VoterChange::InProgress })
+        Ok(if lagging.is_empty() { VoterChange::Complete } else { VoterChange::InProgress })
     }
 }

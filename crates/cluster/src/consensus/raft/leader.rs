@@ -1,4 +1,4 @@
-//! The way to whoever leads the agreement: this node, or another one.
+//! Submits batches to the Raft leader, local or remote, and transfers leadership.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,38 +15,38 @@ use super::types::Config;
 use crate::consensus::encoding::Batch;
 use crate::consensus::state::ApplyResult;
 
-/// How long a leader may take to agree on a batch before it is sent again.
+/// How long to wait for a batch to commit before resending it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long to wait before the next try.
+/// The delay between attempts while no leader accepts the batch.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How often a person is told that there is still no majority, when something waits for as long as it takes.
+/// How often to log that a write is still waiting for a majority.
 const WARN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often a node that is to lead is asked to, and for how long.
+/// How often the target of a leadership transfer is asked to campaign, and when to give up.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Why nothing is known to have come of a batch.
+/// Why a batch is not known to be committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WriteError {
-    /// Agreement is over on this node.
+    /// Raft has stopped on this node.
     #[error("{0}")]
     Fatal(String),
-    /// It was given to somebody, and may be done, now or later.
+    /// A leader may have received the batch, so it may be applied now or later.
     #[error(
-        "the cluster does not answer whether the change is made: look before you make it again"
+        "metadata change was not acknowledged and may still be applied; check the current state before retrying"
     )]
     Unknown,
-    /// It was given to nobody.
+    /// No leader received the batch, so it will never be applied.
     #[error(
-        "no majority of the cluster's nodes is connected: nothing is changed; see `leveret cluster status`"
+        "no majority of the cluster's nodes is connected: the change was not applied; see `leveret cluster status`"
     )]
     NoLeader,
 }
 
-/// The way to who leads.
+/// A client of the current Raft leader.
 pub(super) struct LeaderClient {
     pub(super) raft: Raft<Config>,
     pub(super) network: Network,
@@ -54,44 +54,45 @@ pub(super) struct LeaderClient {
 }
 
 impl LeaderClient {
-    /// Has a batch agreed on and waits until it is applied here. It may be proposed several times, and is applied once.
+    /// Commits a batch and waits until it is applied locally. The batch may be proposed several
+    /// times, but is applied once.
     pub(super) async fn write(
         &self,
         shared: &Shared,
         batch: &Batch,
-        mut told: oneshot::Receiver<Vec<ApplyResult>>,
-        within: Option<Duration>,
+        mut results: oneshot::Receiver<Vec<ApplyResult>>,
+        timeout: Option<Duration>,
     ) -> Result<Vec<ApplyResult>, WriteError> {
-        let mut given = false;
+        let mut submitted = false;
         let deadline = async {
-            match within {
-                Some(within) => sleep(within).await,
+            match timeout {
+                Some(timeout) => sleep(timeout).await,
                 None => std::future::pending().await,
             }
         };
         let mut deadline = std::pin::pin!(deadline);
-        let mut remind = tokio::time::interval(WARN_INTERVAL);
-        // The first one comes at once.
-        remind.reset();
+        let mut warn_timer = tokio::time::interval(WARN_INTERVAL);
+        // Skip the interval's immediate first tick.
+        warn_timer.reset();
         loop {
-            let turn = async {
-                if !self.submit(shared, batch, &mut given).await? {
+            let attempt = async {
+                if !self.submit(shared, batch, &mut submitted).await? {
                     sleep(RETRY_DELAY).await;
                     return Ok(());
                 }
-                // It is applied here as soon as this node hears of it.
+                // The batch is committed; `results` completes when this node has applied it.
                 sleep(COMMIT_TIMEOUT).await;
                 Ok(())
             };
             tokio::select! {
                 biased;
-                answers = &mut told => return answers.map_err(|_| WriteError::Unknown),
+                applied = &mut results => return applied.map_err(|_| WriteError::Unknown),
                 reason = shared.failure() => return Err(WriteError::Fatal(reason)),
-                turn = turn => turn.map_err(WriteError::Fatal)?,
+                attempt = attempt => attempt.map_err(WriteError::Fatal)?,
                 () = &mut deadline => {
-                    return Err(if given { WriteError::Unknown } else { WriteError::NoLeader });
+                    return Err(if submitted { WriteError::Unknown } else { WriteError::NoLeader });
                 }
-                _ = remind.tick() => {
+                _ = warn_timer.tick() => {
                     if self.network.0.is_some() {
                         tracing::warn!("waiting for a majority of the cluster's nodes");
                     }
@@ -100,19 +101,20 @@ impl LeaderClient {
         }
     }
 
-    /// Gives a batch to who leads; whether that was somebody who has agreed on it. `given`: somebody may have it.
+    /// Submits a batch to the leader, and returns whether the leader committed it. Sets `submitted`
+    /// if any leader may have received it.
     async fn submit(
         &self,
         shared: &Shared,
         batch: &Batch,
-        given: &mut bool,
+        submitted: &mut bool,
     ) -> Result<bool, String> {
         let leader = self.raft.metrics().borrow().current_leader;
         match leader {
             None => Ok(false),
             Some(leader) if leader == self.me => {
                 let _admitted = shared.level.admit(batch).await;
-                *given = true;
+                *submitted = true;
                 match self.raft.client_write(batch.clone()).await {
                     Ok(_) => Ok(true),
                     Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Ok(false),
@@ -120,12 +122,12 @@ impl LeaderClient {
                 }
             }
             Some(leader) => {
-                let before = std::mem::replace(given, true);
+                let before = std::mem::replace(submitted, true);
                 let request = RaftRequest::Propose(batch.bytes().into());
                 match self.network.request(leader, &request, COMMIT_TIMEOUT).await {
                     Ok(RaftResponse::Committed) => Ok(true),
                     Ok(RaftResponse::NotLeader) => {
-                        *given = before;
+                        *submitted = before;
                         Ok(false)
                     }
                     _ => Ok(false),
@@ -134,13 +136,13 @@ impl LeaderClient {
         }
     }
 
-    /// Lets another node lead. openraft has no way to say so: whoever leads is silent for as long as the others wait for
-    /// it, and the other one asks for their votes meanwhile.
+    /// Transfers leadership to `to`. openraft has no such operation, so the leader stops its
+    /// heartbeats until the followers' leader leases expire, while the target campaigns.
     pub(super) async fn transfer_leadership(&self, to: u64, is_transferring: &AtomicBool) {
         let leader = self.raft.metrics().borrow().current_leader;
         if leader != Some(self.me) {
             if let Some(leader) = leader {
-                // It is seen in the status whether it is done.
+                // The caller observes the outcome in the Raft status.
                 let _ = self
                     .network
                     .request(leader, &RaftRequest::TransferLeader(to), COMMIT_TIMEOUT)
@@ -151,37 +153,38 @@ impl LeaderClient {
         if to == self.me {
             return;
         }
-        let silent = |silent: bool| {
-            is_transferring.store(silent, Ordering::Release);
-            self.raft.runtime_config().heartbeat(!silent);
-            self.raft.runtime_config().elect(!silent);
+        let suspend = |suspend: bool| {
+            is_transferring.store(suspend, Ordering::Release);
+            self.raft.runtime_config().heartbeat(!suspend);
+            self.raft.runtime_config().elect(!suspend);
         };
-        silent(true);
+        suspend(true);
         let mut metrics = self.raft.metrics();
-        let led = async {
-            // Once it asks for votes it takes no more entries from here, and without the last one it gets none.
+        let transferred = async {
+            // Let the target catch up first. Once it campaigns it accepts no more entries from this
+            // node, and without the last entry it cannot win.
             sleep(TRANSFER_RETRY_INTERVAL).await;
             let _ = metrics.wait_for(|now| !is_behind(now, to)).await;
             while metrics.borrow_and_update().current_leader.is_none_or(|leader| leader == self.me)
             {
-                let asked = self
+                let response = self
                     .network
                     .request(to, &RaftRequest::TimeoutNow, TRANSFER_RETRY_INTERVAL)
                     .await;
-                if asked.is_err() {
+                if response.is_err() {
                     return;
                 }
                 sleep(TRANSFER_RETRY_INTERVAL).await;
             }
         };
-        // Whoever leads then, this node takes part again.
-        let _ = tokio::time::timeout(TRANSFER_TIMEOUT, led).await;
-        silent(false);
+        // Whichever node leads afterwards, this one resumes heartbeats and elections.
+        let _ = tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await;
+        suspend(false);
     }
 }
 
-/// Whether this node leads and has entries that another one has not.
+/// Returns whether this node is the leader and `node` lacks some of its entries.
 fn is_behind(metrics: &RaftMetrics<u64, BasicNode>, node: u64) -> bool {
-    let has = metrics.replication.as_ref().and_then(|nodes| nodes.get(&node));
-    has.is_some_and(|has| has.map(|last| last.index) < metrics.last_log_index)
+    let matched = metrics.replication.as_ref().and_then(|nodes| nodes.get(&node));
+    matched.is_some_and(|matched| matched.map(|last| last.index) < metrics.last_log_index)
 }

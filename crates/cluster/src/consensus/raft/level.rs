@@ -1,9 +1,11 @@
-//! Raises the cluster feature level once every member supports it, and reports which members hold it back.
+//! Raises the cluster feature level once every member supports it, and reports which members hold
+//! it back.
 //!
-//! An older build cannot decode the command that raises the level, even if applying it has no effect. The command must
-//! therefore enter the log only at a position where it succeeds, or a node that was just rolled back could never follow
-//! the log again. The Raft leader ensures this: it blocks joins and registrations, waits until its whole log is applied, asks
-//! every member, and only then appends the command.
+//! An older build cannot decode the command that raises the level, even if applying it has no
+//! effect. The command must therefore enter the log only at a position where it succeeds, or a node
+//! that was just rolled back could never follow the log again. The Raft leader ensures this: it
+//! blocks joins and registrations, waits until its whole log is applied, asks every member, and
+//! only then appends the command.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -26,36 +28,39 @@ use crate::wire::{Frame, LevelReport};
 /// How often the Raft leader checks whether the level can rise.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a member may take to report. A member that takes longer holds the level back until the next check.
+/// How long a member may take to report. A member that takes longer holds the level back until the
+/// next check.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long one attempt may block joins and registrations. It is abandoned then, and repeated at the next check.
+/// How long one attempt may block joins and registrations. It is abandoned then, and repeated at
+/// the next check.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a member keeps the cluster below the highest feature level of this build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LevelBlocker {
-    /// It runs a build that does not support the level.
+    /// The member runs a build that does not support the level.
     #[error("runs an older release")]
     OlderRelease,
-    /// An operator holds the level on it.
+    /// An operator has limited the level on the member.
     #[error("has cluster.feature_level_max = {0}")]
     Held(FeatureLevel),
-    /// It is stopped, starting or stopping, so it may come back with any build.
+    /// The member is stopped, starting or stopping, so it may come back with any build.
     #[error("is not up")]
     NotUp,
-    /// It did not report.
+    /// The member did not report.
     #[error("does not answer")]
     Unreachable,
 }
 
-/// The part that this process plays in raising the level.
+/// This process's state for raising the feature level.
 pub(super) struct LocalLevel {
     /// The operator's limit.
     max: AtomicU8,
     /// Set once this process has registered.
     incarnation: OnceLock<Incarnation>,
-    /// Held exclusively while the level is being raised, and shared while a join or registration is appended.
+    /// Held exclusively while the level is being raised, and shared while a join or registration is
+    /// appended.
     gate: RwLock<()>,
 }
 
@@ -78,7 +83,8 @@ impl LocalLevel {
         }
     }
 
-    /// Waits while the level is being raised, if `batch` adds or registers a node. Hold the guard until it is appended.
+    /// Waits while the level is being raised, if `batch` adds or registers a node. Hold the guard
+    /// until it is appended.
     pub(super) async fn admit(&self, batch: &Batch) -> Option<RwLockReadGuard<'_, ()>> {
         if batch.adds_or_registers_node() { Some(self.gate.read().await) } else { None }
     }
@@ -94,25 +100,26 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Asks every member. `None` if the level is already the highest one, or the state is not available.
+    /// Queries every member. Returns `None` if the level is already the highest one, or the state
+    /// is not available.
     pub(super) async fn take(shared: &Shared, transport: &Arc<Transport>) -> Option<Self> {
         let members = shared.with_metadata(|metadata| {
             let members = metadata.nodes().map(|(id, node)| (id, node.clone()));
             let can_rise = metadata.feature_level() < FeatureLevel::SUPPORTED;
             can_rise.then(|| members.collect::<Vec<_>>())
         })??;
-        let mut asked = JoinSet::new();
+        let mut queries = JoinSet::new();
         for (id, node) in members {
             let (transport, own) = (Arc::clone(transport), shared.level.report());
-            asked.spawn(async move {
+            queries.spawn(async move {
                 let is_own = id == transport.identity().node;
                 let report = if is_own { Ok(own) } else { request(&transport, id).await };
                 (id, node.incarnation, blocker(&node, report))
             });
         }
         let mut survey = Self::default();
-        while let Some(answer) = asked.join_next().await {
-            match answer.ok()? {
+        while let Some(result) = queries.join_next().await {
+            match result.ok()? {
                 (id, incarnation, None) => survey.ready.push((id, incarnation)),
                 (id, _, Some(blocker)) => survey.blockers.push((id, blocker)),
             }
@@ -131,7 +138,8 @@ async fn request(transport: &Transport, node: NodeId) -> Result<LevelReport, Lev
     }
 }
 
-/// A report counts only if it comes from the incarnation that the Raft state lists as up.
+/// Returns why a member blocks the level, if it does. A report counts only if it comes from the
+/// incarnation that the Raft state lists as up.
 fn blocker(node: &NodeInfo, report: Result<LevelReport, LevelBlocker>) -> Option<LevelBlocker> {
     let is_up = node.state == NodeState::Up;
     match report {
@@ -153,7 +161,7 @@ pub(super) struct LevelRaiser {
 }
 
 impl LevelRaiser {
-    /// From now on this process reports as `incarnation`.
+    /// Creates the task. From here on this process reports as `incarnation`.
     pub(super) fn new(
         handler: RequestHandler,
         transport: Arc<Transport>,
@@ -220,7 +228,8 @@ impl LevelRaiser {
         self.append(Some(ClusterCommand::RaiseFeatureLevel { level, members: ready })).await
     }
 
-    /// Appends to the log of this leader and waits until the entry is applied. It is never forwarded to another leader.
+    /// Appends to the log of this leader and waits until the entry is applied. It is never
+    /// forwarded to another leader.
     async fn append(&self, command: Option<ClusterCommand>) -> Option<()> {
         let at = (self.handler.clock)();
         let mut changes =

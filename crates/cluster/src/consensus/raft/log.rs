@@ -1,8 +1,7 @@
-//! The log and the vote: openraft's storage over ours.
+//! openraft's log and vote storage, on a [`MetaStore`].
 //!
-//! An entry is on the platter when `append` returns. openraft waits for that before it goes on, so that
-//! there would be nothing to gain from a thread that writes behind it; what shares one write is gathered
-//! before (`proposals`).
+//! An entry is fsynced when `append` returns. openraft waits for each append, so a background
+//! writer would gain nothing. Instead, `proposals` batches concurrent changes into one entry.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -21,10 +20,10 @@ use super::types::{
 use super::watermarks::LogWatermarks;
 use crate::consensus::encoding;
 
-/// Entries that are kept in memory for openraft, which reads what it has just written to apply it.
+/// The number of entries cached in memory. openraft reads back each new entry to apply it.
 const RECENT_MAX: usize = 16;
 
-/// The log of a node. A clone is the same log.
+/// A handle to the node's Raft log. Clones share the same log.
 #[derive(Clone)]
 pub(super) struct LogStore {
     store: Arc<dyn MetaStore>,
@@ -32,7 +31,7 @@ pub(super) struct LogStore {
     watermarks: Arc<LogWatermarks>,
 }
 
-/// The last entries that were appended, without a hole.
+/// A contiguous cache of the last appended entries.
 #[derive(Default)]
 struct Recent(VecDeque<RaftEntry>);
 
@@ -48,7 +47,7 @@ impl Recent {
         self.0.push_back(entry);
     }
 
-    /// The entries of `from..until`, if all of them are here.
+    /// Returns the entries `from..until`, if all of them are cached.
     fn range(&self, from: u64, until: u64) -> Option<Vec<RaftEntry>> {
         let first = self.0.front()?.log_id.index;
         let (start, end) = (from.checked_sub(first)? as usize, until.checked_sub(first)? as usize);
@@ -57,7 +56,7 @@ impl Recent {
 }
 
 impl LogStore {
-    /// The log as it is kept. What it says of how far nodes have it goes to `reached`, from now on.
+    /// Opens the log. Its watermark entries, existing and future, are recorded in `watermarks`.
     pub(super) fn open(
         store: Arc<dyn MetaStore>,
         watermarks: Arc<LogWatermarks>,
@@ -129,10 +128,11 @@ impl RaftLogStorage<Config> for LogStore {
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let read = || -> Result<Option<Vote>, RaftDataError> {
-            if let Some(kept) = self.store.get(MetaKey::Vote)? {
-                return Ok(Some(vote(encoding::read_value(&kept)?)));
+            if let Some(stored) = self.store.get(MetaKey::Vote)? {
+                return Ok(Some(vote(encoding::read_value(&stored)?)));
             }
-            // After a repair of a broker that is alone a log may have lost its vote: terms go on from its end.
+            // `leveret repair` on a standalone broker may lose the vote. Continue from the term of
+            // the last entry.
             let last = self.state()?.last_log_id.map(|last| last.leader_id);
             Ok(last.map(|leader| Vote::new(leader.term, leader.node_id)))
         };

@@ -1,5 +1,5 @@
-//! The state machine as openraft sees it: applies what is agreed on, and makes snapshots.
-#![expect(clippy::result_large_err, reason = "openraft's traits ask for its error by value")]
+//! openraft's state machine: applies committed entries, and builds and installs snapshots.
+#![expect(clippy::result_large_err, reason = "openraft's traits return its error by value")]
 
 use std::sync::Arc;
 
@@ -14,18 +14,18 @@ use super::types::{
 };
 use crate::consensus::encoding;
 
-/// openraft's state machine.
+/// The adapter between openraft and [`Shared`].
 pub(super) struct RaftMachine {
     shared: Arc<Shared>,
-    /// Not among what is shared: the store is closed when the thread of the agreement ends, whoever still knows
-    /// the agreement.
+    /// Not part of [`Shared`], so that the store closes when the Raft thread ends, even if other
+    /// handles remain.
     store: Arc<dyn MetaStore>,
     last: Option<RaftLogId>,
     members: RaftMembership,
 }
 
 impl RaftMachine {
-    /// The machine as the newest snapshot has it.
+    /// Opens the state machine at the latest snapshot.
     pub(super) fn open(
         shared: Arc<Shared>,
         store: Arc<dyn MetaStore>,
@@ -84,7 +84,7 @@ impl RaftStateMachine<Config> for RaftMachine {
         Builder {
             shared: Arc::clone(&self.shared),
             store: Arc::clone(&self.store),
-            kept: Some(self.shared.state()),
+            source: Some(self.shared.state()),
             meta: meta(self.last, self.members.clone()),
         }
     }
@@ -110,8 +110,8 @@ impl RaftStateMachine<Config> for RaftMachine {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Config>>, StorageError> {
         let read = || -> Result<_, RaftDataError> {
-            let Some(kept) = self.store.snapshot()? else { return Ok(None) };
-            Ok(Some(Snapshot { meta: snapshot_meta(&kept)?, snapshot: Box::new(kept.data) }))
+            let Some(source) = self.store.snapshot()? else { return Ok(None) };
+            Ok(Some(Snapshot { meta: snapshot_meta(&source)?, snapshot: Box::new(source.data) }))
         };
         Ok(read().map_err(|error| StorageIOError::read_snapshot(None, error))?)
     }
@@ -127,19 +127,19 @@ fn store_snapshot(
     Ok(())
 }
 
-/// A snapshot in the making: of the moment at which it was begun.
+/// Builds a snapshot of the state at the time when the builder was created.
 pub(super) struct Builder {
     shared: Arc<Shared>,
     store: Arc<dyn MetaStore>,
-    kept: Option<Result<SnapshotSource, ApplyError>>,
+    source: Option<Result<SnapshotSource, ApplyError>>,
     meta: RaftSnapshotMeta,
 }
 
 impl RaftSnapshotBuilder<Config> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Config>, StorageError> {
         let signature = || Some(self.meta.signature());
-        let kept = self.kept.take().unwrap_or(Err(ApplyError::Unattached));
-        let SnapshotSource { state, applied, watermarks } = kept
+        let source = self.source.take().unwrap_or(Err(ApplyError::Unattached));
+        let SnapshotSource { state, applied, watermarks } = source
             .map_err(|error| StorageIOError::write_snapshot(signature(), AnyError::new(&error)))?;
         let data = encoding::snapshot(&state, &applied, &watermarks)
             .map_err(RaftDataError::from)

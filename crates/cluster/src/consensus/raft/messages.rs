@@ -1,4 +1,5 @@
-//! What nodes ask each other about agreement, and the way from openraft's requests to bytes and back.
+//! Raft requests and responses, and their conversion to and from openraft's types. They are
+//! postcard-encoded: never reorder variants or fields.
 
 use std::sync::Arc;
 
@@ -18,53 +19,53 @@ use crate::metadata::NodeRole;
 use crate::wire::{Frame, OpaqueBytes};
 use leveret_store::MetaSnapshot;
 
-/// A question of one node to another.
+/// A request from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RaftRequest {
-    /// Entries of the log, from who leads.
+    /// Raft's `AppendEntries`.
     Append {
         stored_vote: StoredVote,
         prev: Option<StoredLogId>,
         entries: Vec<OpaqueBytes>,
         commit: Option<StoredLogId>,
     },
-    /// A vote is asked for.
+    /// Raft's `RequestVote`.
     Vote { stored_vote: StoredVote, last: Option<StoredLogId> },
-    /// All of the state, from who leads.
+    /// Raft's `InstallSnapshot`, in one piece.
     Snapshot { stored_vote: StoredVote, header: OpaqueBytes, data: OpaqueBytes },
-    /// A batch that is to be agreed on.
+    /// Forwards an encoded batch to the leader.
     Propose(OpaqueBytes),
-    /// A node that belongs to no cluster wants to join.
+    /// Asks to add a non-member to the cluster.
     Join(JoinRequest),
-    /// The asked node is to lead the agreement as soon as it can.
+    /// Tells the receiver to start an election at once.
     TimeoutNow,
-    /// Whoever leads is to let another node lead.
+    /// Asks the leader to transfer leadership to this node id.
     TransferLeader(u64),
-    /// Whether the asked node has applied the log up to an entry; it answers when it has.
+    /// Asks the receiver to respond once it has applied the log up to this index.
     AwaitApplied(u64),
 }
 
-/// A node that wants to join.
+/// A node's request to join a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// Its name.
+    /// The node's name.
     pub name: Arc<str>,
-    /// Where the others reach it.
+    /// The address that the node advertises to peers.
     pub address: Arc<str>,
-    /// What it does.
+    /// Whether it is a data node or a witness.
     pub role: NodeRole,
 }
 
-/// What a node that has joined is told.
+/// The response to a successful [`JoinRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinResponse {
-    /// Its number.
+    /// The id assigned to the new node.
     pub node: NodeId,
-    /// The others, and where they are reached.
+    /// The other members, with their addresses.
     pub others: Vec<(NodeId, Arc<str>)>,
 }
 
-/// The answer.
+/// The response to a [`RaftRequest`] or a heartbeat.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RaftResponse {
     Appended,
@@ -77,29 +78,29 @@ pub(super) enum RaftResponse {
         last: Option<StoredLogId>,
     },
     Installed(StoredVote),
-    /// The batch is applied where the agreement is led.
+    /// The leader has committed and applied the batch.
     Committed,
-    /// The asked node does not lead the agreement.
+    /// The receiver is not the Raft leader.
     NotLeader,
     Joined(JoinResponse),
-    /// It cannot be done, and why.
+    /// The request failed, for this reason.
     Refused(String),
-    /// It will be done, or it is.
+    /// The request was carried out or accepted.
     Done,
-    /// A heartbeat was heard by who leads; so much was agreed on then.
+    /// The leader acknowledges a heartbeat, with its commit index at that time.
     HeartbeatAck {
         number: u64,
-        agreed: Option<u64>,
+        commit_index: Option<u64>,
     },
 }
 
 impl RaftRequest {
     pub(super) fn append(request: &AppendEntriesRequest<Config>) -> Result<Self, RaftDataError> {
-        let run = |entry| Ok::<_, RaftDataError>(OpaqueBytes::from(entry_bytes(entry)?));
+        let bytes = |entry| Ok::<_, RaftDataError>(OpaqueBytes::from(entry_bytes(entry)?));
         Ok(Self::Append {
             stored_vote: stored_vote(&request.vote),
             prev: request.prev_log_id.as_ref().map(stored_log_id),
-            entries: request.entries.iter().map(run).collect::<Result<_, _>>()?,
+            entries: request.entries.iter().map(bytes).collect::<Result<_, _>>()?,
             commit: request.leader_commit.as_ref().map(stored_log_id),
         })
     }
@@ -120,7 +121,7 @@ impl RaftRequest {
     }
 }
 
-/// What openraft is asked to append.
+/// Builds openraft's request from a [`RaftRequest::Append`].
 pub(super) fn append_request(
     of: StoredVote,
     prev: Option<StoredLogId>,
@@ -143,9 +144,9 @@ pub(super) fn snapshot_request(
     header: &[u8],
     data: &[u8],
 ) -> Result<Snapshot<Config>, RaftDataError> {
-    let kept = MetaSnapshot { header: header.to_vec(), data: data.to_vec() };
-    let meta: RaftSnapshotMeta = snapshot_meta(&kept)?;
-    Ok(Snapshot { meta, snapshot: Box::new(kept.data) })
+    let stored = MetaSnapshot { header: header.to_vec(), data: data.to_vec() };
+    let meta: RaftSnapshotMeta = snapshot_meta(&stored)?;
+    Ok(Snapshot { meta, snapshot: Box::new(stored.data) })
 }
 
 impl From<AppendEntriesResponse<u64>> for RaftResponse {
@@ -192,7 +193,7 @@ impl RaftResponse {
     }
 }
 
-/// A question or an answer as a frame.
+/// Encodes a request or response as a frame.
 pub(super) fn frame<T: Serialize>(of: &T) -> Result<Frame, RaftDataError> {
     Ok(Frame::Agreement(encoding::value(of)?.into()))
 }
@@ -200,6 +201,6 @@ pub(super) fn frame<T: Serialize>(of: &T) -> Result<Frame, RaftDataError> {
 pub(super) fn read<T: serde::de::DeserializeOwned>(
     frame: &Frame,
 ) -> Result<Option<T>, RaftDataError> {
-    let Frame::Agreement(run) = frame else { return Ok(None) };
-    Ok(Some(encoding::read_value(run)?))
+    let Frame::Agreement(bytes) = frame else { return Ok(None) };
+    Ok(Some(encoding::read_value(bytes)?))
 }

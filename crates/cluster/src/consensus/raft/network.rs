@@ -1,4 +1,4 @@
-//! The way to other nodes, as openraft sees it. A node that is alone has nobody to reach.
+//! openraft's network layer, on the [`Transport`]. A standalone broker has no transport.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,43 +16,43 @@ use super::types::{Config, RaftDataError, Vote};
 use crate::ids::NodeId;
 use crate::transport::{CallError, Transport};
 
-/// How long a snapshot may take until it is sent and installed.
+/// The timeout for sending and installing a snapshot.
 pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The ways from this node.
+/// Sends Raft requests to peers.
 #[derive(Clone)]
 pub(super) struct Network(pub(super) Option<Arc<Transport>>);
 
-/// Why another node gives no answer that could be used.
+/// Why a request got no usable response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
-    #[error("this node is alone: it has no way to node {0}")]
+    #[error("cannot reach node {0}: this broker is standalone")]
     Standalone(u64),
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
     Bytes(#[from] RaftDataError),
-    #[error("node {0} cannot do it: {1}")]
+    #[error("node {0} refused the request: {1}")]
     Refused(u64, String),
-    #[error("node {0} has forgotten what it had agreed to")]
+    #[error("node {0} has lost Raft entries that it had acknowledged")]
     LogRolledBack(u64),
 }
 
-/// The way to one node.
+/// The Raft client for one peer.
 pub(super) struct PeerClient {
     network: Network,
     to: u64,
-    kept: MatchIndex,
-    /// Whether a person was told that it has less.
-    told: bool,
+    matched: MatchIndex,
+    /// Whether the peer's log rollback has been logged.
+    rollback_logged: bool,
 }
 
-/// How far one node has the log, as it has said. When it has less than it had, openraft takes that for a defect of its own,
-/// and ends.
+/// The highest index that a peer has acknowledged. It detects a log rollback before openraft does,
+/// because openraft treats one as its own bug and shuts down.
 #[derive(Debug, Default)]
 pub(super) struct MatchIndex(Option<u64>);
 
-/// Where the entries that a node is sent lie in the log: after which one, and up to which.
+/// The indexes of an `AppendEntries` request: the previous entry and the last entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AppendRange {
     after: Option<u64>,
@@ -68,13 +68,13 @@ impl AppendRange {
 }
 
 impl MatchIndex {
-    /// Notes what a node has answered; says whether it has forgotten what it had.
+    /// Records a response. Returns whether the peer has lost entries that it had acknowledged.
     pub(super) fn detect_rollback(
         &mut self,
         sent: AppendRange,
-        answer: &AppendEntriesResponse<u64>,
+        response: &AppendEntriesResponse<u64>,
     ) -> bool {
-        match answer {
+        match response {
             AppendEntriesResponse::Success => self.0 = self.0.max(sent.last),
             AppendEntriesResponse::Conflict => return sent.after.is_some() && sent.after <= self.0,
             AppendEntriesResponse::PartialSuccess(_) | AppendEntriesResponse::HigherVote(_) => {}
@@ -84,19 +84,19 @@ impl MatchIndex {
 }
 
 impl Network {
-    /// Asks a node.
+    /// Sends a request and waits for the response.
     pub(super) async fn request(
         &self,
         to: u64,
         request: &RaftRequest,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<RaftResponse, RequestError> {
         let transport = self.0.as_ref().ok_or(RequestError::Standalone(to))?;
-        let frame = transport.call(NodeId(to), messages::frame(request)?, within).await?;
+        let frame = transport.call(NodeId(to), messages::frame(request)?, timeout).await?;
         match messages::read(&frame)? {
             Some(RaftResponse::Refused(reason)) => Err(RequestError::Refused(to, reason)),
-            Some(answered) => Ok(answered),
-            None => Err(RequestError::Refused(to, "it has answered something else".into())),
+            Some(response) => Ok(response),
+            None => Err(RequestError::Refused(to, "unexpected response".into())),
         }
     }
 }
@@ -108,7 +108,12 @@ impl RaftNetworkFactory<Config> for Network {
         if let Some(transport) = &self.0 {
             transport.add_peer(NodeId(target), &node.addr);
         }
-        PeerClient { network: self.clone(), to: target, kept: MatchIndex::default(), told: false }
+        PeerClient {
+            network: self.clone(),
+            to: target,
+            matched: MatchIndex::default(),
+            rollback_logged: false,
+        }
     }
 }
 
@@ -116,13 +121,13 @@ impl PeerClient {
     async fn request<T>(
         &self,
         request: Result<RaftRequest, RaftDataError>,
-        within: Duration,
+        timeout: Duration,
         read: impl FnOnce(RaftResponse) -> Option<T>,
     ) -> Result<T, Unreachable> {
-        let asked = async { self.network.request(self.to, &request?, within).await };
-        let answered = asked.await.map_err(|error| Unreachable::new(&error))?;
-        let odd = || RequestError::Refused(self.to, "it has answered something else".into());
-        read(answered).ok_or_else(|| Unreachable::new(&odd()))
+        let call = async { self.network.request(self.to, &request?, timeout).await };
+        let response = call.await.map_err(|error| Unreachable::new(&error))?;
+        let unexpected = || RequestError::Refused(self.to, "unexpected response".into());
+        read(response).ok_or_else(|| Unreachable::new(&unexpected()))
     }
 }
 
@@ -133,18 +138,18 @@ impl RaftNetwork<Config> for PeerClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
         let (request, sent) = (RaftRequest::append(&rpc), AppendRange::of(&rpc));
-        let answer =
+        let response =
             self.request(request, option.hard_ttl(), RaftResponse::into_append_response).await?;
-        if self.kept.detect_rollback(sent, &answer) {
-            if !std::mem::replace(&mut self.told, true) {
+        if self.matched.detect_rollback(sent, &response) {
+            if !std::mem::replace(&mut self.rollback_logged, true) {
                 tracing::error!(
                     node = self.to,
-                    "a node has forgotten what it had agreed to, as with an old copy of its data directory: `leveret cluster forget` it, and let it join with an empty one"
+                    "peer has lost Raft entries that it had acknowledged, probably because its data directory is an older copy; remove it with `leveret cluster forget` and rejoin it with an empty directory"
                 );
             }
             return Err(Unreachable::new(&RequestError::LogRolledBack(self.to)).into());
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn vote(
@@ -164,9 +169,9 @@ impl RaftNetwork<Config> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<Config, Fatal<u64>>> {
         let request = RaftRequest::snapshot(&vote, &snapshot);
-        let asked = self.request(request, SNAPSHOT_TIMEOUT, RaftResponse::into_snapshot_response);
+        let call = self.request(request, SNAPSHOT_TIMEOUT, RaftResponse::into_snapshot_response);
         tokio::select! {
-            installed = asked => Ok(installed?),
+            installed = call => Ok(installed?),
             closed = cancel => Err(closed.into()),
         }
     }

@@ -1,8 +1,7 @@
-//! Proposals on their way: gathered while the group before them is written, and answered when they are
-//! applied.
+//! The proposal queue. Proposals that arrive during a write form the next group, and get their
+//! results when it is applied.
 //!
-//! A group is one entry of the log and so one write to disk. It never waits for company: what is there
-//! when the one before is done is the next one.
+//! A group is normally one log entry, and so one fsync. There is no batching delay.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,40 +27,40 @@ use crate::consensus::{
 use crate::ids::NodeId;
 use crate::metadata::ClusterCommand;
 
-/// Commands of one group, at most: applying them takes a millisecond or so, in which nobody else is
-/// answered.
+/// The most commands in one group. Applying that many blocks the Raft thread for about a
+/// millisecond.
 const GROUP_COMMANDS_MAX: usize = 1024;
 
-/// Bytes of one group, at most (but for its last command).
+/// The most bytes in one entry, not counting its last command.
 const GROUP_BYTES_MAX: usize = 1 << 20;
 
-/// Proposals that wait, at most. A channel and an HTTP request have one each, a queue that is
-/// going has one; more than a million is a defect that must not eat the memory.
+/// The most queued proposals. Each channel, HTTP request and queue being deleted has at most one,
+/// so reaching this limit means a bug. The limit bounds its memory use.
 const WAITING_MAX: usize = 1 << 20;
 
-/// How long a group is proposed before those who wait are told that nobody knows what comes of it.
+/// How long a group is retried before its proposers get an error.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The proposals that wait, and their end of the thread that agrees.
+/// The queue between proposers and the Raft thread.
 #[derive(Default)]
 pub(super) struct Proposals {
     inner: Mutex<Inner>,
     wake: Notify,
-    /// Told when a node is to lead, and who.
-    moved: Notify,
-    to: Mutex<Option<NodeId>>,
-    /// Whether this node lets another one lead.
+    /// Notified when a leadership transfer is requested; `transfer_to` has the target.
+    transfer_requested: Notify,
+    transfer_to: Mutex<Option<NodeId>>,
+    /// Whether this node is transferring leadership.
     is_transferring: AtomicBool,
     stats: Mutex<AgreementView>,
     status: Mutex<RaftStatus>,
 }
 
-/// Who leads the agreement and who votes, as a node knows it.
+/// A node's view of the Raft leader and voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// Who leads; nobody while there is no majority, or between two leaders.
+    /// The leader; `None` without a majority or during an election.
     pub leader: Option<NodeId>,
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<NodeId>,
 }
 
@@ -76,7 +75,7 @@ struct Pending {
     waiter: Waiter,
 }
 
-/// Who is told what came of a change.
+/// The callback of a queued proposal.
 enum Waiter {
     Topology(ProposalCallback),
     Cluster(ClusterCallback),
@@ -99,7 +98,7 @@ impl Pending {
 }
 
 impl Proposals {
-    /// Offers a command to the machine, and has it agreed on where it has to be.
+    /// Offers a command to the state machine, and queues it for Raft if it is durable.
     pub(super) fn propose(
         self: &Arc<Self>,
         machine: &Arc<dyn StateMachine>,
@@ -109,8 +108,8 @@ impl Proposals {
     ) -> Option<ProposalResult> {
         match machine.offer(&command, now) {
             Some(TopologyOutcome { outcome, next }) if next.is_empty() => Some(outcome),
-            Some(settled) => {
-                self.finish(Some(machine), settled, now, done);
+            Some(applied) => {
+                self.finish(Some(machine), applied, now, done);
                 None
             }
             None => {
@@ -120,7 +119,7 @@ impl Proposals {
         }
     }
 
-    /// Has a change of nodes and copies agreed on.
+    /// Queues a cluster command.
     pub(super) fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
         let stamped = StampedEntry { at: now, change: MetadataEntry::Cluster(command) };
         self.push(Pending { stamped, waiter: Waiter::Cluster(done) });
@@ -132,7 +131,9 @@ impl Proposals {
             if inner.closed {
                 BrokerError::ShuttingDown
             } else if inner.waiting.len() >= WAITING_MAX {
-                BrokerError::Internal("too many changes of topology wait for the disk".into())
+                BrokerError::Internal(
+                    "too many topology changes are waiting to be committed".into(),
+                )
             } else {
                 inner.waiting.push_back(pending);
                 drop(inner);
@@ -143,18 +144,18 @@ impl Proposals {
         pending.waiter.refuse(refused);
     }
 
-    /// Answers a proposal once what follows from it is agreed on, too.
+    /// Calls `done` once the follow-up commands of a proposal have been applied too.
     pub(super) fn finish(
         self: &Arc<Self>,
         machine: Option<&Arc<dyn StateMachine>>,
-        settled: TopologyOutcome,
+        applied: TopologyOutcome,
         now: Timestamp,
         done: ProposalCallback,
     ) {
-        let TopologyOutcome { outcome, mut next } = settled;
+        let TopologyOutcome { outcome, mut next } = applied;
         while let (Some(machine), Some(command)) = (machine, next.pop()) {
-            if let Some(settled) = machine.offer(&command, now) {
-                next.extend(settled.next);
+            if let Some(applied) = machine.offer(&command, now) {
+                next.extend(applied.next);
                 continue;
             }
             let (this, machine) = (Arc::clone(self), Arc::downgrade(machine));
@@ -168,23 +169,23 @@ impl Proposals {
         done(outcome);
     }
 
-    /// Takes no more proposals; those that wait are refused by whoever runs them.
+    /// Stops accepting proposals. The Raft thread then fails those that are queued.
     pub(super) fn close(&self) {
         self.inner.lock().closed = true;
         self.wake.notify_one();
     }
 
-    /// Refuses whatever waits.
+    /// Fails all queued proposals.
     pub(super) fn refuse(&self) {
         self.close();
-        // Refusing one may push another, which is refused at once.
+        // A callback may push another proposal, which fails at once because the queue is closed.
         let waiting = std::mem::take(&mut self.inner.lock().waiting);
         for pending in waiting {
             pending.waiter.refuse(BrokerError::ShuttingDown);
         }
     }
 
-    /// The next group; `None` when there will be no more.
+    /// Waits for the next group. Returns `None` once the queue is closed.
     async fn next(&self) -> Option<Vec<Pending>> {
         loop {
             {
@@ -201,35 +202,35 @@ impl Proposals {
         }
     }
 
-    /// How far agreement is.
+    /// Returns the Raft statistics.
     pub(super) fn stats(&self) -> AgreementView {
         *self.stats.lock()
     }
 
-    /// Another node is to lead, if it is there.
+    /// Requests a leadership transfer to `to`.
     pub(super) fn transfer_leader(&self, to: NodeId) {
-        *self.to.lock() = Some(to);
-        self.moved.notify_one();
+        *self.transfer_to.lock() = Some(to);
+        self.transfer_requested.notify_one();
     }
 
-    /// Whether this node lets another one lead: it says nothing that would make the others wait for it.
+    /// Returns whether this node is transferring leadership, and so must not act as the leader.
     pub(super) fn is_transferring(&self) -> bool {
         self.is_transferring.load(Ordering::Acquire)
     }
 
-    /// Who leads and who votes.
+    /// Returns the Raft leader and the voters.
     pub(super) fn status(&self) -> RaftStatus {
         self.status.lock().clone()
     }
 
-    fn update_stats(&self, metrics: &RaftMetrics<u64, BasicNode>, took: Option<Duration>) {
+    fn update_stats(&self, metrics: &RaftMetrics<u64, BasicNode>, latency: Option<Duration>) {
         let index = |log: &Option<LogId<u64>>| log.map_or(0, |log| log.index);
         *self.status.lock() = RaftStatus {
             leader: metrics.current_leader.map(NodeId),
             voters: metrics.membership_config.membership().voter_ids().map(NodeId).collect(),
         };
         let mut stats = self.stats.lock();
-        let seconds = took.map_or(stats.commit_latency_seconds, |took| took.as_secs_f64());
+        let seconds = latency.map_or(stats.commit_latency_seconds, |latency| latency.as_secs_f64());
         *stats = AgreementView {
             term: metrics.current_term,
             last_written: metrics.last_log_index.unwrap_or(0),
@@ -239,10 +240,10 @@ impl Proposals {
         };
     }
 
-    /// Agrees on what is proposed until [`Proposals::close`].
+    /// Commits proposals until [`Proposals::close`].
     ///
     /// # Errors
-    /// When it can go on no more, with the reason.
+    /// Returns the reason if Raft has failed.
     pub(super) async fn run(
         self: &Arc<Self>,
         leader: &LeaderClient,
@@ -255,19 +256,19 @@ impl Proposals {
                 group = self.next() => group,
                 reason = shared.failure() => return Err(reason),
                 changed = metrics.changed() => {
-                    // Other trouble than that of a write, such as that of a snapshot.
+                    // Catches failures outside a proposal, such as a failed snapshot.
                     if let Err(fatal) = &metrics.borrow_and_update().running_state {
                         return Err(fatal.to_string());
                     }
-                    changed.map_err(|_| "agreement has stopped".to_owned())?;
+                    changed.map_err(|_| "Raft has stopped".to_owned())?;
                     self.update_stats(&metrics.borrow(), None);
                     if shared.snapshot_is_due() {
                         raft.trigger().snapshot().await.map_err(|error| error.to_string())?;
                     }
                     continue;
                 }
-                () = self.moved.notified() => {
-                    let to = self.to.lock().take();
+                () = self.transfer_requested.notified() => {
+                    let to = self.transfer_to.lock().take();
                     if let Some(to) = to {
                         leader.transfer_leadership(to.0, &self.is_transferring).await;
                     }
@@ -275,7 +276,7 @@ impl Proposals {
                 }
             };
             let Some(group) = group else { return Ok(()) };
-            #[expect(clippy::disallowed_methods, reason = "IO is timed where it is done")]
+            #[expect(clippy::disallowed_methods, reason = "measures the commit latency")]
             let started = Instant::now();
             self.commit_group(leader, shared, group).await?;
             self.update_stats(&raft.metrics().borrow(), Some(started.elapsed()));
@@ -297,46 +298,47 @@ impl Proposals {
         let mut waiting = times.into_iter().zip(waiters);
         let mut stamps = stamps.into_iter();
         while stamps.len() > 0 {
-            let (batch_id, told) = shared.next_batch();
+            let (batch_id, receiver) = shared.next_batch();
             let batch = Batch::collect(batch_id, &mut stamps, GROUP_COMMANDS_MAX, GROUP_BYTES_MAX);
             let batch = batch.map_err(|error| WriteError::Fatal(error.to_string()));
             let written = match batch {
                 Ok(batch) => leader
-                    .write(shared, &batch, told, Some(PROPOSAL_TIMEOUT))
+                    .write(shared, &batch, receiver, Some(PROPOSAL_TIMEOUT))
                     .await
-                    .map_err(|unsettled| (unsettled, batch.changes().len())),
-                Err(unsettled) => Err((unsettled, 0)),
+                    .map_err(|failure| (failure, batch.changes().len())),
+                Err(failure) => Err((failure, 0)),
             };
-            let answers = match written {
-                Ok(answers) => answers,
+            let results = match written {
+                Ok(results) => results,
                 Err((WriteError::Fatal(reason), _)) => {
                     waiting.for_each(|(_, waiter)| waiter.refuse(BrokerError::ShuttingDown));
                     return Err(reason);
                 }
-                Err((unsettled, n)) => {
+                Err((failure, n)) => {
                     for (_, waiter) in waiting.by_ref().take(n) {
-                        waiter.refuse(BrokerError::Unsettled(unsettled.to_string().into()));
+                        waiter.refuse(BrokerError::Unsettled(failure.to_string().into()));
                     }
                     continue;
                 }
             };
-            let mut settled = Vec::new();
-            for (answer, (at, waiter)) in answers.into_iter().zip(&mut waiting) {
+            let mut completed = Vec::new();
+            for (result, (at, waiter)) in results.into_iter().zip(&mut waiting) {
                 match waiter {
-                    Waiter::Topology(done) => settled.push((answer.into_topology(), at, done)),
-                    Waiter::Cluster(done) => done(answer.into_cluster()),
+                    Waiter::Topology(done) => completed.push((result.into_topology(), at, done)),
+                    Waiter::Cluster(done) => done(result.into_cluster()),
                 }
             }
-            ApplyBarrier::new(self, shared, settled)
+            ApplyBarrier::new(self, shared, completed)
                 .release_when_applied(&leader.network, leader.me);
         }
-        // The node is gone before what it has proposed was applied.
+        // The node shut down before these proposals were applied.
         waiting.for_each(|(_, waiter)| waiter.refuse(BrokerError::ShuttingDown));
         Ok(())
     }
 }
 
-/// Agrees on changes before there are proposals, all or nothing, for as long as it takes.
+/// Commits `changes` as one entry, without a timeout. Used at startup, before the proposal queue
+/// runs.
 pub(super) async fn commit_now(
     leader: &LeaderClient,
     shared: &Shared,
@@ -344,8 +346,8 @@ pub(super) async fn commit_now(
     at: Timestamp,
 ) -> Result<Vec<ApplyResult>, String> {
     let mut stamps = changes.into_iter().map(|change| StampedEntry { at, change });
-    let (batch_id, told) = shared.next_batch();
+    let (batch_id, receiver) = shared.next_batch();
     let batch = Batch::collect(batch_id, &mut stamps, usize::MAX, usize::MAX);
     let batch = batch.map_err(|error| error.to_string())?;
-    leader.write(shared, &batch, told, None).await.map_err(|error| error.to_string())
+    leader.write(shared, &batch, receiver, None).await.map_err(|error| error.to_string())
 }

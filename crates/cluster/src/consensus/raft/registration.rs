@@ -1,4 +1,4 @@
-//! A node becomes a part of its cluster when it starts, and asks to become one.
+//! Joining a cluster, which a node does once, and registering, which it does at every start.
 
 use std::sync::Arc;
 
@@ -11,18 +11,19 @@ use openraft::ChangeMembers;
 use super::level::LevelRaiser;
 use super::messages::{RaftRequest, RaftResponse};
 
-/// Why a node did not join.
+/// Why [`join`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// It has not come to that.
+    /// The connection or the handshake failed.
     #[error(transparent)]
     Greet(#[from] HandshakeError),
-    /// The cluster does not want it.
-    #[error("the cluster refuses: {0}")]
+    /// The cluster rejected the request.
+    #[error("the cluster refused the join request: {0}")]
     Refused(String),
 }
 
-/// Asks a node at an address to let this one join its cluster: what this node is told, and the cluster.
+/// Asks the member at `address` to add this node to its cluster. Returns the response and the
+/// cluster id.
 ///
 /// # Errors
 /// [`JoinError`].
@@ -31,19 +32,19 @@ pub async fn join(
     address: &str,
     join: JoinRequest,
 ) -> Result<(JoinResponse, ClusterId), JoinError> {
-    let odd = || JoinError::Refused("it has answered something else".into());
-    let request = messages::frame(&RaftRequest::Join(join)).map_err(|_| odd())?;
+    let unexpected = || JoinError::Refused("unexpected response".into());
+    let request = messages::frame(&RaftRequest::Join(join)).map_err(|_| unexpected())?;
     let (frame, cluster) = call_as_non_member(identity, address, request).await?;
     match messages::read(&frame).ok().flatten() {
         Some(RaftResponse::Joined(joined)) => Ok((joined, cluster)),
         Some(RaftResponse::Refused(reason)) => Err(JoinError::Refused(reason)),
-        _ => Err(odd()),
+        _ => Err(unexpected()),
     }
 }
 
 impl RaftThread {
-    /// Registers with the cluster, for as long as it takes: afterwards everything that was agreed on before is applied here
-    /// (rule R1). From then on this node says that it is alive.
+    /// Registers this process, without a timeout, and starts its heartbeats. Rule R1 (register
+    /// before acting): on return, every earlier committed entry is applied locally.
     pub(super) async fn register(
         &self,
         leader: &LeaderClient,
@@ -74,11 +75,12 @@ impl RaftThread {
         let ClusterReply::Registered(incarnation) =
             self.commit_command(leader, register, now).await?
         else {
-            return Err(storage_error("registering was answered with something else"));
+            return Err(storage_error("unexpected reply to the registration"));
         };
         let mut raiser = LevelRaiser::new(handler.clone(), Arc::clone(transport), incarnation);
         if sole_voter {
-            // A new cluster has its feature level before its first client and before its second node.
+            // A new cluster has its feature level before its first client and before its second
+            // node.
             raiser.check().await;
         }
         tokio::spawn(raiser.run());
@@ -95,7 +97,8 @@ impl RaftThread {
         Ok(incarnation)
     }
 
-    /// The node that founds a cluster is its first, and is reached where it says. Its log is read by now.
+    /// Adds the founding node, with its advertised address, to a cluster that has no nodes. The log
+    /// must have been replayed.
     async fn add_founder(
         &self,
         leader: &LeaderClient,
@@ -123,11 +126,11 @@ impl RaftThread {
     ) -> Result<ClusterReply, OpenError> {
         let changes = vec![MetadataEntry::Cluster(command)];
         let results = proposals::commit_now(leader, &self.shared, changes, now).await;
-        let answer = results.map_err(OpenError::Kept)?.pop();
-        match answer.map(ApplyResult::into_cluster) {
+        let result = results.map_err(OpenError::Kept)?.pop();
+        match result.map(ApplyResult::into_cluster) {
             Some(Ok(reply)) => Ok(reply),
             Some(Err(error)) => Err(OpenError::Cluster(error.to_string())),
-            None => Err(storage_error("a change was not answered")),
+            None => Err(storage_error("a committed change returned no result")),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! The state that is agreed on, wherever it is: here while the log is read again, and the node's own from then on. It is
-//! in memory; the snapshot and the log after it make it again.
+//! Applies the Raft log to the in-memory state. This module owns the state during replay;
+//! afterwards the node's [`StateMachine`] does. A restart rebuilds it from the snapshot and the
+//! log.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,79 +22,81 @@ use crate::consensus::state::{ApplyResult, MetadataEntry, RaftState, StateSnapsh
 use crate::ids::NodeId;
 use crate::metadata::{ClusterCommand, FeatureLevel, Metadata};
 
-/// Bytes of log after which a snapshot is made at the earliest. Reading as much again takes less than
-/// 100 ms; a snapshot of a large topology waits for as many bytes as the last one had, so that making them
-/// never costs more than writing the log.
+/// The least log growth between snapshots, in bytes. Replaying that much takes under 100 ms. If the
+/// last snapshot was larger, its size is the threshold, so snapshots never write more than the log
+/// does.
 const SNAPSHOT_AFTER_BYTES: u64 = 4 << 20;
 
-/// What openraft's state machine and the rest of this folder share.
+/// The state shared by openraft's state machine and the other Raft modules.
 pub(super) struct Shared {
     config: TopologyConfig,
-    /// This node, and which start of its process this is.
+    /// This node's id and the start count of its process.
     me: (u64, u64),
-    /// Batches that were proposed here.
+    /// The number of batches that this process has proposed.
     proposed: AtomicU64,
     target: Mutex<Target>,
-    /// Told when there is somebody to apply changes again.
+    /// Notified when `target` stops being [`Target::Unattached`].
     attached: Notify,
-    /// The last batch of each node that was applied.
+    /// The last applied batch of each node.
     applied: Mutex<BTreeMap<u64, BatchId>>,
-    /// The last batch of all, as an entry of the log.
+    /// The log index of the last applied batch.
     upto: AtomicU64,
-    /// Who waits for what comes of the batch that was proposed here last.
+    /// The receiver of the results of this node's latest batch.
     waiter: Mutex<Option<(BatchId, oneshot::Sender<Vec<ApplyResult>>)>>,
-    /// The last entry of any kind that was applied.
+    /// The index of the last applied entry of any kind.
     last_entry: AtomicU64,
-    /// How long a node may be silent before this one, as the Raft leader, fences it; 0 is the default.
+    /// How long a node may be silent before this one, as the Raft leader, fences it; 0 is the
+    /// default.
     pub(super) node_timeout_ms: AtomicU64,
-    /// The time of the last change that was applied, in ms.
+    /// The timestamp of the last applied change, in milliseconds.
     last_at: AtomicU64,
-    /// Whether any command has ever been agreed on.
+    /// Whether any batch or snapshot has been applied.
     has_applied_batch: AtomicBool,
-    /// Nodes that were fenced while a lease of theirs may have run, and when that was applied here.
+    /// The nodes that were fenced while their lease may still have been valid, and when this node
+    /// applied that.
     fenced: Mutex<BTreeMap<NodeId, Instant>>,
-    /// Bytes of log since the newest snapshot.
+    /// Bytes of log since the latest snapshot.
     log_bytes: AtomicU64,
     snapshot_bytes: AtomicU64,
-    /// The last batch that was more than notes of how far nodes have the log.
+    /// The log index of the last batch that contained more than watermarks.
     changed_upto: AtomicU64,
-    /// How far nodes have had the log.
+    /// The log watermarks of all nodes.
     pub(super) watermarks: Arc<LogWatermarks>,
     /// The feature level that this process allows.
     pub(super) level: LocalLevel,
-    /// Why this node cannot follow the log any further, once that is so.
+    /// Why this node cannot follow the log any further, if it cannot.
     failure: watch::Sender<Option<String>>,
 }
 
-/// Where changes are applied.
+/// Where entries are applied.
 enum Target {
-    /// While the log is read again.
+    /// The log is being replayed at startup.
     Replaying(Box<RaftState>),
-    /// Between the two.
+    /// The state has been handed out, and no state machine is attached yet.
     Unattached,
     Machine(Weak<dyn StateMachine>),
-    /// The node has ended before it was there.
+    /// The node shut down before it attached a state machine.
     Closed,
 }
 
-/// What is asked of a machine that cannot do it.
+/// Why an entry cannot be applied or a snapshot cannot be taken.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApplyError {
-    #[error("there is no topology to apply commands to")]
+    #[error("no state machine is attached")]
     Unattached,
-    #[error("applying a command has panicked")]
+    #[error("the state machine panicked while applying a command")]
     Panicked,
 }
 
 impl Shared {
-    /// `me` is this node and `start` counts the starts of its process.
+    /// `me` is this node's id and `start` is the start count of its process.
     pub(super) fn new(config: TopologyConfig, me: u64, start: u64) -> Self {
-        let reading = RaftState::new(config.clone());
+        let replaying = RaftState::new(config.clone());
         Self {
             config,
             me: (me, start),
             proposed: AtomicU64::new(0),
-            target: Mutex::new(Target::Replaying(Box::new(reading))),
+            target: Mutex::new(Target::Replaying(Box::new(replaying))),
             attached: Notify::new(),
             applied: Mutex::default(),
             upto: AtomicU64::new(0),
@@ -112,7 +115,8 @@ impl Shared {
         }
     }
 
-    /// Stops the start or the node, because it cannot use an entry or a snapshot from the Raft leader.
+    /// Aborts the start or stops the node, because it cannot use an entry or snapshot from the Raft
+    /// leader.
     pub(super) fn fail(&self, error: &RaftDataError) {
         let reason = format!("this node cannot follow the Raft leader: {error}");
         self.failure.send_replace(Some(reason));
@@ -125,7 +129,7 @@ impl Shared {
         reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
-    /// The feature level that is applied here, while the state is available.
+    /// Returns the locally applied feature level, if the state is available.
     pub(super) fn feature_level(&self) -> Option<FeatureLevel> {
         self.with_metadata(Metadata::feature_level)
     }
@@ -134,7 +138,7 @@ impl Shared {
         &self.config
     }
 
-    /// The state that the log has made, once it is read. It is given away; nothing is applied until somebody is attached.
+    /// Hands out the replayed state. Nothing more is applied until a state machine is attached.
     pub(super) fn take_state(&self) -> Option<RaftState> {
         let mut target = self.target.lock();
         match std::mem::replace(&mut *target, Target::Unattached) {
@@ -146,14 +150,14 @@ impl Shared {
         }
     }
 
-    /// Names who applies changes from now on.
+    /// Sets the state machine that applies all further entries.
     pub(super) fn attach(&self, machine: Weak<dyn StateMachine>) {
         self.report_position(machine.upgrade());
         *self.target.lock() = Target::Machine(machine);
         self.attached.notify_waiters();
     }
 
-    /// The log is applied up to and including the entry `index`.
+    /// Reports that the log is applied up to and including `index`.
     pub(super) fn entry_applied(&self, index: u64) {
         self.last_entry.store(index, Ordering::Relaxed);
         self.report_position(self.machine());
@@ -166,7 +170,7 @@ impl Shared {
         }
     }
 
-    /// Nobody will be attached any more: what waits for that goes on without.
+    /// Releases the tasks that wait for a state machine, because none will be attached.
     pub(super) fn detach(&self) {
         let mut target = self.target.lock();
         if matches!(*target, Target::Unattached) {
@@ -176,7 +180,7 @@ impl Shared {
         self.attached.notify_waiters();
     }
 
-    /// Waits while the state is on its way from here to who applies changes from then on.
+    /// Waits between [`Shared::take_state`] and [`Shared::attach`] or [`Shared::detach`].
     pub(super) async fn wait_until_attached(&self) {
         loop {
             let attached = self.attached.notified();
@@ -187,7 +191,7 @@ impl Shared {
         }
     }
 
-    /// Who applies changes, while there is somebody.
+    /// Returns the attached state machine, if it still exists.
     pub(super) fn machine(&self) -> Option<Arc<dyn StateMachine>> {
         match &*self.target.lock() {
             Target::Machine(machine) => machine.upgrade(),
@@ -195,48 +199,48 @@ impl Shared {
         }
     }
 
-    /// Whether any command has ever been agreed on.
+    /// Returns whether nothing has ever been applied.
     pub(super) fn is_empty(&self) -> bool {
         !self.has_applied_batch.load(Ordering::Relaxed)
     }
 
-    /// Whether the log has grown so long that a snapshot is due. It is said once.
+    /// Returns whether the log has grown enough for a snapshot, and resets the count if so.
     pub(super) fn snapshot_is_due(&self) -> bool {
-        let least = self.snapshot_bytes.load(Ordering::Relaxed).max(SNAPSHOT_AFTER_BYTES);
-        let due = self.log_bytes.load(Ordering::Relaxed) >= least;
+        let threshold = self.snapshot_bytes.load(Ordering::Relaxed).max(SNAPSHOT_AFTER_BYTES);
+        let due = self.log_bytes.load(Ordering::Relaxed) >= threshold;
         if due {
             self.log_bytes.store(0, Ordering::Relaxed);
         }
         due
     }
 
-    /// What the next batch that is proposed here begins with, and where what comes of it is told.
+    /// Returns the id of this node's next batch, and the receiver of its results.
     pub(super) fn next_batch(&self) -> (BatchId, oneshot::Receiver<Vec<ApplyResult>>) {
         let (node, start) = self.me;
         let number = self.proposed.fetch_add(1, Ordering::Relaxed) + 1;
         let batch_id = BatchId { node, start, number };
-        let (tell, told) = oneshot::channel();
-        *self.waiter.lock() = Some((batch_id, tell));
-        (batch_id, told)
+        let (sender, receiver) = oneshot::channel();
+        *self.waiter.lock() = Some((batch_id, sender));
+        (batch_id, receiver)
     }
 
-    /// What a batch begins with that is proposed once, and for which nobody waits.
+    /// Returns the id for a batch that is proposed only once and whose results are not awaited.
     pub(super) fn unnumbered_batch_id(&self) -> BatchId {
         let (node, start) = self.me;
         BatchId { node, start, number: 0 }
     }
 
-    /// The last entry of the log that was applied and is more than one of openraft's own.
+    /// Returns the index of the last applied batch, ignoring blank and membership entries.
     pub(super) fn applied_upto(&self) -> u64 {
         self.upto.load(Ordering::Relaxed)
     }
 
-    /// The last entry that was applied and changed something.
+    /// Returns the index of the last applied batch that contained more than watermarks.
     pub(super) fn changed_upto(&self) -> u64 {
         self.changed_upto.load(Ordering::Relaxed)
     }
 
-    /// Applies a batch, which is the entry `index` of the log.
+    /// Applies the batch at log position `index`, unless it is a duplicate.
     pub(super) fn apply(&self, index: u64, batch: &Batch) -> Result<(), ApplyError> {
         self.upto.store(index, Ordering::Relaxed);
         if !batch.has_only_watermarks() {
@@ -249,14 +253,14 @@ impl Shared {
             return Ok(());
         }
         self.record_fenced(batch);
-        let answers = self.apply_changes(batch)?;
+        let results = self.apply_changes(batch)?;
         if let Some(last) = batch.changes().last() {
             self.last_at.fetch_max(last.at.0, Ordering::Relaxed);
         }
-        let waiter = self.waiter.lock().take_if(|(waited, _)| *waited == batch_id);
-        if let Some((_, tell)) = waiter {
-            // Who waited may have given up.
-            let _ = tell.send(answers);
+        let waiter = self.waiter.lock().take_if(|(expected, _)| *expected == batch_id);
+        if let Some((_, sender)) = waiter {
+            // The proposer may have timed out.
+            let _ = sender.send(results);
         }
         Ok(())
     }
@@ -267,7 +271,7 @@ impl Shared {
             if let MetadataEntry::Cluster(Fence { node, lease_over: false, .. }) = stamped.change {
                 #[expect(
                     clippy::disallowed_methods,
-                    reason = "a lease ends by the time that passes here"
+                    reason = "leases expire by the local monotonic clock"
                 )]
                 let now = Instant::now();
                 self.fenced.lock().insert(node, now);
@@ -275,13 +279,15 @@ impl Shared {
         }
     }
 
-    /// Whether a node may serve clients: it is heard of, or was fenced while a lease may have run that lasts for `lease`.
+    /// Returns whether `node` may be serving clients: it is live, or it was fenced less than
+    /// `lease` ago with a lease that may still be valid.
     pub(super) fn may_serve(&self, node: NodeId, lease: Duration) -> bool {
         let is_live = self.with_metadata(|metadata| metadata.is_live(node)).unwrap_or(false);
         is_live || self.fenced.lock().get(&node).is_some_and(|since| since.elapsed() < lease)
     }
 
-    /// Whether a batch has not been applied yet, and none after it.
+    /// Returns whether the batch is newer than the last one applied for its node, and records it if
+    /// so.
     fn is_next(&self, batch_id: BatchId) -> bool {
         if batch_id.number == 0 {
             return true;
@@ -307,12 +313,12 @@ impl Shared {
             Target::Closed => None,
         };
         let Some(machine) = machine else {
-            // The node is gone, and everybody who waited with it; the log has the changes.
+            // The node has shut down, along with all waiters. The changes remain in the log.
             return Ok(Vec::new());
         };
         let apply = || changes.map(|one| machine.apply(&one.change, from, one.at)).collect();
-        // openraft does not notice that the task is gone; whoever waits for it would wait for ever. Nothing of
-        // what the panic may have left half done is used again: it ends the node.
+        // openraft does not notice a panicked task, so waiters would hang. The error stops the
+        // node, so state that the panic left inconsistent is never used.
         catch_unwind(AssertUnwindSafe(apply)).map_err(|_| ApplyError::Panicked)
     }
 
@@ -330,13 +336,14 @@ impl Shared {
         })
     }
 
-    /// Makes the state that a snapshot is of. A node that runs acts on what is different.
+    /// Replaces the state with a snapshot. A running node applies the difference.
     pub(super) fn restore(&self, data: &[u8]) -> Result<(), RaftDataError> {
         self.install(data, || Ok(()))
     }
 
-    /// Like [`Shared::restore`], and calls `store` once the snapshot is known to be valid and before it takes effect. So an
-    /// invalid snapshot changes nothing, and the node never acts on a feature level that its disk does not have.
+    /// Like [`Shared::restore`], and calls `store` once the snapshot is known to be valid and
+    /// before it takes effect. So an invalid snapshot changes nothing, and the node never acts on a
+    /// feature level that its disk does not have.
     pub(super) fn install(
         &self,
         data: &[u8],
@@ -349,8 +356,8 @@ impl Shared {
         let machine = self.machine();
         {
             let mut target = self.target.lock();
-            if let Target::Replaying(reading) = &mut *target {
-                **reading = restored;
+            if let Target::Replaying(replaying) = &mut *target {
+                **replaying = restored;
             }
         }
         if let Some(machine) = machine {
@@ -359,7 +366,8 @@ impl Shared {
         }
         *self.applied.lock() =
             applied.into_iter().map(|batch_id| (batch_id.node, batch_id)).collect();
-        // What was proposed here and is in the snapshot is not applied any more: nobody knows what came of it.
+        // If the snapshot covers this node's pending batch, that batch is never applied here.
+        // Dropping the waiter reports its outcome as unknown.
         let (me, applied) = (self.me.0, self.applied.lock());
         let upto = applied.get(&me).map_or((0, 0), |last| (last.start, last.number));
         drop(applied);
@@ -370,25 +378,25 @@ impl Shared {
         Ok(())
     }
 
-    /// A snapshot of this size was made.
+    /// Records the size of the latest snapshot.
     pub(super) fn record_snapshot_size(&self, bytes: usize) {
         self.snapshot_bytes.store(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Looks at nodes and copies, while there is somebody who has them.
-    pub(super) fn with_metadata<R>(&self, look: impl FnOnce(&Metadata) -> R) -> Option<R> {
+    /// Calls `read` with the cluster metadata. Returns `None` while the state is unavailable.
+    pub(super) fn with_metadata<R>(&self, read: impl FnOnce(&Metadata) -> R) -> Option<R> {
         if let Target::Replaying(state) = &*self.target.lock() {
-            return Some(look(&state.metadata));
+            return Some(read(&state.metadata));
         }
-        let (mut look, mut seen) = (Some(look), None);
+        let (mut read, mut result) = (Some(read), None);
         self.machine()?.with_metadata(&mut |metadata| {
-            seen = look.take().map(|look| look(metadata));
+            result = read.take().map(|read| read(metadata));
         });
-        seen
+        result
     }
 }
 
-/// What a snapshot is made of.
+/// The contents of a snapshot, before encoding.
 pub(super) struct SnapshotSource {
     pub(super) state: StateSnapshot,
     pub(super) applied: Vec<BatchId>,

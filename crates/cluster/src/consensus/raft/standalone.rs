@@ -1,5 +1,5 @@
-//! What a node of a cluster has kept becomes that of a broker that is alone: its data directory was restored from a backup, or
-//! the rest of the cluster is gone for ever. Everything that its log has counts as agreed on, since nobody else is asked.
+//! Converts a cluster member's Raft state into that of a standalone broker, after a restore from
+//! backup or the permanent loss of its peers. Every entry in the local log is treated as committed.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::consensus::StateSnapshot;
 use crate::consensus::encoding::{self, StoredVote};
 use crate::metadata::Metadata;
 
-/// Makes it so. A crash in between changes nothing.
+/// Converts the state in `store`. It is safe to crash at any point.
 pub(super) fn convert_to_standalone(
     store: &dyn MetaStore,
     config: &TopologyConfig,
@@ -34,9 +34,10 @@ pub(super) fn convert_to_standalone(
         last = Some(entry.log_id);
     }
     let Some(end) = last else { return Ok(()) };
-    // Other nodes and their copies mean nothing any more, nor do the numbers under which they proposed.
+    // Drop the peers, their replicas and their batch ids.
     let StateSnapshot { commands, metadata } = shared.state().map_err(storage_error)?.state;
-    // The feature level stays: the message store may have formats of that level, which an older release must not open.
+    // The feature level stays: the message store may have formats of that level, which an older
+    // release must not open.
     let metadata = Metadata::default().with_feature_level(metadata.feature_level());
     let state = StateSnapshot { commands, metadata };
     let data = encoding::snapshot(&state, &[], &Vec::new()).map_err(storage_error)?;
@@ -51,7 +52,7 @@ pub(super) fn convert_to_standalone(
         .put(MetaKey::Vote, &encoding::value(&stored_vote).map_err(storage_error)?)
         .map_err(storage_error)?;
     tracing::warn!(
-        "this data directory was that of a node of a cluster; the broker goes on with it alone"
+        "this data directory belonged to a cluster member; converted it for a standalone broker"
     );
     Ok(())
 }

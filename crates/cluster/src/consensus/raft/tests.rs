@@ -1,4 +1,4 @@
-//! Agreement of one node: what it keeps, whom it answers, how it ends.
+//! Single-node Raft: durability, results and shutdown.
 
 mod group;
 mod level;
@@ -25,27 +25,27 @@ use crate::consensus::{
 use crate::metadata::{Metadata, MetadataError};
 use leveret_engine::Topology;
 
-/// More answers than any of these tests waits for.
+/// More results than any test waits for.
 const CHANNEL_CAPACITY: usize = 100_000;
 
 const NOW: Timestamp = Timestamp(1_000);
 
-/// How long an answer may take on a slow day.
+/// A generous timeout for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A store that counts its writes, can be held up and can fail.
+/// A store that counts appends, and can be blocked or made to fail.
 #[derive(Default)]
 struct TestStore {
     memory: MemoryMeta,
     appends: AtomicUsize,
-    held: std::sync::Mutex<()>,
+    write_lock: std::sync::Mutex<()>,
     fails: AtomicBool,
     starts: AtomicU64,
 }
 
 impl TestStore {
     fn writing(&self) -> Result<(), MetaError> {
-        drop(self.held.lock().unwrap());
+        drop(self.write_lock.lock().unwrap());
         if self.fails.load(Ordering::SeqCst) {
             return Err(MetaError::Io { path: "here".into(), reason: "the disk is gone".into() });
         }
@@ -89,16 +89,16 @@ impl MetaStore for TestStore {
     }
 }
 
-/// A node as far as agreement knows it.
+/// A minimal [`StateMachine`].
 struct Node {
     state: Mutex<RaftState>,
     panics: AtomicBool,
 }
 
 impl Node {
-    /// How its topology is.
-    fn with<R>(&self, look: impl FnOnce(&Topology) -> R) -> R {
-        look(&self.state.lock().topology)
+    /// Calls `read` with the topology.
+    fn with<R>(&self, read: impl FnOnce(&Topology) -> R) -> R {
+        read(&self.state.lock().topology)
     }
 }
 
@@ -106,9 +106,9 @@ impl StateMachine for Node {
     fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
         self.state.lock().topology.offer(command, now).transpose().map(TopologyOutcome::from)
     }
-    fn apply(&self, agreed: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
-        assert!(!self.panics.load(Ordering::SeqCst), "a defect");
-        self.state.lock().apply(agreed, from, now)
+    fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
+        assert!(!self.panics.load(Ordering::SeqCst), "injected panic");
+        self.state.lock().apply(entry, from, now)
     }
     fn snapshot(&self) -> StateSnapshot {
         self.state.lock().snapshot()
@@ -116,8 +116,8 @@ impl StateMachine for Node {
     fn restore(&self, state: &StateSnapshot, _now: Timestamp) {
         *self.state.lock() = RaftState::from_snapshot(TopologyConfig::default(), state).unwrap();
     }
-    fn with_metadata(&self, look: &mut dyn FnMut(&Metadata)) {
-        look(&self.state.lock().metadata);
+    fn with_metadata(&self, read: &mut dyn FnMut(&Metadata)) {
+        read(&self.state.lock().metadata);
     }
 }
 
@@ -133,14 +133,14 @@ fn first() -> Vec<Command> {
 }
 
 fn try_open(store: &Arc<TestStore>, first: Vec<Command>) -> Result<Running, OpenError> {
-    let (tell, failed) = sync_channel(CHANNEL_CAPACITY);
+    let (sender, failed) = sync_channel(CHANNEL_CAPACITY);
     let opened = RaftConsensus::open(RaftOptions {
         store: Arc::clone(store) as _,
         config: TopologyConfig::default(),
         first,
         now: NOW,
         member: None,
-        failed: Box::new(move |reason| drop(tell.send(reason))),
+        failed: Box::new(move |reason| drop(sender.send(reason))),
     })?;
     let panics = AtomicBool::new(false);
     let node = Arc::new(Node { state: Mutex::new(opened.state), panics });
@@ -155,15 +155,15 @@ fn open(store: &Arc<TestStore>) -> Running {
 }
 
 impl Running {
-    /// Proposes and hands over a place where the answer comes.
+    /// Proposes a command and returns the receiver of its result.
     fn propose(&self, command: Command) -> Receiver<ProposalResult> {
-        let (tell, answer) = sync_channel(CHANNEL_CAPACITY);
-        let later = tell.clone();
+        let (sender, result) = sync_channel(CHANNEL_CAPACITY);
+        let later = sender.clone();
         let done = Box::new(move |proposed| drop(later.send(proposed)));
         if let Some(proposed) = self.consensus.propose(command, NOW, done) {
-            tell.send(proposed).unwrap();
+            sender.send(proposed).unwrap();
         }
-        answer
+        result
     }
 
     #[track_caller]
@@ -171,11 +171,11 @@ impl Running {
         self.propose(command).recv_timeout(TIMEOUT).unwrap().unwrap()
     }
 
-    /// Changes nodes and copies.
+    /// Commits a cluster command.
     fn decide(&self, command: ClusterCommand) -> ClusterResult {
-        let (tell, answer) = sync_channel(1);
-        self.consensus.decide(command, NOW, Box::new(move |decided| drop(tell.send(decided))));
-        answer.recv_timeout(TIMEOUT).unwrap()
+        let (sender, result) = sync_channel(1);
+        self.consensus.decide(command, NOW, Box::new(move |outcome| drop(sender.send(outcome))));
+        result.recv_timeout(TIMEOUT).unwrap()
     }
 
     fn commands(&self) -> Vec<Command> {
@@ -202,7 +202,7 @@ fn declare(name: &str) -> Command {
 }
 
 #[test]
-fn a_new_node_begins_with_the_first_commands_and_only_once() {
+fn bootstrap_commands_run_only_on_the_first_start() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     assert!(running.node.with(|t| t.user("guest").is_some()));
@@ -214,14 +214,14 @@ fn a_new_node_begins_with_the_first_commands_and_only_once() {
 }
 
 #[test]
-fn first_commands_that_are_refused_are_an_error_with_the_reason() {
+fn rejected_bootstrap_command_fails_the_start() {
     let store = Arc::new(TestStore::default());
     let error = try_open(&store, vec![declare("without a vhost")]).err().unwrap();
     assert!(matches!(error, OpenError::First(BrokerError::NoSuchRecord { .. })), "{error}");
 }
 
 #[test]
-fn what_was_answered_is_there_when_it_is_opened_again() {
+fn acknowledged_commands_survive_a_restart() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     for n in 0..50 {
@@ -238,40 +238,40 @@ fn what_was_answered_is_there_when_it_is_opened_again() {
 }
 
 #[test]
-fn what_is_transient_costs_no_write_and_is_answered_at_once() {
+fn transient_command_completes_at_once_without_a_write() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     let before = store.appends.load(Ordering::SeqCst);
     let transient = Command::DeclareQueue(QueueDeclare { durable: false, ..queue("t") });
-    let done = Box::new(|_| panic!("it was answered at once"));
+    let done = Box::new(|_| panic!("a transient command must not use the callback"));
     let proposed = running.consensus.propose(transient, NOW, done);
     assert!(matches!(proposed, Some(Ok(Outcome::QueueDeclared { created: true, .. }))));
     assert_eq!(store.appends.load(Ordering::SeqCst), before);
 }
 
 #[test]
-fn proposals_that_come_during_a_write_share_the_next() {
+fn proposals_during_a_write_share_the_next_entry() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     let before = store.appends.load(Ordering::SeqCst);
-    let held = store.held.lock().unwrap();
-    let answers: Vec<_> = (0..64).map(|n| running.propose(declare(&format!("q{n}")))).collect();
-    // While the disk takes its time nobody is answered, and nobody sees a queue.
-    assert!(answers.iter().all(|answer| answer.try_recv().is_err()));
+    let write_lock = store.write_lock.lock().unwrap();
+    let results: Vec<_> = (0..64).map(|n| running.propose(declare(&format!("q{n}")))).collect();
+    // While the write is blocked, no proposal completes and no queue is visible.
+    assert!(results.iter().all(|result| result.try_recv().is_err()));
     assert_eq!(running.node.with(Topology::n_queues), 0);
-    drop(held);
-    for answer in answers {
-        answer.recv_timeout(TIMEOUT).unwrap().unwrap();
+    drop(write_lock);
+    for result in results {
+        result.recv_timeout(TIMEOUT).unwrap().unwrap();
     }
     let writes = store.appends.load(Ordering::SeqCst) - before;
     assert!(writes <= 2, "{writes} writes for 64 queues");
 }
 
 #[test]
-fn a_command_that_no_longer_fits_is_refused_now_and_when_it_is_read_again() {
+fn invalidated_command_is_rejected_on_apply_and_on_replay() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
-    let held = store.held.lock().unwrap();
+    let write_lock = store.write_lock.lock().unwrap();
     let bind = Command::Bind(BindingSpec {
         vhost: "/".into(),
         source: "amq.direct".into(),
@@ -279,14 +279,14 @@ fn a_command_that_no_longer_fits_is_refused_now_and_when_it_is_read_again() {
         key: b"k"[..].into(),
         arguments: Table::new(),
     });
-    drop(held);
+    drop(write_lock);
     running.execute(declare("q"));
-    let held = store.held.lock().unwrap();
-    // Both fit while they are offered; the first takes the queue away that the second needs.
+    let write_lock = store.write_lock.lock().unwrap();
+    // Both commands pass validation, but the first deletes the queue that the second needs.
     let gone =
         running.propose(Command::DeleteQueue { vhost: "/".into(), name: "q".into(), id: None });
     let bound = running.propose(bind);
-    drop(held);
+    drop(write_lock);
     assert_eq!(gone.recv_timeout(TIMEOUT).unwrap(), Ok(Outcome::Deleted { existed: true }));
     let refused = bound.recv_timeout(TIMEOUT).unwrap().unwrap_err();
     assert!(matches!(refused, BrokerError::NotFound(_)), "{refused}");
@@ -296,7 +296,7 @@ fn a_command_that_no_longer_fits_is_refused_now_and_when_it_is_read_again() {
 }
 
 #[test]
-fn who_unbinds_the_last_binding_is_answered_after_the_exchange_is_gone() {
+fn last_unbind_completes_after_the_auto_delete_exchange_is_deleted() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     running.execute(Command::DeclareExchange(ExchangeDeclare {
@@ -325,27 +325,27 @@ fn who_unbinds_the_last_binding_is_answered_after_the_exchange_is_gone() {
 }
 
 #[test]
-fn a_long_log_becomes_a_snapshot_and_is_read_from_there() {
+fn long_log_is_compacted_and_restored_from_the_snapshot() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     let padding = "x".repeat(200);
     let mut round = 0;
     while store.snapshot().unwrap().is_none() {
         let name = |n| format!("{padding}-{n}");
-        let answers: Vec<_> = (0..500).map(|n| running.propose(declare(&name(n)))).collect();
-        answers.into_iter().for_each(|answer| drop(answer.recv_timeout(TIMEOUT).unwrap()));
+        let results: Vec<_> = (0..500).map(|n| running.propose(declare(&name(n)))).collect();
+        results.into_iter().for_each(|result| drop(result.recv_timeout(TIMEOUT).unwrap()));
         let delete = |n| Command::DeleteQueue { vhost: "/".into(), name: name(n).into(), id: None };
-        let answers: Vec<_> = (1..500).map(|n| running.propose(delete(n))).collect();
-        answers.into_iter().for_each(|answer| drop(answer.recv_timeout(TIMEOUT).unwrap()));
+        let results: Vec<_> = (1..500).map(|n| running.propose(delete(n))).collect();
+        results.into_iter().for_each(|result| drop(result.recv_timeout(TIMEOUT).unwrap()));
         round += 1;
         assert!(round < 100, "no snapshot after {round} rounds");
     }
-    // What the snapshot has leaves the log soon afterwards.
+    // The entries that the snapshot covers are purged soon afterwards.
     let mut turns = 0;
     while !store.read(0, 1).unwrap().is_empty() {
         running.execute(declare(&format!("turn-{turns}")));
         turns += 1;
-        assert!(turns < 10_000, "what the snapshot has is still in the log");
+        assert!(turns < 10_000, "the log was not purged after the snapshot");
     }
     let before = running.commands();
     drop(running);
@@ -355,7 +355,7 @@ fn a_long_log_becomes_a_snapshot_and_is_read_from_there() {
 }
 
 #[test]
-fn a_log_without_its_vote_goes_on() {
+fn log_without_a_stored_vote_is_usable() {
     let store = Arc::new(TestStore::default());
     open(&store).execute(declare("before"));
     open(&store).execute(declare("between"));
@@ -370,20 +370,20 @@ fn a_log_without_its_vote_goes_on() {
 }
 
 #[test]
-fn what_waits_when_it_ends_is_refused_and_what_was_written_is_kept() {
+fn shutdown_fails_queued_proposals_and_keeps_written_ones() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
-    let held = store.held.lock().unwrap();
-    let answers: Vec<_> = (0..10).map(|n| running.propose(declare(&format!("q{n}")))).collect();
+    let write_lock = store.write_lock.lock().unwrap();
+    let results: Vec<_> = (0..10).map(|n| running.propose(declare(&format!("q{n}")))).collect();
     let ending = std::thread::scope(|scope| {
         let ending = scope.spawn(|| running.consensus.shutdown());
-        drop(held);
+        drop(write_lock);
         ending.join()
     });
     ending.unwrap();
     let outcomes: Vec<_> =
-        answers.into_iter().map(|answer| answer.recv_timeout(TIMEOUT).unwrap()).collect();
-    let kept = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
+        results.into_iter().map(|result| result.recv_timeout(TIMEOUT).unwrap()).collect();
+    let n_committed = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
     assert!(
         outcomes
             .iter()
@@ -392,16 +392,16 @@ fn what_waits_when_it_ends_is_refused_and_what_was_written_is_kept() {
     let late = running.propose(declare("late")).recv_timeout(TIMEOUT).unwrap();
     assert_eq!(late, Err(BrokerError::ShuttingDown));
     drop(running);
-    assert_eq!(open(&store).node.with(Topology::n_queues), kept as u64);
+    assert_eq!(open(&store).node.with(Topology::n_queues), n_committed as u64);
 }
 
 #[test]
-fn a_disk_that_fails_ends_it_and_nobody_is_told_that_it_was_done() {
+fn write_error_stops_raft_and_acknowledges_nothing() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     store.fails.store(true, Ordering::SeqCst);
-    let answer = running.propose(declare("q")).recv_timeout(TIMEOUT).unwrap();
-    assert_eq!(answer, Err(BrokerError::ShuttingDown));
+    let result = running.propose(declare("q")).recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(result, Err(BrokerError::ShuttingDown));
     let reason = running.failed.recv_timeout(TIMEOUT).unwrap();
     assert!(reason.contains("the disk is gone"), "{reason}");
     let late = running.propose(declare("r")).recv_timeout(TIMEOUT).unwrap();
@@ -412,18 +412,18 @@ fn a_disk_that_fails_ends_it_and_nobody_is_told_that_it_was_done() {
 }
 
 #[test]
-fn a_defect_in_the_machine_ends_it() {
+fn state_machine_panic_stops_raft() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     running.node.panics.store(true, Ordering::SeqCst);
-    let answer = running.propose(declare("q")).recv_timeout(TIMEOUT).unwrap();
-    assert_eq!(answer, Err(BrokerError::ShuttingDown));
+    let result = running.propose(declare("q")).recv_timeout(TIMEOUT).unwrap();
+    assert_eq!(result, Err(BrokerError::ShuttingDown));
     let reason = running.failed.recv_timeout(TIMEOUT).unwrap();
-    assert!(reason.contains("has panicked"), "{reason}");
+    assert!(reason.contains("panicked"), "{reason}");
 }
 
 #[test]
-fn a_disk_that_fails_at_the_start_is_an_error_with_the_reason() {
+fn write_error_at_startup_is_reported() {
     let store = Arc::new(TestStore::default());
     store.fails.store(true, Ordering::SeqCst);
     let error = try_open(&store, first()).err().unwrap().to_string();
@@ -431,27 +431,27 @@ fn a_disk_that_fails_at_the_start_is_an_error_with_the_reason() {
 }
 
 #[test]
-fn the_last_reference_may_be_dropped_by_an_answer() {
+fn callback_may_drop_the_last_reference() {
     let store = Arc::new(TestStore::default());
     let Running { consensus, node, failed } = open(&store);
-    let held = store.held.lock().unwrap();
-    let (tell, answered) = sync_channel(CHANNEL_CAPACITY);
+    let write_lock = store.write_lock.lock().unwrap();
+    let (sender, completed) = sync_channel(CHANNEL_CAPACITY);
     let last = Arc::clone(&consensus);
     let done = Box::new(move |_| {
         drop(last);
-        tell.send(()).unwrap();
+        sender.send(()).unwrap();
     });
     assert!(consensus.propose(declare("q"), NOW, done).is_none());
     drop(consensus);
-    drop(held);
-    answered.recv_timeout(TIMEOUT).unwrap();
-    // It ends by itself.
-    assert!(failed.recv_timeout(TIMEOUT).is_err(), "ended with a failure");
+    drop(write_lock);
+    completed.recv_timeout(TIMEOUT).unwrap();
+    // The Raft thread exits without reporting a failure.
+    assert!(failed.recv_timeout(TIMEOUT).is_err(), "Raft reported a failure");
     drop(node);
 }
 
 #[test]
-fn nodes_and_copies_are_agreed_on_in_the_same_log() {
+fn cluster_and_topology_commands_share_one_log() {
     let store = Arc::new(TestStore::default());
     let running = open(&store);
     running.execute(declare("before"));
@@ -467,7 +467,7 @@ fn nodes_and_copies_are_agreed_on_in_the_same_log() {
     let registered = running.decide(ClusterCommand::Register { node, store: mark, durable: 0 });
     assert!(matches!(registered, Ok(ClusterReply::Registered(_))), "{registered:?}");
     running.execute(declare("after"));
-    // What was there before the cluster has a record, and so has what is declared in it.
+    // Queues declared before and after the cluster was founded both have an assignment.
     let before = running.node.snapshot();
     assert_eq!(before.metadata.queues().count(), 2);
     drop(running);

@@ -1,4 +1,4 @@
-//! openraft's types as this crate uses them, and the way from them to our bytes and back.
+//! Aliases for openraft's types, and their conversion to and from the stored formats.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,8 @@ use crate::consensus::encoding::{
 use crate::consensus::state::SnapshotRefused;
 
 openraft::declare_raft_types!(
-    /// What is agreed on are batches of changes; what comes of one is told where it is applied, not by openraft.
+    /// An entry is a batch of changes. Results are delivered where the batch is applied, not
+    /// through openraft.
     pub(super) Config:
         D = Batch,
         R = (),
@@ -34,14 +35,14 @@ pub(super) type RaftSnapshotMeta = SnapshotMeta<u64, BasicNode>;
 pub(super) type RaftMembership = StoredMembership<u64, BasicNode>;
 pub(super) type RaftEntry = <Config as RaftTypeConfig>::Entry;
 
-/// Why what is kept cannot be used.
+/// Why the Raft log or snapshot cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RaftDataError {
     #[error(transparent)]
     Store(#[from] MetaError),
     #[error("the topology differs from the Raft snapshot after installing it: {0}")]
     Diverged(String),
-    #[error("what is kept of topology cannot be read: {0}")]
+    #[error("cannot decode Raft data: {0}")]
     Bytes(#[from] FormatError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotRefused),
@@ -123,7 +124,8 @@ pub(super) fn snapshot_meta(snapshot: &MetaSnapshot) -> Result<RaftSnapshotMeta,
     Ok(meta(last_log_id, stored))
 }
 
-/// One place of the log has one snapshot: the same commands make the same state.
+/// Builds the snapshot metadata. The log id serves as the snapshot id, because the state is
+/// deterministic.
 pub(super) fn meta(
     last_log_id: Option<RaftLogId>,
     last_membership: RaftMembership,

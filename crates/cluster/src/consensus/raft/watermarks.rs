@@ -1,6 +1,9 @@
-//! How far each node has had the log. Whoever leads the agreement notes it there from time to time, so that every node knows
-//! one that comes back with less: its data directory was replaced by an older copy. It has forgotten whom it voted for and
-//! what it had agreed to, and would make a majority with others that never knew.
+//! Detects a node whose Raft log has been rolled back, for example by restoring an older copy of
+//! its data directory.
+//!
+//! The leader periodically records in the log how far each node has stored it: the node's
+//! *watermark*. A node that connects with a shorter log is refused. It has forgotten its votes and
+//! acknowledgements, so it could form a majority that lacks committed entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,28 +16,28 @@ use super::types::RaftEntry;
 use crate::consensus::MetadataEntry;
 use crate::metadata::ClusterCommand;
 
-/// What a node remembers of that.
+/// The watermarks that this node knows.
 #[derive(Default)]
 pub(super) struct LogWatermarks {
-    /// The last entry that this node has on disk.
+    /// The last log index that this node has on disk.
     own: Arc<AtomicU64>,
-    /// By node, an entry that it had on disk when everybody was to have it.
+    /// For each node, a committed index that it had on disk.
     nodes: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl LogWatermarks {
-    /// Where the last entry of this node is told.
+    /// Returns the shared counter of this node's last log index.
     pub(super) fn own_index(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.own)
     }
 
-    /// This node has all up to an entry on disk.
+    /// Records that this node has the log on disk up to `last`.
     pub(super) fn advance_own(&self, last: u64) {
         self.own.fetch_max(last, Ordering::Release);
     }
 
-    /// The log of this node has an entry. What it notes was true before it was proposed, so that it holds whether it is agreed
-    /// on or not.
+    /// Records an entry of the local log. A watermark was true before it was proposed, so it holds
+    /// even if its entry is never committed.
     pub(super) fn observe(&self, entry: &RaftEntry) {
         self.advance_own(entry.log_id.index);
         let EntryPayload::Normal(batch) = &entry.payload else { return };
@@ -47,16 +50,17 @@ impl LogWatermarks {
 
     pub(super) fn record(&self, node: u64, last: u64) {
         let mut nodes = self.nodes.lock();
-        let noted = nodes.entry(node).or_default();
-        *noted = last.max(*noted);
+        let watermark = nodes.entry(node).or_default();
+        *watermark = last.max(*watermark);
     }
 
-    /// How far a node had the log at least.
+    /// Returns a node's watermark, or 0.
     pub(super) fn get(&self, node: u64) -> u64 {
         self.nodes.lock().get(&node).copied().unwrap_or(0)
     }
 
-    /// The nodes are those of another cluster from now on, which gives their numbers anew.
+    /// Clears the watermarks when this node leaves its cluster, since a new cluster reuses the node
+    /// ids.
     pub(super) fn forget_nodes(&self) {
         self.nodes.lock().clear();
     }

@@ -1,4 +1,4 @@
-//! What the tests share: queues under policies, and clusters of registered nodes.
+//! Shared test fixtures: queues under a policy, and metadata with registered nodes.
 
 use crate::ids::{DataDirId, NodeId};
 use crate::metadata::{
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 pub(crate) const NOW: Timestamp = Timestamp(0);
 
-/// A topology in which every queue has a policy.
+/// A topology in which one policy applies to every queue.
 pub(crate) struct Queues(Topology);
 
 impl Queues {
@@ -28,7 +28,7 @@ impl Queues {
         self.0.apply(command, NOW).unwrap()
     }
 
-    /// Gives the queues another policy.
+    /// Replaces the policy. An empty definition deletes it.
     pub(crate) fn set(&mut self, definition: &[(&str, ParameterValue)]) -> Applied {
         if definition.is_empty() {
             return self.execute(&Command::DeletePolicy { vhost: "/".into(), name: "p".into() });
@@ -70,7 +70,7 @@ pub(crate) fn store_of(node: u64) -> DataDirId {
     DataDirId(u128::from(node) << 8)
 }
 
-/// Metadata, and what came of the last command.
+/// Metadata, with the effects of the last command.
 #[derive(Default)]
 pub(crate) struct TestMetadata {
     pub(crate) metadata: Metadata,
@@ -78,7 +78,7 @@ pub(crate) struct TestMetadata {
 }
 
 impl TestMetadata {
-    /// Data nodes 1 to `n`, registered.
+    /// Creates metadata with the registered data nodes 1 to `n`.
     pub(crate) fn of(n: u64) -> Self {
         let mut meta = Self::default();
         for node in 1..=n {
@@ -114,7 +114,7 @@ impl TestMetadata {
         self.fence_when(node, true);
     }
 
-    /// A node is gone, or a firewall says so.
+    /// Fences a node whose lease may still be valid, as when its host refuses connections.
     pub(crate) fn fence_early(&mut self, node: u64) {
         self.fence_when(node, false);
     }

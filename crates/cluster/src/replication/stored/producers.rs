@@ -1,4 +1,5 @@
-//! Producer positions of an unreplicated queue, as commit log records and checkpoints store them from feature level 1 on.
+//! Producer positions of an unreplicated queue, as commit log records and checkpoints store them
+//! from feature level 1 on.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +12,28 @@ use crate::replication::PublishSet;
 /// A producer, its last publish, and the ranges of earlier publishes that the queue does not have.
 type Encoded = (ProducerId, u64, Vec<(u64, u64)>);
 
-/// Which publishes of each producer a queue has. In an update, a producer without publishes has ended.
+/// Which publishes of each producer a queue has. In an update, a producer without publishes has
+/// ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers(pub BTreeMap<ProducerId, PublishSet>);
 
 impl Producers {
-    /// Applies an update: it replaces the positions that it names and removes the producers that have ended.
+    /// Applies an update: it replaces the positions that it names and removes the producers that
+    /// have ended.
     pub fn update(&mut self, update: Self) {
-        for (producer, numbers) in update.0 {
-            match numbers.last() {
+        for (producer, publishes) in update.0 {
+            match publishes.last() {
                 0 => self.0.remove(&producer),
-                _ => self.0.insert(producer, numbers),
+                _ => self.0.insert(producer, publishes),
             };
         }
     }
 
     /// Appends the encoded positions.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let encode = |(producer, numbers): (&ProducerId, &PublishSet)| {
-            let missing = numbers.missing().iter().map(|range| (range.start, range.end));
-            (*producer, numbers.last(), missing.collect())
+        let encode = |(producer, publishes): (&ProducerId, &PublishSet)| {
+            let missing = publishes.missing().iter().map(|range| (range.start, range.end));
+            (*producer, publishes.last(), missing.collect())
         };
         super::write(&self.0.iter().map(encode).collect::<Vec<Encoded>>(), out);
     }

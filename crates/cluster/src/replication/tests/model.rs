@@ -1,8 +1,9 @@
-//! The model of the protocol: three nodes, one queue, the real state machines, and everything that can go wrong between
-//! them in any order. A search goes through what can happen and looks for a committed entry that is lost.
+//! A model checker for the protocol. It runs the real state machines of three nodes and one queue
+//! through every interleaving of faults, and looks for a lost committed entry.
 //!
-//! A search that finds nothing proves nothing unless it finds bugs: each rule is broken once (`Bug`, M1 to M14), and a
-//! violation has to turn up. Seeds are fixed; a violation prints the way to it. What a walk rarely finds, a schedule does.
+//! To show that the search can find bugs, each rule is broken once (`Bug`, M1 to M14) and must
+//! cause a violation. Seeds are fixed, and a violation prints its trace. Explicit schedules cover
+//! the cases that random walks rarely reach.
 
 mod search;
 mod world;
@@ -11,7 +12,7 @@ use crate::bugs::Bug;
 use search::{Bounds, SearchResult, breadth_first, random_walks};
 use world::{Action, World};
 
-/// What may happen how often.
+/// How often each kind of action may occur.
 const SMALL: Bounds =
     Bounds { values: 1, epochs: 2, crashes: 1, wipes: 1, fences: 1, alters: 1, packets: 1 };
 
@@ -34,7 +35,7 @@ fn no_random_walk_loses_a_committed_entry() {
     }
 }
 
-/// A walk with a bug ends in a violation.
+/// Asserts that random walks find a violation with `bug` planted.
 fn walks_find(bug: Bug, bounds: &Bounds) {
     let found: Vec<SearchResult> = [2, 3]
         .into_iter()
@@ -66,16 +67,16 @@ fn each_broken_rule_loses_an_entry() {
 /// One step of a schedule.
 enum Step {
     Do(Action),
-    /// The one packet for this node arrives.
+    /// Delivers the only packet for this node.
     To(usize),
-    /// What is on its way to this node is lost.
+    /// Drops all packets for this node.
     Lose(usize),
-    /// What a leader has asked for is agreed on.
-    Decide,
+    /// Commits the pending ISR change.
+    CommitIsrChange,
 }
 
-/// Goes one way, whatever is likely, to its end or to a violation.
-fn follow(start: &World, schedule: &[Step]) -> Result<(), String> {
+/// Runs a schedule to its end or to the first violation.
+fn run_schedule(start: &World, schedule: &[Step]) -> Result<(), String> {
     let mut world = start.clone();
     for step in schedule {
         match step {
@@ -93,8 +94,8 @@ fn follow(start: &World, schedule: &[Step]) -> Result<(), String> {
                     world = world.after(Action::Drop(*packet), &LARGE)?;
                 }
             }
-            Step::Decide => {
-                let packet = world.isr_change().expect("a leader has asked for something");
+            Step::CommitIsrChange => {
+                let packet = world.isr_change().expect("an ISR change is pending");
                 world = world.after(Action::Deliver(packet), &LARGE)?;
             }
         }
@@ -102,18 +103,18 @@ fn follow(start: &World, schedule: &[Step]) -> Result<(), String> {
     Ok(())
 }
 
-/// With the bug it ends in a violation, and without it does not.
+/// Asserts that the schedule ends in `violation` with `bug` planted.
 fn schedule_finds(bug: Bug, start: u64, schedule: &[Step], violation: &str) {
-    let found = follow(&World::new(start, Some(bug)), schedule).unwrap_err();
+    let found = run_schedule(&World::new(start, Some(bug)), schedule).unwrap_err();
     assert!(found.starts_with(violation), "{found}");
 }
 
-/// M5, known from Kafka as KAFKA-7128: a new leader does not know yet what is committed, so that to have what it knows to be
-/// committed is not enough for joining.
+/// M5, known as KAFKA-7128: a new leader does not yet know the true commit index, so reaching the
+/// leader's commit index is not enough to join the ISR.
 #[test]
-fn a_mirror_that_joins_without_the_start_of_the_epoch_lacks_what_was_committed() {
+fn follower_that_joins_without_the_epoch_start_lacks_committed_entries() {
     use Action as A;
-    use Step::{Decide, Do, Lose, To};
+    use Step::{CommitIsrChange, Do, Lose, To};
     let first_entry_is_everywhere = [
         Do(A::Learn(0)),
         Do(A::Learn(1)),
@@ -140,7 +141,7 @@ fn a_mirror_that_joins_without_the_start_of_the_epoch_lacks_what_was_committed()
         Lose(2),
     ];
     let the_third_joins_under_a_new_leader = [
-        // The first stays in sync, so that the second commits nothing without it.
+        // The first node stays in the ISR, so the second cannot commit without it.
         Do(A::Crash(0)),
         Do(A::Restart(0)),
         Do(A::Register(0)),
@@ -152,7 +153,7 @@ fn a_mirror_that_joins_without_the_start_of_the_epoch_lacks_what_was_committed()
         To(1),
         To(2),
         To(1),
-        Decide,
+        CommitIsrChange,
     ];
     let schedule: Vec<_> = first_entry_is_everywhere
         .into_iter()
@@ -160,14 +161,15 @@ fn a_mirror_that_joins_without_the_start_of_the_epoch_lacks_what_was_committed()
         .chain(the_third_joins_under_a_new_leader)
         .collect();
     schedule_finds(Bug::JoinsWithoutEpochStart, 2, &schedule, "I4");
-    // Without the bug nothing is asked for, so that there is nothing to decide.
+    // Without the bug no ISR change is proposed, so the last step is omitted.
     let (_, before) = schedule.split_last().unwrap();
-    assert_eq!(follow(&World::new(2, None), before), Ok(()));
+    assert_eq!(run_schedule(&World::new(2, None), before), Ok(()));
 }
 
-/// M14: a node that lost its disk, and with it what it had promised, helps a deposed leader to commit.
+/// M14: a node that lost its disk, and with it the highest epoch it had seen, helps a deposed
+/// leader to commit.
 #[test]
-fn a_node_that_acts_before_it_has_registered_helps_a_deposed_leader() {
+fn unregistered_node_would_help_a_deposed_leader_commit() {
     use Action as A;
     use Step::{Do, Lose, To};
     let schedule = [
@@ -179,7 +181,7 @@ fn a_node_that_acts_before_it_has_registered_helps_a_deposed_leader() {
         Lose(0),
         Do(A::Sync(1)),
         To(0),
-        // The first leader has something that nobody else has, and is deposed.
+        // The first leader has an unreplicated entry, and is deposed.
         Do(A::Write(0)),
         Do(A::Sync(0)),
         Lose(1),
@@ -189,7 +191,7 @@ fn a_node_that_acts_before_it_has_registered_helps_a_deposed_leader() {
         Do(A::Sync(1)),
         Lose(0),
         Lose(2),
-        // The second has committed the start of its epoch, and loses its disk.
+        // The second leader has committed the start of its epoch, and loses its disk.
         Do(A::Crash(1)),
         Do(A::Wipe(1)),
         Do(A::Restart(1)),
@@ -203,7 +205,7 @@ fn a_node_that_acts_before_it_has_registered_helps_a_deposed_leader() {
         To(0),
     ];
     schedule_finds(Bug::ActsUnregistered, 2, &schedule, "I2");
-    // Without the bug it learns nothing before it has registered.
+    // Without the bug the node gets no assignment before it has registered.
     let mut world = World::new(2, None);
     for action in [A::Crash(1), A::Wipe(1), A::Restart(1)] {
         world = world.after(action, &LARGE).unwrap();

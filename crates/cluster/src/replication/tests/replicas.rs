@@ -1,4 +1,4 @@
-//! Copies of one queue talking to each other: what is visible, committed and confirmed, and when.
+//! Scenarios for the replicas of one queue: when entries become visible, committed and confirmed.
 
 use super::super::leader::REJOIN_DELAY_MS;
 use super::super::{
@@ -15,25 +15,25 @@ use std::sync::Arc;
 
 const PRODUCER: ProducerId = ProducerId { incarnation: Incarnation(1), channel: 7 };
 
-/// A cluster whose network and disks work when they are told to.
+/// A cluster whose network and disks are driven by the test.
 struct Cluster {
     meta: TestMetadata,
     queue: Arc<QueueMeta>,
     replicas: BTreeMap<u64, Replica>,
     net: VecDeque<(NodeId, ReplicaMessage)>,
-    /// What each node's disk has not done yet.
+    /// The last unsynced write of each node.
     writing: BTreeMap<u64, WriteTicket>,
     happened: BTreeMap<u64, Vec<ReplicaEvent>>,
-    /// Nodes that nobody reaches.
+    /// The unreachable nodes.
     cut: Vec<u64>,
-    /// Disks that do nothing.
-    stuck: Vec<u64>,
+    /// The nodes whose disks are stalled.
+    stalled: Vec<u64>,
     n_parts: u32,
     now: Timestamp,
 }
 
 impl Cluster {
-    /// Nodes 1 to `n` with a copy each; node 1 leads.
+    /// Creates nodes 1 to `n` with one replica each. Node 1 leads.
     fn new(n: u64, definition: &[(&str, ParameterValue)]) -> Self {
         Self::of(n, Queues::new(definition).declare("q", Table::new()))
     }
@@ -49,7 +49,7 @@ impl Cluster {
             writing: BTreeMap::new(),
             happened: BTreeMap::new(),
             cut: Vec::new(),
-            stuck: Vec::new(),
+            stalled: Vec::new(),
             n_parts: 1,
             now: Timestamp(1_000),
         };
@@ -65,7 +65,7 @@ impl Cluster {
         cluster
     }
 
-    /// Two copies, of which the mirror is synchronised by hand.
+    /// Creates two replicas with `ha-sync-mode: manual`.
     fn with_manual_sync() -> Self {
         let manual = [("ha-mode", "all".into()), ("ha-sync-mode", "manual".into())];
         let mut cluster = Self::new(2, &manual);
@@ -92,17 +92,17 @@ impl Cluster {
         }
         self.net.extend(fx.sends);
         self.happened.entry(node).or_default().extend(fx.happened);
-        for supply in fx.supplies {
-            let last = supply.part + 1 == self.n_parts;
-            let state = [u8::try_from(supply.part).unwrap()].into();
-            let mut made = Effects::default();
+        for read in fx.supplies {
+            let last = read.part + 1 == self.n_parts;
+            let state = [u8::try_from(read.part).unwrap()].into();
+            let mut part_effects = Effects::default();
             let replica = self.replicas.get_mut(&node).unwrap();
-            let follows = if last { NextPart::Nothing } else { NextPart::AtOnce };
-            replica.send_snapshot_part(&supply, state, follows, self.now, &mut made);
-            self.net.extend(made.sends);
+            let next_part = if last { NextPart::Nothing } else { NextPart::AtOnce };
+            replica.send_snapshot_part(&read, state, next_part, self.now, &mut part_effects);
+            self.net.extend(part_effects.sends);
         }
         for isr_change in fx.alterations {
-            // What does not fit any more changes nothing.
+            // An outdated ISR change is rejected without effect.
             let _ = self.meta.execute(ClusterCommand::Alter(isr_change));
         }
         out
@@ -113,16 +113,16 @@ impl Cluster {
     }
 
     fn learn_all(&mut self) {
-        let record = Arc::clone(self.meta.metadata.queue(self.queue.id).unwrap());
+        let assignment = Arc::clone(self.meta.metadata.queue(self.queue.id).unwrap());
         for node in self.reachable() {
             let registered = self.meta.metadata.node(NodeId(node)).unwrap().incarnation;
             self.run(node, |replica, now, fx| {
-                replica.apply_assignment(&record, registered, now, fx)
+                replica.apply_assignment(&assignment, registered, now, fx)
             });
         }
     }
 
-    /// What is on its way to a node arrives.
+    /// Delivers the messages in flight to a node.
     fn deliver(&mut self, node: u64) {
         let (its, others): (VecDeque<_>, _) = self.net.drain(..).partition(|(to, _)| to.0 == node);
         self.net = others;
@@ -131,12 +131,12 @@ impl Cluster {
         }
     }
 
-    /// Everything happens until nothing does.
+    /// Runs until nothing is left to do.
     fn settle(&mut self) {
         for _ in 0..100 {
             self.learn_all();
             let writing: Vec<_> =
-                self.writing.extract_if(.., |node, _| !self.stuck.contains(node)).collect();
+                self.writing.extract_if(.., |node, _| !self.stalled.contains(node)).collect();
             for (node, ticket) in &writing {
                 self.run(*node, |replica, now, fx| replica.on_durable(*ticket, now, fx));
             }
@@ -149,12 +149,12 @@ impl Cluster {
             }
             if quiet
                 && self.net.is_empty()
-                && self.writing.keys().all(|node| self.stuck.contains(node))
+                && self.writing.keys().all(|node| self.stalled.contains(node))
             {
                 return;
             }
         }
-        panic!("it never settles");
+        panic!("the cluster does not become idle");
     }
 
     fn wait(&mut self, ms: u64) {
@@ -168,7 +168,8 @@ impl Cluster {
         }
     }
 
-    /// Publishes number `first` to `first + n - 1`, unless they are there.
+    /// Publishes the numbers `first..first + n`, skipping duplicates. Returns how many duplicates
+    /// are already committed.
     fn publish(&mut self, node: u64, first: u64, n: u32) -> Result<u32, NotLeader> {
         let origin = PublishRange { session: PRODUCER, first, n };
         let admitted = self.replicas[&node].admit(origin).unwrap();
@@ -182,7 +183,7 @@ impl Cluster {
         Ok(admitted.confirmed)
     }
 
-    /// The last publish that a leader has confirmed.
+    /// Returns the last publish that a leader has confirmed.
     fn confirmed(&self, node: u64) -> u64 {
         let of = |happened: &ReplicaEvent| match happened {
             ReplicaEvent::Confirmed { first, n, .. } => Some(first + u64::from(*n) - 1),
@@ -200,8 +201,8 @@ impl Cluster {
     }
 
     fn in_sync(&self) -> Vec<u64> {
-        let record = self.meta.metadata.queue(self.queue.id).unwrap();
-        let mut nodes: Vec<_> = record.in_sync().map(|node| node.0).collect();
+        let assignment = self.meta.metadata.queue(self.queue.id).unwrap();
+        let mut nodes: Vec<_> = assignment.in_sync().map(|node| node.0).collect();
         nodes.sort_unstable();
         nodes
     }
@@ -212,7 +213,7 @@ impl Cluster {
         self.replicas.iter().filter_map(led).max_by_key(|(_, epoch)| *epoch)
     }
 
-    /// The ops of a copy: the publishes it has.
+    /// Returns the publishes in a replica's log.
     fn publishes(&self, node: u64) -> Vec<u64> {
         let of = |payload: &Payload| match payload {
             Payload::Op(op) => op.origin.map(|origin| origin.first..=origin.last()),
@@ -224,19 +225,19 @@ impl Cluster {
 }
 
 #[test]
-fn a_persistent_publish_is_confirmed_when_it_is_on_all_disks_in_sync() {
+fn publish_is_confirmed_once_the_whole_isr_has_fsynced_it() {
     let mut cluster = Cluster::mirrored(3);
-    cluster.stuck = vec![3];
+    cluster.stalled = vec![3];
     cluster.publish(1, 1, 2).unwrap();
     cluster.settle();
     assert_eq!((cluster.visible(1), cluster.confirmed(1)), (2, 0));
-    cluster.stuck.clear();
+    cluster.stalled.clear();
     cluster.settle();
     assert_eq!(cluster.confirmed(1), 2);
 }
 
 #[test]
-fn a_mirror_that_gets_no_further_is_taken_out_and_comes_back_with_what_it_lacks() {
+fn lagging_follower_leaves_the_isr_and_rejoins_after_catching_up() {
     let mut cluster = Cluster::mirrored(3);
     cluster.cut = vec![3];
     cluster.publish(1, 1, 1).unwrap();
@@ -254,7 +255,7 @@ fn a_mirror_that_gets_no_further_is_taken_out_and_comes_back_with_what_it_lacks(
 }
 
 #[test]
-fn a_mirror_that_only_its_leader_reaches_is_asked_for_again_after_a_pause() {
+fn declined_follower_is_proposed_again_after_a_delay() {
     let mut cluster = Cluster::mirrored(2);
     cluster.meta.fence(2);
     cluster.settle();
@@ -265,14 +266,14 @@ fn a_mirror_that_only_its_leader_reaches_is_asked_for_again_after_a_pause() {
         cluster.publish(1, n, 1).unwrap();
         cluster.settle();
     }
-    assert!(cfg(&cluster) <= before + 1, "asked for {} times", cfg(&cluster) - before);
+    assert!(cfg(&cluster) <= before + 1, "proposed {} times", cfg(&cluster) - before);
     cluster.meta.unfence(2);
     cluster.wait(REJOIN_DELAY_MS + 200);
     assert_eq!((cluster.in_sync(), cluster.replicas[&1].next_deadline()), (vec![1, 2], None));
 }
 
 #[test]
-fn an_idle_queue_asks_for_nothing() {
+fn idle_queue_has_no_deadline() {
     let mut cluster = Cluster::mirrored(3);
     cluster.publish(1, 1, 1).unwrap();
     cluster.wait(2_000);
@@ -282,7 +283,7 @@ fn an_idle_queue_asks_for_nothing() {
 }
 
 #[test]
-fn a_mirror_that_missed_what_is_committed_is_told_again() {
+fn lost_commit_index_is_resent() {
     let mut cluster = Cluster::mirrored(2);
     cluster.publish(1, 1, 1).unwrap();
     cluster.settle();
@@ -296,7 +297,7 @@ fn a_mirror_that_missed_what_is_committed_is_told_again() {
 }
 
 #[test]
-fn a_large_message_is_sent_again_only_if_it_was_lost() {
+fn large_entry_is_resent_only_if_it_was_lost() {
     for lost in [false, true] {
         let mut cluster = Cluster::mirrored(2);
         let op = OpBytes { origin: None, bytes: vec![1; APPEND_BYTES_MAX].into() };
@@ -319,24 +320,24 @@ fn a_large_message_is_sent_again_only_if_it_was_lost() {
 }
 
 #[test]
-fn a_leader_says_nothing_before_the_start_of_its_epoch_is_on_its_disk() {
+fn leader_sends_nothing_until_its_epoch_start_is_durable() {
     let mut cluster = Cluster::new(2, &[("ha-mode", "all".into())]);
-    cluster.stuck = vec![1];
+    cluster.stalled = vec![1];
     cluster.settle();
     cluster.publish(1, 1, 1).unwrap();
     cluster.settle();
     assert!(cluster.replicas[&2].log().end().index == OpIndex(0));
-    cluster.stuck.clear();
+    cluster.stalled.clear();
     cluster.settle();
     assert_eq!((cluster.publishes(2), cluster.confirmed(1)), (vec![1], 1));
 }
 
 #[test]
-fn after_a_failover_a_resent_publish_is_known_and_confirmed_once_it_is_safe() {
+fn resent_publish_is_deduplicated_and_confirmed_after_failover() {
     let mut cluster = Cluster::mirrored(3);
     cluster.publish(1, 1, 2).unwrap();
     cluster.wait(1_000);
-    // Number 3 reaches everybody, but the leader does not hear of it.
+    // Publish 3 reaches every follower, but the leader gets no acks.
     cluster.publish(1, 3, 1).unwrap();
     cluster.cut = vec![1];
     cluster.settle();
@@ -352,7 +353,7 @@ fn after_a_failover_a_resent_publish_is_known_and_confirmed_once_it_is_safe() {
 }
 
 #[test]
-fn what_a_deposed_leader_has_alone_is_cut_off_when_it_comes_back() {
+fn deposed_leader_truncates_its_unreplicated_entries() {
     let mut cluster = Cluster::mirrored(3);
     cluster.publish(1, 1, 1).unwrap();
     cluster.settle();
@@ -375,13 +376,13 @@ fn what_a_deposed_leader_has_alone_is_cut_off_when_it_comes_back() {
 }
 
 #[test]
-fn a_deposed_leader_that_knows_nothing_of_it_hears_it_from_its_mirrors() {
+fn followers_depose_a_leader_with_a_stale_epoch() {
     let mut cluster = Cluster::mirrored(3);
     cluster.meta.fence(1);
     cluster.cut = vec![1];
     cluster.settle();
     cluster.cut.clear();
-    // It has not learnt the new record yet.
+    // The old leader has not seen the new assignment yet.
     cluster.publish(1, 1, 1).unwrap();
     let net = std::mem::take(&mut cluster.net);
     for (to, message) in net {
@@ -396,7 +397,7 @@ fn a_deposed_leader_that_knows_nothing_of_it_hears_it_from_its_mirrors() {
 }
 
 #[test]
-fn a_mirror_whose_part_of_the_log_is_gone_is_copied_to_part_by_part() {
+fn follower_behind_the_compacted_log_gets_a_snapshot() {
     let mut cluster = Cluster::mirrored(3);
     cluster.n_parts = 3;
     cluster.cut = vec![3];
@@ -417,7 +418,7 @@ fn a_mirror_whose_part_of_the_log_is_gone_is_copied_to_part_by_part() {
     assert_eq!(parts.collect::<Vec<_>>(), [[0], [1], [2]]);
     assert_eq!(cluster.publishes(3), [5]);
     assert_eq!(cluster.replicas[&3].log().base().index, commit);
-    // It knows the publishes that are in the copy.
+    // The snapshot has restored the producer state.
     cluster.cut = vec![1, 2];
     cluster.meta.fence(1);
     cluster.meta.fence(2);
@@ -427,7 +428,7 @@ fn a_mirror_whose_part_of_the_log_is_gone_is_copied_to_part_by_part() {
 }
 
 #[test]
-fn while_a_copy_is_under_way_the_log_behind_it_stays() {
+fn log_after_a_snapshot_in_transfer_is_retained() {
     let mut cluster = Cluster::mirrored(2);
     cluster.n_parts = 2;
     cluster.cut = vec![2];
@@ -441,7 +442,7 @@ fn while_a_copy_is_under_way_the_log_behind_it_stays() {
     assert!(cluster.replicas[&1].commit() > copied);
     let all = OpIndex(u64::MAX);
     assert_eq!(cluster.run(1, |replica, _, _| replica.compact(all, usize::MAX)), copied);
-    // Unless it has become too long: then the copy is followed by another one.
+    // A log that grows too long is compacted anyway, and a second snapshot follows.
     let commit = cluster.replicas[&1].commit();
     assert_eq!(cluster.run(1, |replica, _, _| replica.compact(all, 0)), commit);
     cluster.cut.clear();
@@ -452,8 +453,8 @@ fn while_a_copy_is_under_way_the_log_behind_it_stays() {
     assert!(cluster.replicas[&2].log().base().index >= commit);
 }
 
-/// A mirror that is synchronised by hand and back after it was away, while its leader has retired what it lacks: the
-/// entries up to the one returned.
+/// Returns a cluster whose manual-sync follower has rejoined after the leader compacted the entries
+/// that it lacks, and the last compacted index.
 fn rejoined_with_manual_sync() -> (Cluster, OpIndex) {
     let mut cluster = Cluster::with_manual_sync();
     cluster.cut = vec![2];
@@ -468,7 +469,7 @@ fn rejoined_with_manual_sync() -> (Cluster, OpIndex) {
 }
 
 #[test]
-fn a_mirror_that_gets_only_what_is_new_is_in_sync_when_what_is_older_is_consumed() {
+fn manual_sync_follower_joins_once_older_messages_are_consumed() {
     let (mut cluster, commit) = rejoined_with_manual_sync();
     cluster.publish(1, 4, 1).unwrap();
     cluster.wait(1_000);
@@ -482,7 +483,7 @@ fn a_mirror_that_gets_only_what_is_new_is_in_sync_when_what_is_older_is_consumed
 }
 
 #[test]
-fn a_mirror_whose_acks_are_late_keeps_what_they_speak_of() {
+fn follower_keeps_the_log_that_its_delayed_acks_cover() {
     let mut cluster = Cluster::with_manual_sync();
     cluster.run(1, |replica, now, fx| replica.evict(NodeId(2), now, fx));
     cluster.publish(1, 1, 3).unwrap();
@@ -491,7 +492,7 @@ fn a_mirror_whose_acks_are_late_keeps_what_they_speak_of() {
         cluster.run(node, |replica, now, fx| replica.on_durable(ticket, now, fx));
     }
     cluster.learn_all();
-    // The leader has heard nothing, and lets it begin again with what is new.
+    // The leader has received no ack, so it restarts the follower at the commit index.
     cluster.run(1, |replica, _, _| replica.compact(OpIndex(u64::MAX), usize::MAX));
     cluster.run(1, |replica, now, fx| replica.on_reconnect(NodeId(2), now, fx));
     assert!(
@@ -503,7 +504,7 @@ fn a_mirror_whose_acks_are_late_keeps_what_they_speak_of() {
 }
 
 #[test]
-fn such_a_mirror_does_not_believe_an_older_record_that_has_it_in_sync() {
+fn manual_sync_follower_ignores_an_older_assignment_that_has_it_in_sync() {
     let mut cluster = Cluster::with_manual_sync();
     let older = Arc::clone(cluster.replicas[&2].assignment().unwrap());
     cluster.cut = vec![2];
@@ -518,7 +519,7 @@ fn such_a_mirror_does_not_believe_an_older_record_that_has_it_in_sync() {
 }
 
 #[test]
-fn such_a_mirror_is_copied_to_when_an_operator_asks_for_it() {
+fn manual_sync_follower_gets_a_snapshot_on_request() {
     let (mut cluster, _) = rejoined_with_manual_sync();
     assert_eq!(cluster.in_sync(), [1]);
     let (queue, mode) = (cluster.queue.id, SyncMode::Copy);
@@ -534,7 +535,7 @@ fn such_a_mirror_is_copied_to_when_an_operator_asks_for_it() {
 }
 
 #[test]
-fn a_copy_that_is_under_way_ends_when_an_operator_asks_for_that() {
+fn operator_can_cancel_a_snapshot_transfer() {
     let (mut cluster, commit) = rejoined_with_manual_sync();
     cluster.n_parts = 50;
     let queue = cluster.queue.id;
@@ -581,7 +582,7 @@ fn a_quorum_queue_confirms_nothing_without_a_majority() {
 }
 
 #[test]
-fn a_process_that_is_not_the_registered_one_acts_on_nothing() {
+fn unregistered_process_does_nothing() {
     let mut cluster = Cluster::mirrored(2);
     cluster.publish(1, 1, 1).unwrap();
     cluster.settle();
@@ -589,13 +590,13 @@ fn a_process_that_is_not_the_registered_one_acts_on_nothing() {
     cluster.meta.register(2, store_of(2)).unwrap();
     cluster.replicas.insert(2, old);
     cluster.open(2, RecoveredReplica::default());
-    // The process before this one is still there somewhere; it knows of no record.
-    let record = Arc::clone(cluster.meta.metadata.queue(cluster.queue.id).unwrap());
+    // The previous process is still running, and has no assignment.
+    let assignment = Arc::clone(cluster.meta.metadata.queue(cluster.queue.id).unwrap());
     let mut stale =
         Replica::new(cluster.queue.id, NodeId(2), Incarnation(1), RecoveredReplica::default());
     let mut fx = Effects::default();
     let registered = cluster.meta.metadata.node(NodeId(2)).unwrap().incarnation;
-    stale.apply_assignment(&record, registered, cluster.now, &mut fx);
+    stale.apply_assignment(&assignment, registered, cluster.now, &mut fx);
     assert!(stale.assignment().is_none());
     cluster.run(1, |replica, now, fx| replica.on_reconnect(NodeId(2), now, fx));
     for (_, message) in &cluster.net {
@@ -605,7 +606,7 @@ fn a_process_that_is_not_the_registered_one_acts_on_nothing() {
 }
 
 #[test]
-fn after_an_unclean_promotion_the_old_copies_are_set_aside() {
+fn unclean_promotion_quarantines_the_old_replicas() {
     let always = [("ha-mode", "all".into()), ("ha-promote-on-failure", "always".into())];
     let mut cluster = Cluster::new(2, &always);
     cluster.settle();
@@ -630,7 +631,7 @@ fn after_an_unclean_promotion_the_old_copies_are_set_aside() {
 }
 
 #[test]
-fn a_copy_that_started_again_goes_on_with_what_its_disk_has() {
+fn restarted_follower_resumes_from_its_disk() {
     let mut cluster = Cluster::mirrored(2);
     cluster.publish(1, 1, 2).unwrap();
     cluster.settle();
@@ -648,7 +649,7 @@ fn a_copy_that_started_again_goes_on_with_what_its_disk_has() {
 }
 
 #[test]
-fn a_leader_waits_for_the_leases_of_all_before_it() {
+fn new_leader_waits_for_the_leases_of_all_earlier_leaders() {
     let mut cluster = Cluster::mirrored(3);
     let lease = LEASE_MS + LEASE_MS / 10;
     cluster.cut = vec![1];
@@ -656,14 +657,14 @@ fn a_leader_waits_for_the_leases_of_all_before_it() {
     cluster.settle();
     let first_is_over = cluster.now.plus(lease);
     assert_eq!(cluster.replicas[&2].deliver_from(), first_is_over);
-    // The second leader has not been heard of for long when it is chosen.
+    // The second leader has been silent for a full node timeout when the third is elected.
     cluster.wait(100);
     cluster.cut = vec![1, 2];
     cluster.meta.fence(2);
     cluster.settle();
     assert_eq!(cluster.replicas[&3].leader_epoch(), Some(Epoch(3)));
     assert_eq!(cluster.replicas[&3].deliver_from(), first_is_over);
-    // It has not followed what was agreed on, so it cannot know.
+    // A replica that missed the earlier epochs must wait for a full lease.
     cluster.open(2, RecoveredReplica::default());
     cluster.cut = vec![1];
     cluster.settle();

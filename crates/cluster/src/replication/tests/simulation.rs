@@ -1,9 +1,11 @@
-//! The simulator: nodes of a cluster in one thread, from one seed. Time is virtual, the network delays and loses, disks
-//! lose what was not synced or everything, processes end and hang, clocks drift. Publishers publish and resend, consumers ack,
-//! and a checker watches. Afterwards everything is healed and has to come to rest.
+//! A deterministic simulator of a cluster, on one thread and in virtual time. The network delays
+//! and drops packets, disks lose unsynced writes or everything, processes crash and hang, and
+//! clocks drift. Publishers publish and resend, consumers ack, and a checker verifies the
+//! invariants. Finally all faults are healed and the cluster must become quiescent.
 //!
-//! The copies, the agreed state, leases, the controller and sessions are the real ones; agreement itself is modelled as one
-//! list of commands that a majority can reach. The same seed is the same run, event for event.
+//! Replicas, metadata, leases, the controller and producer state are the real code. Raft is
+//! modelled as one command list that needs a majority. The same seed gives the same run, event for
+//! event.
 
 mod checker;
 mod clients;
@@ -19,7 +21,7 @@ use crate::bugs::Bug;
 use checker::RunStats;
 use world::{RunResult, Scenario, run};
 
-/// Runs seeds with the real rules.
+/// Runs `n` seeds without a planted bug.
 fn seeds(from: u64, n: u64) {
     let mut all = RunStats::default();
     for seed in from..from + n {
@@ -27,7 +29,7 @@ fn seeds(from: u64, n: u64) {
         assert!(violation.is_none(), "seed {seed}: {}\n{trace}", violation.unwrap());
         all.add(stats);
     }
-    // A run in which nothing happens proves nothing.
+    // Check that the runs exercised something.
     let n = usize::try_from(n).unwrap();
     let RunStats { confirmed, epochs, snapshots, lost_disks, redelivered, .. } = all;
     assert!(confirmed > 50 * n && epochs > 2 * n && redelivered > n, "{all:?}");
@@ -36,12 +38,12 @@ fn seeds(from: u64, n: u64) {
 }
 
 #[test]
-fn what_was_confirmed_is_delivered_whatever_fails() {
+fn confirmed_messages_are_delivered_despite_faults() {
     seeds(count("LEVERET_SIMULATION_FROM", 0), count("LEVERET_SIMULATION_SEEDS", 200));
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn same_seed_gives_the_same_run() {
     for seed in [3, 4] {
         let (once, again) = (run(Scenario::of(seed, None)), run(Scenario::of(seed, None)));
         assert_eq!(once.history, again.history);
@@ -49,20 +51,21 @@ fn the_same_seed_is_the_same_run() {
     }
 }
 
-/// How many seeds; more for a long run by hand.
+/// Reads a number from the environment, for longer manual runs.
 fn count(variable: &str, otherwise: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
 }
 
-/// The seed and the violation at which a bug is found; `hint` is where it was found last.
+/// Returns a seed that exposes `bug`, with the violation. `hint` is a known seed, which is tried
+/// first.
 fn find(bug: Bug, hint: u64, seeds_max: u64) -> Option<(u64, String)> {
     std::iter::once(hint).chain(0..seeds_max).find_map(|seed| {
-        let ended = run(Scenario::of(seed, Some(bug)));
-        ended.violation.map(|violation| (seed, violation))
+        let result = run(Scenario::of(seed, Some(bug)));
+        result.violation.map(|violation| (seed, violation))
     })
 }
 
-/// Those of the rules that need a rarer coincidence are schedules and walks of the model.
+/// Bugs that need rarer coincidences are covered by the model's walks and schedules.
 #[test]
 fn planted_bugs_are_found() {
     use Bug as B;

@@ -1,5 +1,6 @@
-//! Agreement of three nodes: openraft over our log and our machine, in virtual time. The seed cuts the network, starts nodes
-//! again from what they kept, and makes snapshots; whatever was answered must be on all of them in the end, in one order.
+//! Three-node Raft in virtual time: openraft on this crate's log and state machine. A seed
+//! partitions the network, restarts nodes and triggers snapshots. Every acknowledged command must
+//! end up on all nodes, in the same order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -38,29 +39,29 @@ use crate::metadata::{ClusterCommand, NodeRole};
 
 const NODES: u64 = 3;
 
-/// What happens in one run.
+/// The number of proposals in one run.
 const ROUNDS: u32 = 150;
 
-/// How long a proposal is waited for, in virtual time: it may be nobody's to answer.
+/// The timeout of a proposal, in virtual time. There may be no leader to complete it.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a group whose network is well takes to agree, at most, in virtual time.
+/// How long a healed group may take to commit, in virtual time.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The way between nodes, and who is reached by it.
+/// The simulated network.
 struct Router {
     rafts: Mutex<BTreeMap<u64, Raft<Config>>>,
     cut: Mutex<BTreeSet<(u64, u64)>>,
     random: Mutex<StdRng>,
 }
 
-/// Why a node is not reached.
+/// The link from one node to another is cut.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the way from {0} to {1} is cut")]
+#[error("the link from {0} to {1} is cut")]
 struct Cut(u64, u64);
 
 impl Router {
-    /// One way, after some time.
+    /// Simulates a one-way trip with a random delay.
     async fn pass(&self, from: u64, to: u64) -> Result<(), Unreachable> {
         let ms = self.random.lock().random_range(0..15);
         tokio::time::sleep(Duration::from_millis(ms)).await;
@@ -75,7 +76,7 @@ impl Router {
     }
 }
 
-/// The ways from one node.
+/// One node's access to the simulated network.
 #[derive(Clone)]
 struct SimNetwork {
     router: Arc<Router>,
@@ -90,21 +91,21 @@ impl RaftNetworkFactory<Config> for SimNetwork {
             router: Arc::clone(&self.router),
             me: self.me,
             target,
-            kept: MatchIndex::default(),
+            matched: MatchIndex::default(),
         }
     }
 }
 
-/// The way from one node to another.
+/// The client from one node to another.
 struct SimClient {
     router: Arc<Router>,
     me: u64,
     target: u64,
-    kept: MatchIndex,
+    matched: MatchIndex,
 }
 
 impl SimClient {
-    /// There and back; what fails on the way back has been done all the same.
+    /// Simulates a round trip. If the response is lost, the request has still taken effect.
     async fn call<T, E, F>(&self, work: impl FnOnce(Raft<Config>) -> F) -> Result<T, Unreachable>
     where
         E: std::error::Error + 'static,
@@ -125,11 +126,11 @@ impl RaftNetwork<Config> for SimClient {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, BasicNode, RaftError<u64>>> {
         let sent = AppendRange::of(&rpc);
-        let answer = self.call(async move |raft| raft.append_entries(rpc).await).await?;
-        if self.kept.detect_rollback(sent, &answer) {
+        let result = self.call(async move |raft| raft.append_entries(rpc).await).await?;
+        if self.matched.detect_rollback(sent, &result) {
             return Err(Unreachable::new(&Cut(self.target, self.me)).into());
         }
-        Ok(answer)
+        Ok(result)
     }
 
     async fn vote(
@@ -151,12 +152,12 @@ impl RaftNetwork<Config> for SimClient {
     }
 }
 
-/// Three nodes, of which each keeps what it has when it is started again.
+/// Three nodes whose stores survive restarts.
 struct Group {
     router: Arc<Router>,
     stores: BTreeMap<u64, Arc<MemoryMeta>>,
     shared: BTreeMap<u64, Arc<Shared>>,
-    /// Counts the starts of all nodes.
+    /// The number of starts of all nodes together.
     starts: u64,
     random: StdRng,
 }
@@ -213,7 +214,7 @@ impl Group {
         self.shared.insert(node, shared);
     }
 
-    /// Proposes at whichever node leads, and says whether it was answered.
+    /// Proposes on the current leader. Returns whether the proposal was acknowledged.
     async fn propose(&self, commands: &[Command]) -> bool {
         for node in 1..=NODES {
             let raft = self.raft(node);
@@ -222,17 +223,17 @@ impl Group {
             }
             let changes = commands.iter().cloned().map(MetadataEntry::Topology).collect();
             let leader = LeaderClient { raft, network: Network(None), me: node };
-            let agreed = commit_now(&leader, &self.shared[&node], changes, NOW);
-            if let Ok(Ok(answers)) = tokio::time::timeout(TIMEOUT, agreed).await {
-                let refused = |answer: &ApplyResult| matches!(answer, ApplyResult::Topology(of) if of.outcome.is_err());
-                assert!(!answers.iter().any(refused), "{answers:?}");
+            let committed = commit_now(&leader, &self.shared[&node], changes, NOW);
+            if let Ok(Ok(results)) = tokio::time::timeout(TIMEOUT, committed).await {
+                let refused = |result: &ApplyResult| matches!(result, ApplyResult::Topology(of) if of.outcome.is_err());
+                assert!(!results.iter().any(refused), "{results:?}");
                 return true;
             }
         }
         false
     }
 
-    /// Something goes wrong, or gets well.
+    /// Injects a random fault, or heals the network.
     async fn disturb(&mut self) {
         let node = self.random.random_range(1..=NODES);
         let other = node % NODES + 1;
@@ -256,7 +257,7 @@ impl Group {
         }
     }
 
-    /// All is well again: what every node has after it has caught up.
+    /// Heals the network, and returns each node's topology once it has caught up.
     async fn settle(&mut self) -> Vec<Topology> {
         self.router.cut.lock().clear();
         let deadline = tokio::time::timeout(RECOVERY_TIMEOUT, async {
@@ -264,13 +265,16 @@ impl Group {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         });
-        deadline.await.expect("a group that is well agrees");
+        deadline.await.expect("a healed group commits");
         let applied =
             |raft: &Raft<Config>| raft.metrics().borrow().last_applied.map(|log| log.index);
         let last = (1..=NODES).map(|node| applied(&self.raft(node))).max().unwrap();
         for node in 1..=NODES {
             let raft = self.raft(node);
-            raft.wait(Some(RECOVERY_TIMEOUT)).applied_index_at_least(last, "level").await.unwrap();
+            raft.wait(Some(RECOVERY_TIMEOUT))
+                .applied_index_at_least(last, "caught up")
+                .await
+                .unwrap();
         }
         (1..=NODES).map(|node| self.shared[&node].take_state().unwrap().topology).collect()
     }
@@ -281,43 +285,43 @@ fn in_virtual_time<T>(run: impl Future<Output = T>) -> T {
     builder.enable_time().start_paused(true).build().unwrap().block_on(run)
 }
 
-/// How much was answered in a run.
+/// Runs one seed, and returns the number of acknowledged proposals.
 async fn run(seed: u64) -> usize {
     let mut group = Group::new(seed).await;
     while !group.propose(&first()).await {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let mut answered = Vec::new();
+    let mut acknowledged = Vec::new();
     for n in 0..ROUNDS {
         if group.random.random_bool(0.3) {
             group.disturb().await;
         }
         let name = format!("q{n}");
         if group.propose(&[declare(&name)]).await {
-            answered.push(name);
+            acknowledged.push(name);
         }
     }
     let topologies = group.settle().await;
     for topology in &topologies {
-        for name in &answered {
+        for name in &acknowledged {
             assert!(topology.queue("/", name).is_some(), "seed {seed}: {name} is lost");
         }
         let commands = topology.snapshot_commands();
         assert_eq!(commands, topologies[0].snapshot_commands(), "seed {seed}");
     }
-    answered.len()
+    acknowledged.len()
 }
 
 #[test]
-fn what_a_group_has_answered_is_on_all_its_nodes_whatever_fails() {
+fn acknowledged_commands_reach_all_nodes_despite_faults() {
     const SEEDS: u64 = 12;
-    let answered: usize = (0..SEEDS).map(|seed| in_virtual_time(run(seed))).sum();
+    let acknowledged: usize = (0..SEEDS).map(|seed| in_virtual_time(run(seed))).sum();
     let proposed = usize::try_from(SEEDS).unwrap() * ROUNDS as usize;
-    assert!(answered > proposed / 3, "{answered} of {proposed} answered");
+    assert!(acknowledged > proposed / 3, "{acknowledged} of {proposed} acknowledged");
 }
 
 #[test]
-fn a_node_whose_disk_is_set_back_ends_no_other() {
+fn follower_with_a_rolled_back_log_does_not_stop_the_leader() {
     in_virtual_time(async {
         let mut group = Group::new(1).await;
         while !group.propose(&first()).await {
@@ -325,22 +329,22 @@ fn a_node_whose_disk_is_set_back_ends_no_other() {
         }
         let leader = group.raft(1).current_leader().await.unwrap();
         let old = leader % NODES + 1;
-        let has = |group: &Group| {
+        let last_index = |group: &Group| {
             group.raft(old).metrics().borrow().last_applied.map_or(0, |log| log.index)
         };
-        let kept = Arc::new((*group.stores[&old]).clone());
-        let before = has(&group);
+        let stored = Arc::new((*group.stores[&old]).clone());
+        let before = last_index(&group);
         for n in 0..5 {
             assert!(group.propose(&[declare(&format!("q{n}"))]).await);
         }
         group
             .raft(old)
             .wait(Some(RECOVERY_TIMEOUT))
-            .applied_index_at_least(Some(before + 5), "level")
+            .applied_index_at_least(Some(before + 5), "caught up")
             .await
             .unwrap();
         group.raft(old).shutdown().await.unwrap();
-        group.stores.insert(old, kept);
+        group.stores.insert(old, stored);
         group.start(old).await;
         for n in 5..10 {
             assert!(group.propose(&[declare(&format!("q{n}"))]).await, "{n}");
@@ -351,7 +355,7 @@ fn a_node_whose_disk_is_set_back_ends_no_other() {
 }
 
 #[test]
-fn what_one_node_of_a_group_has_is_that_of_a_broker_that_is_alone() {
+fn member_state_converts_to_standalone() {
     let run = async {
         let mut group = Group::new(1).await;
         while !group.propose(&first()).await {
@@ -361,34 +365,34 @@ fn what_one_node_of_a_group_has_is_that_of_a_broker_that_is_alone() {
             assert!(group.propose(&[declare(&format!("q{n}"))]).await);
         }
         let leader = group.raft(1).current_leader().await.unwrap();
-        let way = LeaderClient { raft: group.raft(leader), network: Network(None), me: leader };
+        let client = LeaderClient { raft: group.raft(leader), network: Network(None), me: leader };
         let note = MetadataEntry::Cluster(ClusterCommand::NoteLog { node: NodeId(3), last: 5 });
-        commit_now(&way, &group.shared[&leader], vec![note], NOW).await.unwrap();
+        commit_now(&client, &group.shared[&leader], vec![note], NOW).await.unwrap();
         let last = group.raft(leader).metrics().borrow().last_log_index;
         for node in 1..=NODES {
             let wait = group.raft(node).wait(Some(RECOVERY_TIMEOUT));
-            wait.applied_index_at_least(last, "level").await.unwrap();
+            wait.applied_index_at_least(last, "caught up").await.unwrap();
         }
         group.raft(2).shutdown().await.unwrap();
         group.stores.remove(&2).unwrap()
     };
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let store = builder.enable_time().start_paused(true).build().unwrap().block_on(run);
-    let bench = Arc::new(TestStore { memory: (*store).clone(), ..TestStore::default() });
-    // Twice: the second time nothing is left to be done.
+    let test_store = Arc::new(TestStore { memory: (*store).clone(), ..TestStore::default() });
+    // The second start finds the state already converted.
     for start in 0..2 {
-        let running = open(&bench);
+        let running = open(&test_store);
         let n = running
             .node
             .with(|topology| topology.vhosts().map(|vhost| vhost.queues().count()).sum::<usize>());
         assert_eq!(n, 5 + start);
-        // Another node 3 may join it one day, with an empty log.
+        // A different node may later join as node 3, with an empty log.
         assert_eq!(running.consensus.shared.watermarks.get(3), 0);
-        running.execute(declare(&format!("alone-{start}")));
+        running.execute(declare(&format!("standalone-{start}")));
     }
 }
 
-/// What a node of a cluster has kept in which these take part.
+/// Returns the store of a cluster member with this Raft membership.
 fn store_with_membership(members: Membership<u64, BasicNode>) -> MemoryMeta {
     let mut state = RaftState::new(TopologyConfig::default());
     for command in first() {
@@ -411,32 +415,32 @@ fn store_with_membership(members: Membership<u64, BasicNode>) -> MemoryMeta {
     store
 }
 
-/// Nodes 1 to `n`, of which these groups vote.
+/// Returns a membership of nodes 1 to `n` with these voter sets.
 fn members(n: u64, voters: Vec<BTreeSet<u64>>) -> Membership<u64, BasicNode> {
     let node = |id: u64| (id, BasicNode { addr: format!("n{id}:1") });
     Membership::new(voters, (1..=n).map(node).collect::<BTreeMap<_, _>>())
 }
 
 #[test]
-fn what_a_node_of_two_has_is_that_of_a_broker_that_is_alone_too() {
+fn sole_voter_of_two_members_converts_to_standalone() {
     let memory = store_with_membership(members(2, vec![[1].into()]));
-    let bench = Arc::new(TestStore { memory, ..TestStore::default() });
+    let test_store = Arc::new(TestStore { memory, ..TestStore::default() });
     for _ in 0..2 {
-        let running = open(&bench);
+        let running = open(&test_store);
         assert_eq!(running.node.state.lock().metadata.nodes().count(), 0);
         assert!(running.node.with(|topology| topology.vhost("/").is_some()));
     }
 }
 
 #[test]
-fn a_change_of_who_votes_is_ended_by_the_next_leader() {
+fn next_leader_completes_an_interrupted_membership_change() {
     in_virtual_time(async {
         let mut group = Group::new(1).await;
         for node in 1..=NODES {
             group.raft(node).shutdown().await.unwrap();
-            // Node 1 voted alone, and ended when the others were to vote as well.
-            let kept = store_with_membership(members(NODES, vec![[1].into(), [1, 2, 3].into()]));
-            group.stores.insert(node, Arc::new(kept));
+            // Node 1 was the only voter, and crashed while adding the others.
+            let stored = store_with_membership(members(NODES, vec![[1].into(), [1, 2, 3].into()]));
+            group.stores.insert(node, Arc::new(stored));
         }
         for node in 1..=NODES {
             group.start(node).await;
@@ -468,13 +472,13 @@ fn a_change_of_who_votes_is_ended_by_the_next_leader() {
         };
         for node in 1..=NODES {
             let wait = group.raft(node).wait(Some(RECOVERY_TIMEOUT));
-            wait.metrics(ended, "the change has ended").await.unwrap();
+            wait.metrics(ended, "joint consensus has ended").await.unwrap();
         }
     });
 }
 
 #[test]
-fn who_was_fenced_early_counts_as_serving_clients_until_its_lease_is_over() {
+fn node_fenced_early_counts_as_serving_until_its_lease_expires() {
     in_virtual_time(async {
         let shared = Shared::new(TopologyConfig::default(), 2, 1);
         let (node, incarnation, store) = (NodeId(1), Incarnation(1), DataDirId(1));
@@ -497,7 +501,7 @@ fn who_was_fenced_early_counts_as_serving_clients_until_its_lease_is_over() {
 }
 
 #[test]
-fn every_node_knows_how_far_another_one_had_the_log_also_after_a_snapshot() {
+fn watermarks_survive_a_snapshot_and_restart() {
     let run = async {
         let mut group = Group::new(1).await;
         while !group.propose(&first()).await {
@@ -505,27 +509,27 @@ fn every_node_knows_how_far_another_one_had_the_log_also_after_a_snapshot() {
         }
         let old = Arc::new((*group.stores[&3]).clone());
         let leader = group.raft(1).current_leader().await.unwrap();
-        let has = group.raft(leader).metrics().borrow().last_log_index.unwrap();
-        let note = ClusterCommand::NoteLog { node: NodeId(3), last: has + 1 };
+        let last_index = group.raft(leader).metrics().borrow().last_log_index.unwrap();
+        let note = ClusterCommand::NoteLog { node: NodeId(3), last: last_index + 1 };
         for change in [MetadataEntry::Topology(declare("q")), MetadataEntry::Cluster(note)] {
             let raft = group.raft(leader);
-            let way = LeaderClient { raft, network: Network(None), me: leader };
-            commit_now(&way, &group.shared[&leader], vec![change], NOW).await.unwrap();
+            let client = LeaderClient { raft, network: Network(None), me: leader };
+            commit_now(&client, &group.shared[&leader], vec![change], NOW).await.unwrap();
         }
         for node in [1, 2] {
             let wait = group.raft(node).wait(Some(RECOVERY_TIMEOUT));
-            wait.applied_index_at_least(Some(has + 2), "level").await.unwrap();
+            wait.applied_index_at_least(Some(last_index + 2), "caught up").await.unwrap();
             group.raft(node).trigger().snapshot().await.unwrap();
             let wait = group.raft(node).wait(Some(RECOVERY_TIMEOUT));
             wait.metrics(|metrics| metrics.snapshot.is_some(), "a snapshot").await.unwrap();
             group.raft(node).shutdown().await.unwrap();
             group.start(node).await;
-            assert_eq!(group.shared[&node].watermarks.get(3), has + 1);
+            assert_eq!(group.shared[&node].watermarks.get(3), last_index + 1);
         }
         group.raft(3).shutdown().await.unwrap();
         group.stores.insert(3, old);
         group.start(3).await;
-        assert!(group.shared[&3].watermarks.own_index().load(Ordering::Acquire) < has + 1);
+        assert!(group.shared[&3].watermarks.own_index().load(Ordering::Acquire) < last_index + 1);
     };
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(run);

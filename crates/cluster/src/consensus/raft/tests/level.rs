@@ -1,5 +1,5 @@
-//! The feature level in clusters of real Raft nodes over loopback. An older release is a node that offers only protocol
-//! version 3 and never raises the level.
+//! The feature level in clusters of real Raft nodes over loopback. An older release is a node that
+//! offers only protocol version 3 and never raises the level.
 
 use std::io::ErrorKind;
 
@@ -64,10 +64,10 @@ impl Cluster {
         let listener = self.listen("127.0.0.1:0");
         let address = listener.local_addr().unwrap().to_string();
         let others = self.machines.first().map_or_else(Vec::new, |seed| {
-            let stranger = identity(0, 0, &format!("n{node}"));
-            let (name, address) = (Arc::clone(&stranger.name), address.as_str().into());
+            let non_member = identity(0, 0, &format!("n{node}"));
+            let (name, address) = (Arc::clone(&non_member.name), address.as_str().into());
             let joined =
-                join(&stranger, &seed.address, JoinRequest { name, address, role: role(node) });
+                join(&non_member, &seed.address, JoinRequest { name, address, role: role(node) });
             self.runtime.block_on(joined).unwrap().0.others
         });
         self.machines.push(Host { store: Arc::default(), address, others, process: None });
@@ -138,10 +138,10 @@ impl Cluster {
         self.running(node).node.state.lock().metadata.feature_level()
     }
 
-    fn wait<T>(&self, what: &str, look: impl AsyncFn() -> Option<T>) -> T {
+    fn wait<T>(&self, what: &str, poll: impl AsyncFn() -> Option<T>) -> T {
         let found = async {
             loop {
-                match look().await {
+                match poll().await {
                     Some(found) => return found,
                     None => tokio::time::sleep(POLL_INTERVAL).await,
                 }
@@ -151,7 +151,8 @@ impl Cluster {
         found.unwrap_or_else(|_| panic!("never true: {what}"))
     }
 
-    /// Waits until node 1 reports exactly one blocker, and checks that every log is still readable by 0.1.0.
+    /// Waits until node 1 reports exactly one blocker, and checks that every log is still readable
+    /// by 0.1.0.
     fn assert_blocked_by(&self, node: u64, blocker: LevelBlocker) {
         self.wait(&format!("node {node} {blocker}"), async || {
             let blockers = self.running(1).consensus.feature_level_blockers().await;
@@ -162,7 +163,7 @@ impl Cluster {
         }
     }
 
-    /// A transport that calls node 1 and answers nobody.
+    /// Returns a transport that calls node 1 and handles no calls.
     fn caller(&self, identity: Identity, version: u16) -> Arc<Transport> {
         let _in_runtime = self.runtime.enter();
         let transport = Transport::offering(identity, version);
@@ -227,9 +228,9 @@ fn an_older_release_cannot_join_once_the_level_has_risen() {
     let cluster = Cluster::new(1, Release::New);
     let old = cluster.caller(identity(0, 0, "old"), VERSION);
     let join = JoinRequest { name: "old".into(), address: "".into(), role: NodeRole::Data };
-    let answered = cluster.request(&old, &RaftRequest::Join(join));
+    let response = cluster.request(&old, &RaftRequest::Join(join));
     let is_clear = |text: &str| text.contains("feature level 1") && text.contains("upgrade");
-    assert!(matches!(&answered, RaftResponse::Refused(text) if is_clear(text)), "{answered:?}");
+    assert!(matches!(&response, RaftResponse::Refused(text) if is_clear(text)), "{response:?}");
     assert_eq!(cluster.running(1).node.state.lock().metadata.nodes().count(), 1);
 }
 
@@ -244,9 +245,9 @@ fn an_older_release_that_connected_before_the_rise_cannot_register_after_it() {
     let mut changes =
         [StampedEntry { at: NOW, change: MetadataEntry::Cluster(register) }].into_iter();
     let batch = Batch::collect(BatchId::default(), &mut changes, 1, usize::MAX).unwrap();
-    let answered = cluster.request(&old, &RaftRequest::Propose(batch.bytes().into()));
+    let response = cluster.request(&old, &RaftRequest::Propose(batch.bytes().into()));
     let is_clear = |text: &str| text.contains("feature level 1");
-    assert!(matches!(&answered, RaftResponse::Refused(text) if is_clear(text)), "{answered:?}");
+    assert!(matches!(&response, RaftResponse::Refused(text) if is_clear(text)), "{response:?}");
 }
 
 #[test]

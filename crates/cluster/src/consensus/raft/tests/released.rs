@@ -1,5 +1,5 @@
-//! The Raft requests and responses of 0.1.0, as whole frames. Entries and snapshots are opaque here; the tests of
-//! `consensus::bytes` have their golden files.
+//! The Raft requests and responses of 0.1.0, as whole frames. Entries and snapshots are opaque
+//! here; the tests of `consensus::encoding` have their golden files.
 
 use std::fmt::Debug;
 
@@ -70,7 +70,7 @@ fn raft_responses_keep_their_released_bytes() {
         }),
         RaftResponse::Refused("reason".into()),
         RaftResponse::Done,
-        RaftResponse::HeartbeatAck { number: 300, agreed: Some(5) },
+        RaftResponse::HeartbeatAck { number: 300, commit_index: Some(5) },
     ];
     check_messages("raft-responses", &all);
 }

@@ -1,7 +1,9 @@
-//! A recorded Raft log at feature level 0 must lead to the state that 0.1.0 derives from it, after every entry.
+//! A recorded Raft log at feature level 0 must lead to the state that 0.1.0 derives from it, after
+//! every entry.
 //!
-//! Placement and elections run inside apply. If this test fails, builds would disagree about leaders and epochs: make the
-//! changed rule depend on `Metadata::feature_level`, and leave the fixtures as they are.
+//! Placement and elections run inside apply. If this test fails, builds would disagree about
+//! leaders and epochs: make the changed rule depend on `Metadata::feature_level`, and leave the
+//! fixtures as they are.
 
 use std::collections::HashSet;
 use std::mem::discriminant;
@@ -17,7 +19,8 @@ fn fixture(name: &str) -> Vec<u8> {
     std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)).unwrap()
 }
 
-/// A seeded random walk over joins, failures, policies and queues, recorded with 0.1.0. Each batch has one command.
+/// A seeded random walk over joins, failures, policies and queues, recorded with 0.1.0. Each batch
+/// has one command.
 fn recorded_log() -> Vec<Batch> {
     let batches: Vec<Vec<u8>> = postcard::from_bytes(&fixture("level-0-log.bin")).unwrap();
     batches.iter().map(|bytes| Batch::decode(bytes).unwrap()).collect()
@@ -27,11 +30,12 @@ fn snapshot_bytes(state: &RaftState) -> Vec<u8> {
     encoding::snapshot(&state.snapshot(), &[], &Vec::new()).unwrap()
 }
 
-/// Applies a batch; returns whether it took effect, and its line of the golden file: that, and the checksum of a snapshot.
+/// Applies a batch. Returns whether it took effect, and its line of the golden file: that flag and
+/// the checksum of a snapshot.
 fn apply(state: &mut RaftState, batch: &Batch) -> (bool, String) {
     let [stamped] = batch.changes() else { panic!("{batch:?}") };
     let is_applied = match state.apply(&stamped.change, NodeId(batch.batch_id().node), stamped.at) {
-        ApplyResult::Topology(settled) => settled.outcome.is_ok(),
+        ApplyResult::Topology(applied) => applied.outcome.is_ok(),
         ApplyResult::Cluster(reply) => reply.is_ok(),
     };
     let sign = if is_applied { '+' } else { '-' };

@@ -1,4 +1,4 @@
-//! openraft's own tests of a log and a state machine, over each of our stores.
+//! Runs openraft's storage test suite against this crate's log and state machine.
 
 use std::sync::Arc;
 

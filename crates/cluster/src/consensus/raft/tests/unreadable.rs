@@ -1,4 +1,4 @@
-//! A Raft log or snapshot that this build cannot use stops it, and stays as it is.
+//! A Raft log or snapshot that this build cannot use stops the node and is left unchanged.
 
 use openraft::storage::RaftStateMachine as _;
 
@@ -8,7 +8,7 @@ use crate::consensus::raft::types::{RaftMembership, log_id, meta, snapshot_heade
 
 const LOG_ID: StoredLogId = StoredLogId { term: 1, node: 1, index: 9 };
 
-/// Its last command declares a queue in a vhost that does not exist.
+/// Returns a snapshot whose last command declares a queue in a vhost that does not exist.
 fn snapshot_with_a_refused_command() -> Vec<u8> {
     let mut commands = first();
     commands.push(Command::DeclareQueue(QueueDeclare { vhost: "gone".into(), ..queue("q") }));
@@ -17,10 +17,10 @@ fn snapshot_with_a_refused_command() -> Vec<u8> {
 }
 
 fn start_error(store: &Arc<TestStore>) -> String {
-    let kept = || (store.snapshot().unwrap(), store.read(0, u64::MAX).unwrap());
-    let before = kept();
-    let error = try_open(store, first()).err().expect("it has started").to_string();
-    assert_eq!(kept(), before);
+    let stored = || (store.snapshot().unwrap(), store.read(0, u64::MAX).unwrap());
+    let before = stored();
+    let error = try_open(store, first()).err().expect("the start must fail").to_string();
+    assert_eq!(stored(), before);
     error
 }
 

@@ -1,4 +1,4 @@
-//! Searches through what can happen: all of it in the order of its length, or at random.
+//! Search strategies for the model: breadth-first and random walks.
 
 use super::world::{Action, World};
 use rand::rngs::StdRng;
@@ -7,7 +7,7 @@ use std::collections::{HashSet, VecDeque};
 use std::fmt::Write;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-/// What may happen how often.
+/// How often each kind of action may occur.
 pub(super) struct Bounds {
     pub(super) values: u8,
     pub(super) epochs: u8,
@@ -15,20 +15,20 @@ pub(super) struct Bounds {
     pub(super) wipes: u8,
     pub(super) fences: u8,
     pub(super) alters: u8,
-    /// How many packets may be on their way; what is sent beyond that is lost.
+    /// The most packets in flight. Further packets are dropped.
     pub(super) packets: usize,
 }
 
-/// What a search has found.
+/// The result of a search.
 #[derive(Debug, Default)]
 pub(super) struct SearchResult {
-    /// The way to a violation, and what it is.
+    /// The violation and its trace.
     pub(super) violation: Option<String>,
-    /// States that were seen, or walks that were gone.
+    /// The number of visited states or completed walks.
     pub(super) states: usize,
-    /// Those with something committed.
+    /// How many of them have a committed op.
     pub(super) with_commit: usize,
-    /// Those with another leader than the first.
+    /// How many of them have had a failover.
     pub(super) with_failover: usize,
 }
 
@@ -40,20 +40,20 @@ impl SearchResult {
     }
 }
 
-fn log_trace(error: &str, way: impl IntoIterator<Item = Action>) -> String {
+fn format_trace(error: &str, path: impl IntoIterator<Item = Action>) -> String {
     let mut text = format!("{error}\n");
-    for action in way {
+    for action in path {
         let _ = writeln!(text, "    A::{action:?},");
     }
     text
 }
 
-/// Looks at everything that can happen, the shortest ways first, until `states_max` different states were seen.
+/// Explores the states breadth-first, up to `states_max` distinct states.
 pub(super) fn breadth_first(start: World, bounds: &Bounds, states_max: usize) -> SearchResult {
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     let mut found = SearchResult::default();
     let (mut seen, mut queue) = (HashSet::new(), VecDeque::new());
-    // For each state that was taken up: the one before, and what led here.
+    // For each queued state: its parent, and the action that led to it.
     let mut parents: Vec<(usize, Option<Action>)> = vec![(0, None)];
     seen.insert(hasher.hash_one(&start));
     queue.push_back((start, 0));
@@ -62,12 +62,12 @@ pub(super) fn breadth_first(start: World, bounds: &Bounds, states_max: usize) ->
         for action in world.actions(bounds) {
             match world.after(action, bounds) {
                 Err(error) => {
-                    let (mut way, mut at) = (vec![action], me);
+                    let (mut path, mut at) = (vec![action], me);
                     while let (before, Some(action)) = parents[at] {
-                        way.push(action);
+                        path.push(action);
                         at = before;
                     }
-                    found.violation = Some(log_trace(&error, way.into_iter().rev()));
+                    found.violation = Some(format_trace(&error, path.into_iter().rev()));
                     return found;
                 }
                 Ok(next) if seen.insert(hasher.hash_one(&next)) => {
@@ -84,7 +84,7 @@ pub(super) fn breadth_first(start: World, bounds: &Bounds, states_max: usize) ->
     found
 }
 
-/// Goes `walks` ways of at most `steps` steps.
+/// Runs `walks` random walks of at most `steps` steps each.
 pub(super) fn random_walks(
     start: &World,
     bounds: &Bounds,
@@ -95,15 +95,15 @@ pub(super) fn random_walks(
     let mut random = StdRng::seed_from_u64(seed);
     let mut found = SearchResult::default();
     for _ in 0..walks {
-        let (mut world, mut way) = (start.clone(), Vec::new());
+        let (mut world, mut path) = (start.clone(), Vec::new());
         for _ in 0..steps {
             let actions = world.actions(bounds);
             let Some(action) = choose(&actions, &mut random) else { break };
-            way.push(action);
+            path.push(action);
             match world.after(action, bounds) {
                 Ok(next) => world = next,
                 Err(error) => {
-                    found.violation = Some(log_trace(&error, way));
+                    found.violation = Some(format_trace(&error, path));
                     return found;
                 }
             }

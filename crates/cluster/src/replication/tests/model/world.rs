@@ -1,4 +1,9 @@
-//! The state that is searched, what can happen next, and what must hold.
+//! The model's state, actions and invariants.
+//!
+//! - I1: an epoch has at most one leader.
+//! - I2: a committed entry never changes.
+//! - I3: the current leader has every committed entry.
+//! - I4: every in-sync replica with an intact disk has every committed entry on disk.
 
 use super::super::super::{
     Effects, Entry, OpBytes, Payload, RecoveredReplica, Replica, ReplicaEvent, ReplicaMessage,
@@ -15,17 +20,17 @@ use std::sync::Arc;
 
 pub(super) const N: usize = 3;
 
-/// Nodes, what they agree on, and what is on its way.
+/// The nodes, the Raft metadata and the packets in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct World {
     nodes: [Node; N],
     metadata: Metadata,
     queue: QueueId,
-    /// A set: order, loss and repetition are the network's to choose.
+    /// An unordered set: the network may reorder, drop and repeat packets.
     net: Vec<Packet>,
-    /// What was ever committed.
+    /// Every entry that was ever committed.
     committed: Vec<Entry>,
-    /// Who led in which epoch.
+    /// The leader of each epoch.
     leaders: Vec<(Epoch, usize)>,
     used: Used,
 }
@@ -43,19 +48,19 @@ struct Used {
 struct Node {
     up: bool,
     store: DataDirId,
-    /// The number that its process has; `None` until it has registered.
+    /// The process's incarnation; `None` until it has registered.
     incarnation: Option<Incarnation>,
     replica: Option<Replica>,
     disk: Disk,
 }
 
-/// A copy on disk.
+/// A replica's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Disk {
     rid: crate::ids::ReplicaId,
     lineage: u32,
     entries: Vec<Entry>,
-    /// Written and not synced.
+    /// The writes that are not fsynced yet.
     tail: Vec<WriteKind>,
 }
 
@@ -71,7 +76,7 @@ impl Disk {
                     self.entries.truncate(usize::try_from(first.0 - 1).unwrap());
                 }
                 WriteKind::Replace { base } => {
-                    assert_eq!(base.index, OpIndex(0), "no copies in the model");
+                    assert_eq!(base.index, OpIndex(0), "the model has no snapshots");
                     self.entries.clear();
                 }
             }
@@ -85,41 +90,41 @@ enum Packet {
     IsrChange(IsrChange),
 }
 
-/// What can happen.
+/// One step of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Action {
-    /// A node learns what is agreed on.
+    /// A node applies the current assignment.
     Learn(usize),
     /// A process registers.
     Register(usize),
-    /// A leader takes an op.
+    /// A leader appends an op.
     Write(usize),
-    /// A disk syncs.
+    /// A disk completes an fsync.
     Sync(usize),
-    /// A connection from a leader to a mirror is made anew.
+    /// A leader reconnects to a follower.
     Reconnect(usize, usize),
-    /// A leader asks to go on without a mirror.
+    /// A leader proposes to remove a follower from the ISR.
     Evict(usize, usize),
-    /// A process ends, and what was not synced is lost.
+    /// A process crashes and loses its unsynced writes.
     CrashLosing(usize),
-    /// A process ends.
+    /// A process crashes, and its writes survive.
     Crash(usize),
     /// A process starts.
     Restart(usize),
     /// A disk is replaced by an empty one.
     Wipe(usize),
-    /// A node is not heard of.
+    /// A node is fenced.
     Fence(usize),
-    /// A node is heard of again.
+    /// A node is unfenced.
     Unfence(usize),
-    /// A packet arrives: the one that is at this place.
+    /// The packet at this index is delivered.
     Deliver(usize),
-    /// A packet is lost.
+    /// The packet at this index is dropped.
     Drop(usize),
 }
 
 impl Action {
-    /// How likely it is in a walk: faults are rarer, so that something comes of it.
+    /// Returns the action's weight in a random walk. Faults are rarer, so that walks make progress.
     pub(super) fn weight(self) -> u64 {
         match self {
             Self::CrashLosing(_)
@@ -136,12 +141,13 @@ fn id(node: usize) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
-fn place(node: NodeId) -> usize {
+fn index_of(node: NodeId) -> usize {
     usize::try_from(node.0 - 1).unwrap()
 }
 
 impl World {
-    /// Three registered nodes and an empty queue whose first `in_sync` copies are in sync.
+    /// Creates three registered nodes and an empty queue whose first `in_sync` replicas are in
+    /// sync.
     pub(super) fn new(in_sync: u64, bug: Option<Bug>) -> Self {
         Bug::plant(bug);
         let mut meta = TestMetadata::of(N as u64);
@@ -156,11 +162,11 @@ impl World {
         }
         let metadata = meta.metadata;
         let nodes = std::array::from_fn(|node| {
-            let record = metadata.node(id(node)).unwrap();
+            let assignment = metadata.node(id(node)).unwrap();
             Node {
                 up: true,
-                store: record.store.unwrap(),
-                incarnation: Some(record.incarnation),
+                store: assignment.store.unwrap(),
+                incarnation: Some(assignment.incarnation),
                 replica: None,
                 disk: Disk::default(),
             }
@@ -178,23 +184,23 @@ impl World {
         world
     }
 
-    /// Whether anything was committed.
+    /// Returns whether any op was committed.
     pub(super) fn has_commit(&self) -> bool {
         self.committed.iter().any(|entry| matches!(entry.payload, Payload::Op(_)))
     }
 
-    /// Whether another leader than the first was elected.
+    /// Returns whether there has been a failover.
     pub(super) fn has_failover(&self) -> bool {
         self.leaders.iter().any(|(epoch, _)| *epoch > Epoch(1))
     }
 
-    /// The places of the packets for a node.
+    /// Returns the indexes of the packets for a node.
     pub(super) fn packets_to(&self, node: usize) -> Vec<usize> {
         let is_for = |packet: &Packet| matches!(packet, Packet::Replica(to, _) if *to == node);
         (0..self.net.len()).filter(|at| is_for(&self.net[*at])).collect()
     }
 
-    /// The place of something that a leader has asked for.
+    /// Returns the index of a pending ISR change.
     pub(super) fn isr_change(&self) -> Option<usize> {
         self.net.iter().position(|packet| matches!(packet, Packet::IsrChange(_)))
     }
@@ -203,7 +209,7 @@ impl World {
         self.metadata.queue(self.queue).unwrap()
     }
 
-    /// Makes the copy of a process from its disk.
+    /// Recovers a process's replica from its disk.
     fn open(&mut self, node: usize) {
         let Node { disk, incarnation: Some(incarnation), .. } = &self.nodes[node] else { return };
         let recovered = RecoveredReplica {
@@ -216,7 +222,7 @@ impl World {
         self.nodes[node].replica = Some(replica);
     }
 
-    /// Everything that can happen now.
+    /// Returns all enabled actions.
     pub(super) fn actions(&self, bounds: &Bounds) -> Vec<Action> {
         let mut out = Vec::new();
         for node in 0..N {
@@ -233,7 +239,7 @@ impl World {
         self.nodes[node].incarnation == Some(meta)
     }
 
-    fn learns(&self, node: usize) -> bool {
+    fn needs_assignment(&self, node: usize) -> bool {
         let anyway = Bug::ActsUnregistered.is_planted() || Bug::LeadsAfterRestart.is_planted();
         let Some(replica) = &self.nodes[node].replica else { return false };
         let leads = self.assignment().leader.is_some_and(|leader| {
@@ -254,7 +260,7 @@ impl World {
                 out.push(Action::Wipe(node));
             }
         } else {
-            if self.learns(node) {
+            if self.needs_assignment(node) {
                 out.push(Action::Learn(node));
             }
             if !self.is_registered(node) && may_elect {
@@ -296,7 +302,7 @@ impl World {
         }
     }
 
-    /// Does it. An error is a broken invariant.
+    /// Returns the state after `action`, or the violated invariant.
     pub(super) fn after(&self, action: Action, bounds: &Bounds) -> Result<Self, String> {
         let mut next = self.clone();
         next.act(action, bounds)?;
@@ -310,10 +316,10 @@ impl World {
     fn act(&mut self, action: Action, bounds: &Bounds) -> Result<(), String> {
         match action {
             Action::Learn(node) => {
-                let record = Arc::new(self.assignment().clone());
+                let assignment = Arc::new(self.assignment().clone());
                 let registered = self.metadata.node(id(node)).unwrap().incarnation;
                 self.run(node, bounds, |replica, fx| {
-                    replica.apply_assignment(&record, registered, NOW, fx)
+                    replica.apply_assignment(&assignment, registered, NOW, fx)
                 })
             }
             Action::Register(node) => self.register(node),
@@ -362,7 +368,7 @@ impl World {
             Action::Fence(node) => {
                 self.used.fences += 1;
                 let incarnation = self.metadata.node(id(node)).unwrap().incarnation;
-                self.agree(&ClusterCommand::Fence {
+                self.commit_command(&ClusterCommand::Fence {
                     node: id(node),
                     incarnation,
                     lease_over: true,
@@ -371,7 +377,7 @@ impl World {
             }
             Action::Unfence(node) => {
                 let incarnation = self.metadata.node(id(node)).unwrap().incarnation;
-                self.agree(&ClusterCommand::Unfence { node: id(node), incarnation });
+                self.commit_command(&ClusterCommand::Unfence { node: id(node), incarnation });
                 Ok(())
             }
             Action::Deliver(at) => self.deliver(at, bounds),
@@ -382,11 +388,11 @@ impl World {
         }
     }
 
-    fn agree(&mut self, command: &ClusterCommand) -> Option<ClusterReply> {
+    fn commit_command(&mut self, command: &ClusterCommand) -> Option<ClusterReply> {
         self.metadata.apply(command, &mut MetadataChanges::default()).ok()
     }
 
-    /// With the bugs that are about it, a process does not wait for its number.
+    /// With the relevant bugs planted, a process picks an incarnation without registering.
     fn start_unregistered(&mut self, node: usize) {
         if Bug::ActsUnregistered.is_planted() || Bug::LeadsAfterRestart.is_planted() {
             let last = (0..N).map(|node| self.metadata.node(id(node)).unwrap().incarnation).max();
@@ -398,7 +404,7 @@ impl World {
     fn register(&mut self, node: usize) -> Result<(), String> {
         let store = self.nodes[node].store;
         let command = ClusterCommand::Register { node: id(node), store, durable: 0 };
-        let Some(ClusterReply::Registered(incarnation)) = self.agree(&command) else {
+        let Some(ClusterReply::Registered(incarnation)) = self.commit_command(&command) else {
             return Err("a node cannot register".into());
         };
         if self.nodes[node].incarnation != Some(incarnation) {
@@ -415,13 +421,13 @@ impl World {
                 self.run(to, bounds, |replica, fx| replica.receive(message, NOW, fx))
             }
             Packet::IsrChange(isr_change) => {
-                self.agree(&ClusterCommand::Alter(isr_change));
+                self.commit_command(&ClusterCommand::Alter(isr_change));
                 Ok(())
             }
         }
     }
 
-    /// Lets a copy work, and does what it wants done.
+    /// Runs `work` on a replica and carries out its effects.
     fn run(
         &mut self,
         node: usize,
@@ -452,7 +458,7 @@ impl World {
             self.leaders.push((epoch, node));
         }
         for (to, message) in fx.sends {
-            self.post(Packet::Replica(place(to), message), bounds);
+            self.post(Packet::Replica(index_of(to), message), bounds);
         }
         for isr_change in fx.alterations {
             self.used.alters += 1;
@@ -464,7 +470,7 @@ impl World {
         }
     }
 
-    /// What does not fit is lost.
+    /// Adds a packet, or drops it if the network is full.
     fn post(&mut self, packet: Packet, bounds: &Bounds) {
         if self.net.len() < bounds.packets {
             self.net.push(packet);
@@ -486,18 +492,18 @@ impl World {
     }
 
     fn check(&self) -> Result<(), String> {
-        let record = self.assignment();
+        let assignment = self.assignment();
         for (node, it) in self.nodes.iter().enumerate() {
             let Some(replica) = &it.replica else { continue };
-            if it.up && replica.leader_epoch() == Some(record.epoch) {
+            if it.up && replica.leader_epoch() == Some(assignment.epoch) {
                 let log: Vec<_> = replica.log().entries().map(|(_, entry)| entry).collect();
                 if !self.committed.iter().eq(log.into_iter().take(self.committed.len())) {
                     return Err(format!("I3: leader {node} lacks a committed entry"));
                 }
             }
         }
-        for node in record.in_sync() {
-            let it = &self.nodes[place(node)];
+        for node in assignment.in_sync() {
+            let it = &self.nodes[index_of(node)];
             let intact = self.metadata.node(node).unwrap().store == Some(it.store);
             if intact && !it.disk.entries.starts_with(&self.committed) {
                 return Err(format!("I4: {node} is in sync and lacks a committed entry on disk"));

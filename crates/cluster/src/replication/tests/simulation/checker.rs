@@ -1,4 +1,18 @@
-//! What must hold in every run, by the names that the design gives to the invariants.
+//! The simulator's invariants. Violations carry these codes:
+//!
+//! - D1: a confirmed message is never lost.
+//! - D2: only published messages are delivered.
+//! - D3: an acked message is not delivered again.
+//! - D4: a repeated delivery has the `redelivered` flag.
+//! - O1: first deliveries keep each producer's order.
+//! - I1: an epoch has at most one leader.
+//! - I2: a committed entry never changes.
+//! - I3: entries commit without gaps.
+//! - I4: every in-sync replica has the committed log on disk.
+//! - I6: a queue applies its log in order and without gaps.
+//! - I8: a publish is in the log at most once.
+//! - I10: no leader delivers after a leader of a later epoch has.
+//! - L1: the cluster becomes quiescent once the faults end.
 
 use super::content::{Id, Op};
 use crate::ids::{Epoch, ProducerId};
@@ -6,15 +20,15 @@ use crate::replication::Entry;
 use leveret_engine::OpIndex;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Everything that was seen from outside, and what was committed.
+/// The history of client-visible events and committed entries.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     published: BTreeMap<Id, (ProducerId, u64)>,
     confirmed: BTreeSet<Id>,
     delivered: BTreeMap<Id, u32>,
-    /// The last publish of each session that was delivered for the first time.
+    /// For each producer, the last publish that had its first delivery.
     first: BTreeMap<ProducerId, u64>,
-    /// What is acked, and in which epoch.
+    /// The acked messages, each with the epoch of its ack.
     acked: BTreeMap<Id, Epoch>,
     log: Vec<Entry>,
     logged: BTreeSet<Id>,
@@ -24,7 +38,7 @@ pub(super) struct Checker {
     pub(super) violation: Option<String>,
 }
 
-/// Figures of a run, so that a run in which nothing happens is seen.
+/// The counters of a run, which reveal a run that exercised nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RunStats {
     pub(super) published: usize,
@@ -32,9 +46,9 @@ pub(super) struct RunStats {
     pub(super) delivered: usize,
     pub(super) acked: usize,
     pub(super) epochs: usize,
-    /// Copies that took the place of what was there.
+    /// Installed snapshots.
     pub(super) snapshots: usize,
-    /// Disks that were lost or set back.
+    /// Disks that were lost or rolled back.
     pub(super) lost_disks: usize,
     /// Second and later deliveries.
     pub(super) redelivered: usize,
@@ -71,8 +85,8 @@ impl Checker {
         }
     }
 
-    pub(super) fn published(&mut self, id: Id, session: ProducerId, number: u64) {
-        self.published.insert(id, (session, number));
+    pub(super) fn published(&mut self, id: Id, producer: ProducerId, number: u64) {
+        self.published.insert(id, (producer, number));
     }
 
     pub(super) fn confirmed(&mut self, id: Id) {
@@ -87,10 +101,11 @@ impl Checker {
     }
 
     pub(super) fn delivered(&mut self, node: usize, epoch: Epoch, id: Id, redelivered: bool) {
-        let Some((session, number)) = self.published.get(&id).copied() else {
+        let Some((producer, number)) = self.published.get(&id).copied() else {
             return self.violate(|| format!("D2: {id} was never published"));
         };
-        // One that is cut off leads until its lease is over, and does not hear what is acked to the next one.
+        // A partitioned leader delivers until its lease expires, and does not see acks sent to its
+        // successor.
         if self.acked.get(&id).is_some_and(|acked| *acked <= epoch) {
             self.violate(|| format!("D3: {id} is delivered by node {node} although it was acked"));
         }
@@ -106,26 +121,29 @@ impl Checker {
         if *times > 1 {
             self.stats.redelivered += 1;
             if !redelivered {
-                self.violate(|| format!("D4: {id} is delivered again as if for the first time"));
+                self.violate(|| {
+                    format!("D4: {id} is delivered again without the redelivered flag")
+                });
             }
             return;
         }
-        let last = self.first.insert(session, number).unwrap_or_default();
+        let last = self.first.insert(producer, number).unwrap_or_default();
         if number < last {
-            self.violate(|| format!("O1: publish {number} of {session:?} comes after {last}"));
+            self.violate(|| format!("O1: publish {number} of {producer:?} comes after {last}"));
         }
     }
 
-    /// A leader has committed an entry.
+    /// Records that a leader has committed an entry.
     pub(super) fn committed(&mut self, node: usize, index: OpIndex, entry: &Entry) {
         let at = usize::try_from(index.0 - 1).unwrap();
         match self.log.get(at) {
-            Some(known) if known == entry => return,
+            Some(existing) if existing == entry => return,
             Some(_) => {
-                return self.violate(|| format!("I2: node {node} commits another {index:?}"));
+                return self
+                    .violate(|| format!("I2: node {node} commits a different entry at {index:?}"));
             }
             None if at > self.log.len() => {
-                return self.violate(|| format!("I3: node {node} commits {index:?} behind a gap"));
+                return self.violate(|| format!("I3: node {node} commits {index:?} after a gap"));
             }
             None => self.log.push(entry.clone()),
         }
@@ -154,12 +172,12 @@ impl Checker {
         OpIndex(self.log.len() as u64)
     }
 
-    /// Whether everything that was confirmed has been consumed.
+    /// Returns whether every confirmed message has been acked.
     pub(super) fn is_drained(&self) -> bool {
         self.confirmed.iter().all(|id| self.acked.contains_key(id))
     }
 
-    /// The run is over: nothing is on its way any more.
+    /// Runs the final checks, once nothing is in flight.
     pub(super) fn at_end(&mut self) {
         if let Some(lost) = self.confirmed.iter().find(|id| !self.acked.contains_key(id)).copied() {
             self.violate(|| format!("D1: {lost} was confirmed and is lost"));

@@ -1,5 +1,5 @@
-//! Clients, and what their nodes do for them: publishes are numbered, kept until they are confirmed and sent again; consumers
-//! are attached to whoever leads.
+//! Clients and their origin nodes. Publishes are numbered, retained until confirmed, and resent.
+//! Consumers attach to the current leader.
 
 use super::content::Op;
 use super::world::{Event, Packet, World, id_of, index_of};
@@ -7,10 +7,10 @@ use crate::ids::{Epoch, ProducerId};
 use crate::replication::{Duplicates, PublishRange};
 use rand::Rng;
 
-/// Publishes that a client may have unconfirmed.
+/// The most unconfirmed publishes per client.
 const WINDOW: usize = 20;
 
-/// How long a node waits for a confirm before it sends again, in milliseconds.
+/// How long a node waits for a confirm before resending, in milliseconds.
 const RESEND_AFTER: u64 = 1_500;
 
 impl World {
@@ -19,11 +19,11 @@ impl World {
         Some(ProducerId { incarnation, channel: 1 })
     }
 
-    /// Who leads, as far as a node knows.
+    /// Returns the leader according to a node's applied metadata.
     fn believed_leader(&self, node: usize) -> Option<(usize, Epoch)> {
         let process = self.machines[node].process.as_ref()?;
-        let record = self.raft.state(process.seen).queue(self.queue)?;
-        Some((index_of(record.leader?.node), record.epoch))
+        let assignment = self.raft.state(process.seen).queue(self.queue)?;
+        Some((index_of(assignment.leader?.node), assignment.epoch))
     }
 
     pub(super) fn beat_clients(&mut self, node: usize, beats: u64) {
@@ -72,7 +72,8 @@ impl World {
     fn resend(&mut self, node: usize, session: ProducerId, leader: usize) {
         let Some(process) = &self.machines[node].process else { return };
         let Some((first, _)) = process.unconfirmed.front().copied() else { return };
-        // Confirms may come out of order, so there may be holes; they are filled, and known to the leader.
+        // Confirms may arrive out of order and leave holes, so resend each consecutive run
+        // separately.
         let mut runs: Vec<(u64, Vec<u32>)> = vec![(first, Vec::new())];
         for (number, id) in &process.unconfirmed {
             match runs.last_mut() {
@@ -114,7 +115,7 @@ impl World {
         if let Some(leading) = process.and_then(|process| process.leading.as_mut())
             && again
         {
-            // An earlier leader may have delivered them before it forgot them.
+            // An earlier leader may have delivered them before they were truncated.
             leading.seen.extend(new);
         }
         self.append(node, |replica, now, fx| replica.append(op, now, fx).ok());
@@ -145,14 +146,14 @@ impl World {
         self.at(takes, Event::ClientAcks { node, boot, id, from });
     }
 
-    /// An ack goes to whoever delivered, unless a later leader is known.
+    /// Sends an ack to the leader that delivered the message, unless a later leader is known.
     pub(super) fn client_acks(&mut self, node: usize, id: u32, from: (usize, Epoch)) {
         let later = self.believed_leader(node).filter(|(_, epoch)| *epoch > from.1);
         let (leader, _) = later.unwrap_or(from);
         self.send(node, leader, Packet::Acks { id });
     }
 
-    /// A node that everybody knows, for commands of operators.
+    /// Returns the node on which operators issue commands.
     pub(super) fn operator(&self) -> crate::ids::NodeId {
         id_of(0)
     }

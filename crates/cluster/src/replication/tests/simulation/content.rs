@@ -1,25 +1,25 @@
-//! What a queue of the simulation holds: messages that are numbers, in the order of the log.
+//! The simulated queue: numbered messages in log order.
 
 use crate::replication::{Entry, OpBytes, OpLog, Payload, PublishRange};
 use leveret_engine::OpIndex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A message. Never the same twice in a run.
+/// A message id, unique within a run.
 pub(super) type Id = u32;
 
 const PUBLISH: u8 = 0;
 const ACK: u8 = 1;
 
-/// The messages of a queue after an op.
+/// The queue's messages after some op.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Content {
     pub(super) applied: OpIndex,
     live: BTreeMap<(OpIndex, u32), Id>,
-    places: BTreeMap<Id, (OpIndex, u32)>,
+    positions: BTreeMap<Id, (OpIndex, u32)>,
 }
 
-/// An op of the queue.
+/// A queue op.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Op {
     Publish(Vec<Id>),
@@ -52,10 +52,10 @@ fn decode(bytes: &[u8]) -> Vec<u32> {
 }
 
 impl Content {
-    /// Applies the ops of a log up to one of them.
+    /// Applies the log up to `upto`.
     ///
     /// # Errors
-    /// What is wrong with the log.
+    /// Describes a missing entry.
     pub(super) fn follow(&mut self, log: &OpLog, upto: OpIndex) -> Result<(), String> {
         for index in (self.applied.0 + 1..=upto.0).map(OpIndex) {
             let entry = log.get(index).ok_or_else(|| format!("{index:?} is not in the log"))?;
@@ -67,7 +67,7 @@ impl Content {
     /// Applies the next op.
     ///
     /// # Errors
-    /// When it is another one.
+    /// If `index` is not the next one.
     pub(super) fn apply(&mut self, index: OpIndex, entry: &Entry) -> Result<(), String> {
         if index.0 != self.applied.0 + 1 {
             return Err(format!("{index:?} is applied after {:?}", self.applied));
@@ -77,13 +77,13 @@ impl Content {
             Some(Op::Publish(ids)) => {
                 for (n, id) in (0..).zip(ids) {
                     self.live.insert((index, n), id);
-                    self.places.insert(id, (index, n));
+                    self.positions.insert(id, (index, n));
                 }
             }
             Some(Op::Ack(ids)) => {
                 for id in ids {
-                    if let Some(place) = self.places.remove(&id) {
-                        self.live.remove(&place);
+                    if let Some(position) = self.positions.remove(&id) {
+                        self.live.remove(&position);
                     }
                 }
             }
@@ -93,10 +93,10 @@ impl Content {
     }
 
     pub(super) fn has(&self, id: Id) -> bool {
-        self.places.contains_key(&id)
+        self.positions.contains_key(&id)
     }
 
-    /// The messages in order, with the op that published each.
+    /// Returns the messages in order, each with the op that published it.
     pub(super) fn messages(&self) -> impl Iterator<Item = (OpIndex, Id)> + '_ {
         self.live.iter().map(|((index, _), id)| (*index, *id))
     }
@@ -105,12 +105,12 @@ impl Content {
         self.live.len()
     }
 
-    /// No message that an op before this one published is there.
+    /// Returns the op that published the oldest remaining message, or the next op if there is none.
     pub(super) fn oldest_live(&self) -> OpIndex {
         self.live.keys().next().map_or(OpIndex(self.applied.0 + 1), |(index, _)| *index)
     }
 
-    /// The bytes of a copy.
+    /// Encodes the contents as a snapshot.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let words = self
             .live
@@ -122,9 +122,9 @@ impl Content {
     pub(super) fn from_bytes(applied: OpIndex, bytes: &[u8]) -> Self {
         let mut content = Self { applied, ..Self::default() };
         for three in decode(bytes).chunks_exact(3) {
-            let place = (OpIndex(three[0].into()), three[1]);
-            content.live.insert(place, three[2]);
-            content.places.insert(three[2], place);
+            let position = (OpIndex(three[0].into()), three[1]);
+            content.live.insert(position, three[2]);
+            content.positions.insert(three[2], position);
         }
         content
     }

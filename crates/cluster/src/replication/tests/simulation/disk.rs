@@ -1,4 +1,4 @@
-//! A disk: what was synced stays, what was not may be lost from some write on.
+//! A simulated disk. Fsynced writes survive a crash, and any suffix of the others may be lost.
 
 use super::content::Content;
 use crate::ids::{Position, ProducerId, ReplicaId};
@@ -6,10 +6,10 @@ use crate::replication::{Entry, RecoveredReplica, WriteKind, WriteTicket};
 use leveret_engine::OpIndex;
 use std::collections::VecDeque;
 
-/// One copy of the queue on disk.
+/// The stored state of one replica.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    /// Group commits so far.
+    /// The number of the last group commit.
     pub(super) gcn: u64,
     rid: ReplicaId,
     lineage: u32,
@@ -19,11 +19,11 @@ pub(super) struct Disk {
     content: Content,
     entries: Vec<Entry>,
     tail: VecDeque<DiskWrite>,
-    /// How many writes of the tail are in the sync that is under way.
+    /// How many writes of the tail the running fsync covers.
     syncing: usize,
 }
 
-/// A write, and what else it tells.
+/// A write, with the replica identity that is stored alongside.
 #[derive(Clone, Debug)]
 pub(super) struct DiskWrite {
     pub(super) ticket: Option<WriteTicket>,
@@ -36,13 +36,13 @@ pub(super) struct DiskWrite {
 #[derive(Clone, Debug)]
 pub(super) enum DiskOp {
     Log(WriteKind),
-    /// Everything up to an entry, as one.
+    /// A checkpoint of everything up to `base`.
     Checkpoint {
         base: Position,
         content: Content,
         sessions: Vec<(ProducerId, u64)>,
     },
-    /// The same, and nothing of the log before it counts.
+    /// A checkpoint that also discards the whole log.
     Replace {
         base: Position,
         content: Content,
@@ -55,7 +55,7 @@ impl Disk {
         self.tail.push_back(write);
     }
 
-    /// Begins a sync of all that was written, if none is under way and there is something to sync.
+    /// Starts an fsync, unless one is running or nothing is unsynced. Returns whether it did.
     pub(super) fn begin_sync(&mut self) -> bool {
         if self.syncing > 0 || self.tail.is_empty() {
             return false;
@@ -64,7 +64,7 @@ impl Disk {
         true
     }
 
-    /// The sync is done: the last ticket that it covers.
+    /// Completes the fsync, and returns the last ticket that it covers.
     pub(super) fn end_sync(&mut self) -> Option<WriteTicket> {
         let n = std::mem::take(&mut self.syncing);
         let tickets = (0..n).filter_map(|_| self.apply_first());
@@ -73,18 +73,18 @@ impl Disk {
         last
     }
 
-    /// The process is gone, and of what was not synced the first `kept` writes are left.
-    pub(super) fn crash(&mut self, kept: usize) {
-        let kept = kept.min(self.tail.len());
-        for _ in 0..kept {
+    /// Simulates a crash in which the first `surviving` unsynced writes survive.
+    pub(super) fn crash(&mut self, surviving: usize) {
+        let surviving = surviving.min(self.tail.len());
+        for _ in 0..surviving {
             self.apply_first();
         }
-        self.gcn += u64::from(kept > 0);
+        self.gcn += u64::from(surviving > 0);
         self.tail.clear();
         self.syncing = 0;
     }
 
-    /// The copy is deleted.
+    /// Deletes the replica.
     pub(super) fn delete_replica(&mut self) {
         *self = Self { gcn: self.gcn, ..Self::default() };
     }
@@ -105,7 +105,9 @@ impl Disk {
             DiskOp::Log(WriteKind::Truncate { first }) => {
                 self.entries.truncate(usize::try_from(first.0 - 1 - self.base.index.0).unwrap());
             }
-            DiskOp::Log(WriteKind::Replace { .. }) => unreachable!("told with its content"),
+            DiskOp::Log(WriteKind::Replace { .. }) => {
+                unreachable!("a replace is written as DiskOp::Replace")
+            }
             DiskOp::Checkpoint { base, content, sessions } => {
                 let n = usize::try_from(base.index.0 - self.base.index.0).unwrap();
                 self.entries.drain(..n);
@@ -119,7 +121,7 @@ impl Disk {
         write.ticket
     }
 
-    /// What a process finds.
+    /// Returns the state that a new process recovers.
     pub(super) fn recovered(&self) -> (RecoveredReplica, Content) {
         let recovered = RecoveredReplica {
             rid: self.rid,
@@ -132,7 +134,7 @@ impl Disk {
         (recovered, self.content.clone())
     }
 
-    /// Whether these entries, of which the first has this index, are on it or went into its checkpoint.
+    /// Returns whether the checkpoint and the log together hold the expected entries up to `upto`.
     pub(super) fn holds(&self, upto: OpIndex, entry_at: impl Fn(OpIndex) -> Option<Entry>) -> bool {
         (self.base.index.0 + 1..=upto.0).map(OpIndex).all(|index| {
             let at = usize::try_from(index.0 - self.base.index.0 - 1).unwrap();

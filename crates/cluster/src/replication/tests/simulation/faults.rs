@@ -1,20 +1,21 @@
-//! What goes wrong, by the seed: processes end or hang, disks are slow, lost or set back, connections break one way or both,
-//! operators drain nodes, move leaders and change policies.
+//! Seeded fault injection. Processes crash or hang. Disks are slow, lost or rolled back. Links
+//! break in one or both directions. Operators drain nodes, move leaders and change policies.
 
 use super::world::{Event, World, id_of, index_of};
 use crate::ids::DataDirId;
 use crate::metadata::ClusterCommand;
 use rand::Rng;
 
-/// What is under way.
+/// The faults in progress.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
-    /// A disk was lost or set back. Nothing else fails until its node has registered: until then nobody can know of it, and
-    /// what is lost with a second fault nobody could keep.
+    /// The node whose disk was lost or rolled back. No other fault is injected until it has
+    /// registered: before that the cluster cannot know of the loss, and no protocol could survive a
+    /// second fault.
     disk_lost: Option<usize>,
 }
 
-/// Something that goes wrong, or is done about it.
+/// A scheduled fault or repair.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Heal,
@@ -29,7 +30,7 @@ impl World {
                     self.reconnect(from, to);
                 }
             }
-            // Planned before a disk was lost: the same as any other fault.
+            // Scheduled before the disk was lost, and suppressed like any other fault.
             Fault::Kill(_) if self.faults.disk_lost.is_some() => {}
             Fault::Kill(node) => self.crash(node, usize::MAX),
         }
@@ -47,11 +48,11 @@ impl World {
             }
             self.faults.disk_lost = None;
             if self.random.random_bool(0.5)
-                && let Some(record) = self.raft.now().queue(self.queue)
-                && let Some(leader) = record.leader.map(|leader| index_of(leader.node))
+                && let Some(assignment) = self.raft.now().queue(self.queue)
+                && let Some(leader) = assignment.leader.map(|leader| index_of(leader.node))
                 && leader != node
             {
-                // Right when the other copy has nothing.
+                // Crash the leader while the other replica is empty.
                 self.crash(leader, usize::MAX);
                 return self.restart(leader);
             }
@@ -66,16 +67,16 @@ impl World {
             10..20 => self.lose_power(node),
             20..23 => (0..self.machines.len()).for_each(|node| self.lose_power(node)),
             23..33 => {
-                let takes = self.random.random_range(300..9_000);
+                let duration = self.random.random_range(300..9_000);
                 let machine = &mut self.machines[node];
-                // A machine that is down has nothing that could hang.
+                // Only a running process can hang.
                 if machine.process.is_some() {
-                    machine.paused_until = machine.paused_until.max(self.now + takes);
+                    machine.paused_until = machine.paused_until.max(self.now + duration);
                 }
             }
             33..40 => {
-                let takes = self.random.random_range(500..6_000);
-                self.machines[node].slow_until = self.now + takes;
+                let duration = self.random.random_range(500..6_000);
+                self.machines[node].slow_until = self.now + duration;
             }
             40..60 => self.cut(node, other),
             60..66 => self.reconnect(node, other),
@@ -85,14 +86,14 @@ impl World {
             88..91 => self.change_policy(),
             91..93 => {
                 let machine = &self.machines[node];
-                let replica = (machine.store, machine.disk.clone());
-                self.machines[node].backup = Some(replica);
+                self.machines[node].backup = Some((machine.store, machine.disk.clone()));
             }
             _ => self.lose_disk(node),
         }
     }
 
-    /// Everything is well again from now on. What hangs does so to its end: what waits for that must not come after what is newer.
+    /// Heals all faults. A paused process stays paused to the end, so that its delayed events are
+    /// not overtaken by newer ones.
     fn end_faults(&mut self) {
         self.fault(Fault::Heal);
         for node in 0..self.machines.len() {
@@ -106,10 +107,10 @@ impl World {
         self.at(after, Event::Start { node });
     }
 
-    /// Of what was not synced, the first writes may be there.
+    /// Simulates a power loss, in which a random prefix of the unsynced writes survives.
     fn lose_power(&mut self, node: usize) {
-        let kept = self.random.random_range(0..=self.machines[node].disk.n_unsynced());
-        self.crash(node, kept);
+        let surviving = self.random.random_range(0..=self.machines[node].disk.n_unsynced());
+        self.crash(node, surviving);
         self.restart(node);
     }
 
@@ -138,14 +139,14 @@ impl World {
     }
 
     fn move_leader(&mut self, to: usize) {
-        let Some(record) = self.raft.now().queue(self.queue) else { return };
-        let (queue, to, epoch) = (self.queue, id_of(to), record.epoch);
+        let Some(assignment) = self.raft.now().queue(self.queue) else { return };
+        let (queue, to, epoch) = (self.queue, id_of(to), assignment.epoch);
         let from = self.random.random_range(0..self.machines.len());
         let command = ClusterCommand::Transfer { queue, to, epoch, stopped: false };
         self.propose(from, command);
     }
 
-    /// A policy that names other copies.
+    /// Changes the replication policy.
     fn change_policy(&mut self) {
         if self.raft.leader.is_none() {
             return;
@@ -167,30 +168,31 @@ impl World {
             && registered == state.node(id_of(node)).map(|node| node.incarnation)
     }
 
-    /// Whether a node is registered and its copy, if it has one, in sync.
-    fn is_whole(&self, node: usize) -> bool {
-        let record = self.raft.now().queue(self.queue).unwrap();
+    /// Returns whether a node is registered and its replica, if any, is in sync.
+    fn is_healthy(&self, node: usize) -> bool {
+        let assignment = self.raft.now().queue(self.queue).unwrap();
         self.is_registered(node)
-            && record.replica(id_of(node)).is_none_or(|replica| replica.is_in_sync())
+            && assignment.replica(id_of(node)).is_none_or(|replica| replica.is_in_sync())
     }
 
-    /// A disk is replaced by an empty one, or set back to what it was; only while all is well.
+    /// Replaces a disk with an empty one or rolls it back, but only while the cluster is healthy.
     fn lose_disk(&mut self, node: usize) {
         let n = self.machines.len();
-        let well = (0..n)
-            .all(|node| self.is_whole(node) && self.machines[node].paused_until <= self.now)
+        let is_cluster_healthy = (0..n)
+            .all(|node| self.is_healthy(node) && self.machines[node].paused_until <= self.now)
             && (0..n).all(|a| (0..n).all(|b| self.network.is_up(a, b)));
-        let record = self.raft.now().queue(self.queue).unwrap();
-        if !well || record.in_sync().count() < 2 {
+        let assignment = self.raft.now().queue(self.queue).unwrap();
+        if !is_cluster_healthy || assignment.in_sync().count() < 2 {
             return;
         }
-        // That a disk was set back is seen only by what its node has told of it since, and somebody else still knows.
-        let told = if self.raft.leader == Some(node) {
+        // A rollback is detectable only if the node has reported a later group commit, and a
+        // surviving node remembers that.
+        let reported = if self.raft.leader == Some(node) {
             self.raft.now().node(id_of(node)).map_or(0, |node| node.durable)
         } else {
             self.raft.last_durable(id_of(node))
         };
-        let backup = self.machines[node].backup.take().filter(|(_, disk)| disk.gcn < told);
+        let backup = self.machines[node].backup.take().filter(|(_, disk)| disk.gcn < reported);
         self.faults.disk_lost = Some(node);
         self.checker.stats.lost_disks += 1;
         self.crash(node, usize::MAX);

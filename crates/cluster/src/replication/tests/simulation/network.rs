@@ -1,10 +1,10 @@
-//! The network: every pair of nodes has a connection each way. Packets come late, and in order; when a connection breaks,
-//! what is on its way is lost.
+//! The simulated network: one connection per direction between each pair of nodes. Packets are
+//! delayed but stay in order, and those in flight are lost when a connection breaks.
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// The connections.
+/// The links between all nodes.
 #[derive(Debug)]
 pub(super) struct Network {
     n: usize,
@@ -14,9 +14,9 @@ pub(super) struct Network {
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
     cut: bool,
-    /// Grows when the connection breaks.
+    /// Increases whenever the connection breaks.
     generation: u32,
-    /// When the last packet arrives.
+    /// The arrival time of the last packet.
     last: u64,
 }
 
@@ -33,7 +33,7 @@ impl Network {
         from == to || !self.links[from * self.n + to].cut
     }
 
-    /// Whether packets go both ways.
+    /// Returns whether the link works in both directions.
     pub(super) fn talk(&self, a: usize, b: usize) -> bool {
         self.is_up(a, b) && self.is_up(b, a)
     }
@@ -44,7 +44,7 @@ impl Network {
         link.generation += 1;
     }
 
-    /// Everything works again; says which connections are new.
+    /// Restores all links, and returns those that were cut.
     pub(super) fn heal(&mut self) -> Vec<(usize, usize)> {
         let cut = (0..self.links.len()).filter(|at| self.links[*at].cut);
         let healed: Vec<_> = cut.map(|at| (at / self.n, at % self.n)).collect();
@@ -52,12 +52,13 @@ impl Network {
         healed
     }
 
-    /// The connection is made anew.
+    /// Breaks and re-establishes a connection.
     pub(super) fn reset(&mut self, from: usize, to: usize) {
         self.link(from, to).generation += 1;
     }
 
-    /// When a packet that is sent now arrives, and on which connection; never if there is none.
+    /// Returns the arrival time and connection generation of a packet sent now; `None` if the link
+    /// is cut.
     pub(super) fn send(
         &mut self,
         from: usize,

@@ -1,4 +1,5 @@
-//! One process: it registers, opens its copy, does what the copy wants done, and delivers what it leads.
+//! A simulated broker process. It registers, opens its replica, carries out the replica's effects,
+//! and delivers while it leads.
 
 use super::content::{Content, Op};
 use super::disk::{DiskOp, DiskWrite};
@@ -15,58 +16,58 @@ use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Messages that a consumer may have unacked.
+/// The most unacked messages per consumer.
 const PREFETCH: usize = 6;
 
-/// How long a consumer is not heard of before its messages go to others, in milliseconds.
+/// How long a consumer may be silent before its messages are requeued, in milliseconds.
 const CONSUMER_GONE_AFTER: u64 = 2_000;
 
-/// Bytes of one part of a copy.
+/// The size of a snapshot part, in bytes.
 const PART_BYTES: usize = 60;
 
-/// A process.
+/// The volatile state of a node.
 #[derive(Default)]
 pub(super) struct Process {
-    /// Its number, once it has one.
+    /// The incarnation, once registered.
     pub(super) incarnation: Option<Incarnation>,
-    /// The agreed state that it has to have seen before it does anything (rule R1).
-    reach: Option<usize>,
-    /// How much of what is agreed on it has seen.
+    /// The Raft index of its registration. Rule R1: it does nothing until it has applied that.
+    registered_at: Option<usize>,
+    /// The last Raft index that it has applied.
     pub(super) seen: usize,
-    asked_at: Option<u64>,
+    register_sent_at: Option<u64>,
     pub(super) replica: Option<Replica>,
-    /// What the queue held at the beginning of the log.
+    /// The queue's contents at the base of the log.
     checkpoint: Content,
-    /// What it held after what is committed.
+    /// The queue's contents at the commit index.
     pub(super) committed: Content,
     pub(super) leading: Option<LeaderState>,
     pub(super) lease: Lease,
     beats: u64,
     incoming: Option<(Position, Vec<u8>)>,
-    // The clients that are connected to it.
+    // The state of the local clients.
     pub(super) published: u64,
     pub(super) unconfirmed: VecDeque<(u64, u32)>,
     pub(super) sent_to: Option<(usize, Epoch)>,
     pub(super) progress_at: u64,
 }
 
-/// A queue that this process leads.
+/// The state of the queue while this process leads it.
 #[derive(Debug)]
 pub(super) struct LeaderState {
     pub(super) epoch: Epoch,
     pub(super) content: Content,
     visible: OpIndex,
     deliver_from: Timestamp,
-    /// Who has it.
+    /// The consumer node of each unacked message.
     unacked: BTreeMap<u32, usize>,
-    /// What may have been delivered before.
+    /// The messages that may have been delivered before.
     pub(super) seen: BTreeSet<u32>,
     consumers: BTreeMap<usize, (Incarnation, u64)>,
 }
 
 impl LeaderState {
     fn requeue(&mut self, of: usize) {
-        self.unacked.retain(|_, who| *who != of);
+        self.unacked.retain(|_, consumer| *consumer != of);
     }
 }
 
@@ -86,13 +87,13 @@ impl World {
         }
     }
 
-    /// A process ends, and some writes that were not synced with it.
-    pub(super) fn crash(&mut self, node: usize, kept: usize) {
+    /// Crashes a process. The first `surviving` unsynced writes survive.
+    pub(super) fn crash(&mut self, node: usize, surviving: usize) {
         let machine = &mut self.machines[node];
-        // Nothing waits for a process that has ended.
+        // A crash ends any pause.
         machine.paused_until = 0;
         if machine.process.take().is_some() {
-            machine.disk.crash(kept);
+            machine.disk.crash(surviving);
         }
         for other in (0..self.machines.len()).filter(|other| *other != node) {
             for (from, to) in [(node, other), (other, node)] {
@@ -117,28 +118,29 @@ impl World {
             return;
         }
         process.incarnation = Some(incarnation);
-        process.reach = Some(index);
+        process.registered_at = Some(index);
         self.apply_assignment(node, index);
     }
 
-    /// More of what is agreed on is known.
+    /// Applies the Raft log up to `index`.
     pub(super) fn apply_assignment(&mut self, node: usize, index: usize) {
         let queue = self.queue;
         let Some(process) = &mut self.machines[node].process else { return };
         process.seen = process.seen.max(index);
         let Some(incarnation) = process.incarnation else { return };
-        if process.reach.is_none_or(|reach| process.seen < reach) {
+        if process.registered_at.is_none_or(|registered_at| process.seen < registered_at) {
             return;
         }
         let state = self.raft.state(process.seen);
         let registered = state.node(id_of(node)).map(|node| node.incarnation).unwrap_or_default();
         if registered > incarnation {
-            // Another process has taken its place, or a second request for a number was granted: it starts again.
+            // A newer process has registered, or a duplicate registration was committed. This
+            // process restarts.
             self.crash(node, usize::MAX);
             return self.at(100, Event::Start { node });
         }
-        let Some(record) = state.queue(queue) else { return };
-        if record.replica(id_of(node)).is_none() {
+        let Some(assignment) = state.queue(queue) else { return };
+        if assignment.replica(id_of(node)).is_none() {
             let machine = &mut self.machines[node];
             machine.disk.delete_replica();
             if let Some(process) = &mut machine.process {
@@ -146,12 +148,12 @@ impl World {
             }
             return;
         }
-        let record = Arc::clone(record);
+        let assignment = Arc::clone(assignment);
         if process.replica.is_none() {
             self.open(node, incarnation);
         }
         self.with_replica(node, |replica, now, fx| {
-            replica.apply_assignment(&record, registered, now, fx)
+            replica.apply_assignment(&assignment, registered, now, fx)
         });
     }
 
@@ -163,7 +165,7 @@ impl World {
         process.replica = Some(replica);
     }
 
-    /// Lets a copy work, and does what it wants done.
+    /// Runs `work` on a replica and carries out its effects.
     pub(super) fn with_replica(
         &mut self,
         node: usize,
@@ -189,7 +191,7 @@ impl World {
         }
         self.sync(node);
         for happened in fx.happened {
-            self.note(node, happened);
+            self.handle_event(node, happened);
         }
         for (to, message) in fx.sends {
             self.send(node, index_of(to), Packet::Replica(message));
@@ -197,8 +199,8 @@ impl World {
         for isr_change in fx.alterations {
             self.propose(node, ClusterCommand::Alter(isr_change));
         }
-        for supply in fx.supplies {
-            self.send_snapshot_part(node, &supply);
+        for read in fx.supplies {
+            self.send_snapshot_part(node, &read);
         }
         self.deliver(node);
     }
@@ -248,10 +250,10 @@ impl World {
             return;
         }
         let slow = machine.slow_until > self.now;
-        let takes = if slow { 300..3_000 } else { 1..9 };
+        let duration = if slow { 300..3_000 } else { 1..9 };
         let boot = machine.boot;
-        let takes = self.random.random_range(takes);
-        self.at(takes, Event::Synced { node, boot });
+        let duration = self.random.random_range(duration);
+        self.at(duration, Event::Synced { node, boot });
     }
 
     pub(super) fn synced(&mut self, node: usize) {
@@ -262,13 +264,13 @@ impl World {
         self.sync(node);
     }
 
-    fn note(&mut self, node: usize, happened: ReplicaEvent) {
-        if let Err(why) = self.try_note(node, happened) {
-            self.checker.violate(|| format!("I6: node {node}: {why}"));
+    fn handle_event(&mut self, node: usize, happened: ReplicaEvent) {
+        if let Err(reason) = self.try_handle_event(node, happened) {
+            self.checker.violate(|| format!("I6: node {node}: {reason}"));
         }
     }
 
-    fn try_note(&mut self, node: usize, happened: ReplicaEvent) -> Result<(), String> {
+    fn try_handle_event(&mut self, node: usize, happened: ReplicaEvent) -> Result<(), String> {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         let Some(replica) = &process.replica else { return Ok(()) };
         match happened {
@@ -325,16 +327,17 @@ impl World {
         }
     }
 
-    /// A part of a copy: what the queue held at the beginning of the log, and the ops up to there.
-    fn send_snapshot_part(&mut self, node: usize, supply: &SnapshotRead) {
+    /// Reads and sends a snapshot part. The snapshot is the checkpoint plus the ops up to the
+    /// requested position.
+    fn send_snapshot_part(&mut self, node: usize, read: &SnapshotRead) {
         let Some(process) = &self.machines[node].process else { return };
         let Some(replica) = &process.replica else { return };
         let mut content = process.checkpoint.clone();
-        if let Err(why) = content.follow(replica.log(), supply.at.index) {
-            return self.checker.violate(|| format!("I6: node {node}: {why}"));
+        if let Err(reason) = content.follow(replica.log(), read.at.index) {
+            return self.checker.violate(|| format!("I6: node {node}: {reason}"));
         }
         let bytes = content.to_bytes();
-        let from = (supply.part as usize * PART_BYTES).min(bytes.len());
+        let from = (read.part as usize * PART_BYTES).min(bytes.len());
         let to = (from + PART_BYTES).min(bytes.len());
         let state: Arc<[u8]> = bytes[from..to].into();
         let last = to == bytes.len();
@@ -342,14 +345,14 @@ impl World {
         let process = self.machines[node].process.as_mut();
         let Some(replica) = process.and_then(|process| process.replica.as_mut()) else { return };
         let mut fx = Effects::default();
-        let follows = if last { NextPart::Nothing } else { NextPart::AtOnce };
-        replica.send_snapshot_part(supply, state, follows, now, &mut fx);
+        let next_part = if last { NextPart::Nothing } else { NextPart::AtOnce };
+        replica.send_snapshot_part(read, state, next_part, now, &mut fx);
         for (to, message) in fx.sends {
             self.send(node, index_of(to), Packet::Replica(message));
         }
     }
 
-    /// What is committed goes into a checkpoint, and the log before it goes.
+    /// Checkpoints the committed state and compacts the log.
     pub(super) fn checkpoint(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return };
@@ -364,7 +367,8 @@ impl World {
         let logged: Vec<_> =
             after.map(|at| replica.log().get(OpIndex(at)).unwrap().clone()).collect();
         if replica.compact(commit, usize::MAX) != commit || commit == before {
-            // A copy under way needs some of it. Then nothing is written, and the state is that at which the log begins now.
+            // A snapshot in transfer still needs entries. Write nothing, and only advance the
+            // in-memory checkpoint to the new base.
             let base = replica.log().base().index;
             for entry in logged {
                 let next = OpIndex(process.checkpoint.applied.0 + 1);
@@ -386,7 +390,7 @@ impl World {
         self.sync(node);
     }
 
-    /// What a process does from time to time.
+    /// Runs a process's periodic work.
     pub(super) fn beat(&mut self, node: usize) {
         let boot = self.machines[node].boot;
         let (gcn, store) = (self.machines[node].disk.gcn, self.machines[node].store);
@@ -409,10 +413,10 @@ impl World {
             }
             self.forget_consumers(node);
             self.beat_clients(node, beats);
-        } else if process.asked_at.is_none_or(|at| at + 1_500 <= self.now)
+        } else if process.register_sent_at.is_none_or(|at| at + 1_500 <= self.now)
             && let Some(leader) = self.raft.leader
         {
-            process.asked_at = Some(self.now);
+            process.register_sent_at = Some(self.now);
             self.send(node, leader, Packet::Register { boot, store, durable: gcn });
         }
         self.deliver(node);
@@ -436,9 +440,9 @@ impl World {
         let Some(leading) = process.and_then(|process| process.leading.as_mut()) else { return };
         let gone: Vec<_> = leading
             .consumers
-            .extract_if(.., |_, (_, heard)| *heard + CONSUMER_GONE_AFTER <= now)
+            .extract_if(.., |_, (_, last_seen)| *last_seen + CONSUMER_GONE_AFTER <= now)
             .collect();
-        gone.into_iter().for_each(|(who, _)| leading.requeue(who));
+        gone.into_iter().for_each(|(consumer, _)| leading.requeue(consumer));
     }
 
     pub(super) fn attach_here(&mut self, node: usize, from: usize, incarnation: Incarnation) {
@@ -452,7 +456,7 @@ impl World {
         self.deliver(node);
     }
 
-    /// Delivers what is visible to consumers that have room. Rule R14: with a lease only.
+    /// Delivers visible messages to consumers with spare prefetch. Rule R14: only with a lease.
     pub(super) fn deliver(&mut self, node: usize) {
         let now = self.clock(node);
         let anyway = Bug::DeliversWithoutLease.is_planted();
@@ -467,25 +471,26 @@ impl World {
             if index > leading.visible || leading.unacked.contains_key(&id) {
                 continue;
             }
-            let has = |who: &usize| leading.unacked.values().filter(|it| *it == who).count();
-            let Some(who) = leading.consumers.keys().copied().min_by_key(has) else { break };
-            if has(&who) >= PREFETCH {
+            let has =
+                |consumer: &usize| leading.unacked.values().filter(|it| *it == consumer).count();
+            let Some(consumer) = leading.consumers.keys().copied().min_by_key(has) else { break };
+            if has(&consumer) >= PREFETCH {
                 break;
             }
-            leading.unacked.insert(id, who);
-            out.push((who, id, !leading.seen.insert(id)));
+            leading.unacked.insert(id, consumer);
+            out.push((consumer, id, !leading.seen.insert(id)));
         }
         let epoch = leading.epoch;
-        for (who, id, redelivered) in out {
+        for (consumer, id, redelivered) in out {
             self.checker.delivered(node, epoch, id, redelivered);
-            self.send(node, who, Packet::Deliver { id, epoch });
+            self.send(node, consumer, Packet::Deliver { id, epoch });
         }
     }
 
     pub(super) fn acks_here(&mut self, node: usize, id: u32) {
         let process = self.machines[node].process.as_mut();
         let Some(leading) = process.and_then(|process| process.leading.as_mut()) else { return };
-        // An ack of a delivery by an earlier leader counts as well.
+        // An ack for an earlier leader's delivery is valid too.
         if !leading.content.has(id) {
             return;
         }
@@ -493,7 +498,7 @@ impl World {
         self.append(node, |replica, now, fx| replica.append(Op::ack(&[id]), now, fx).ok());
     }
 
-    /// Appends an op at a leader, and applies it there.
+    /// Appends an op on the leader and applies it there.
     pub(super) fn append(
         &mut self,
         node: usize,
@@ -507,9 +512,9 @@ impl World {
         let mut fx = Effects::default();
         if let Some(index) = work(replica, now, &mut fx)
             && let Some(entry) = replica.log().get(index)
-            && let Err(why) = leading.content.apply(index, entry)
+            && let Err(reason) = leading.content.apply(index, entry)
         {
-            return self.checker.violate(|| format!("I6: node {node}: {why}"));
+            return self.checker.violate(|| format!("I6: node {node}: {reason}"));
         }
         self.run_effects(node, fx);
     }

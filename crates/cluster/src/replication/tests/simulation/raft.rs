@@ -1,5 +1,5 @@
-//! Agreement, modelled: one list of commands, to which the node that leads it adds while it can talk to a majority. What
-//! openraft does to get there is tested elsewhere.
+//! A model of Raft: one command list, to which the leader appends while it can reach a majority.
+//! `consensus::raft::tests` covers the real implementation.
 
 use super::world::{Packet, World, id_of};
 use crate::bugs::Bug;
@@ -10,7 +10,7 @@ use leveret_engine::{Applied, QueueMeta};
 use rand::Rng;
 use std::sync::Arc;
 
-/// What is agreed on, and who leads the agreement.
+/// The committed states and the Raft leader.
 pub(super) struct RaftModel {
     /// The state after each command.
     states: Vec<Metadata>,
@@ -31,8 +31,8 @@ impl RaftModel {
         }
     }
 
-    /// A node of the first hour.
-    pub(super) fn found(&mut self, name: Arc<str>, role: NodeRole, store: DataDirId) {
+    /// Adds and registers an initial member.
+    pub(super) fn add_initial_node(&mut self, name: Arc<str>, role: NodeRole, store: DataDirId) {
         let added = self.apply(&ClusterCommand::AddNode { name, addresses: Vec::new(), role });
         let Some(ClusterReply::Added(node)) = added else { panic!("{added:?}") };
         self.apply(&ClusterCommand::Register { node, store, durable: 0 });
@@ -62,7 +62,7 @@ impl RaftModel {
         &self.states[index]
     }
 
-    /// What a node was last heard to have on disk.
+    /// Returns the last group commit that a node's heartbeats reported.
     pub(super) fn last_durable(&self, node: NodeId) -> u64 {
         self.controller.last_durable(node).unwrap_or_default()
     }
@@ -87,8 +87,9 @@ impl World {
         self.is_awake(node) && reached.count() > n / 2
     }
 
-    /// Leaders of the agreement come and go; the one there is decides who is alive, and tells the others what is agreed on.
-    pub(super) fn agree(&mut self) {
+    /// Elects a Raft leader if necessary, runs its controller, and sends the commit index to the
+    /// other nodes.
+    pub(super) fn tick_raft(&mut self) {
         if let Some(leader) = self.raft.leader
             && !self.has_majority(leader)
         {
@@ -110,9 +111,10 @@ impl World {
             self.raft.next_tick = self.now + 250;
             let now = self.clock(leader);
             let state = self.raft.now().clone();
-            // Some of those that are only cut off are behind a firewall that says they are gone.
+            // At times a firewall refuses the connections to a partitioned node, so that it looks
+            // crashed.
             let firewalls = (self.now / 1_000).is_multiple_of(2);
-            // A planted bug is found sooner where dead nodes keep what they lead for a while.
+            // Planted bugs show up sooner if dead nodes stay leaders for the full timeout.
             let silent = Bug::planted().is_some();
             let (machines, network) = (&self.machines, &self.network);
             let is_gone = |node: NodeId| {
@@ -137,11 +139,11 @@ impl World {
 
     pub(super) fn commit_command(&mut self, command: &ClusterCommand) -> Option<ClusterReply> {
         let reply = self.raft.apply(command);
-        self.log_trace(format!("{} agreed {command:?}: {reply:?}", self.now));
+        self.log_trace(format!("{} committed {command:?}: {reply:?}", self.now));
         reply
     }
 
-    /// A node asks for something to be agreed on.
+    /// Sends a proposal to the Raft leader.
     pub(super) fn propose(&mut self, node: usize, command: ClusterCommand) {
         if let Some(leader) = self.raft.leader {
             self.send(node, leader, Packet::Propose(command));
@@ -166,15 +168,19 @@ impl World {
         store: DataDirId,
         durable: u64,
     ) {
-        // A request of a process that has ended in the meantime came over a connection that ended with it.
+        // The request of a process that has since exited was lost with its connection.
         if !self.is_raft_leader(here) || self.machines[from].boot != boot {
             return;
         }
         let node = id_of(from);
-        if let Some(known) = self.raft.controller.last_durable(node)
+        if let Some(reported) = self.raft.controller.last_durable(node)
             && let Some(incarnation) = self.raft.now().node(node).map(|node| node.incarnation)
         {
-            self.commit_command(&ClusterCommand::NoteDurable { node, incarnation, durable: known });
+            self.commit_command(&ClusterCommand::NoteDurable {
+                node,
+                incarnation,
+                durable: reported,
+            });
         }
         let reply = self.commit_command(&ClusterCommand::Register { node, store, durable });
         if let Some(ClusterReply::Registered(incarnation)) = reply {

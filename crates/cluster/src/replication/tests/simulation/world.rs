@@ -1,4 +1,4 @@
-//! A run: what there is, what happens next, and the story of it.
+//! One simulation run: its state, event queue and trace.
 
 use super::checker::{Checker, RunStats};
 use super::disk::Disk;
@@ -18,29 +18,30 @@ use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
 
-/// How long there are faults, in milliseconds.
+/// How long faults are injected, in milliseconds.
 const FAULTS_UNTIL: u64 = 15_000;
 
-/// How long after that all has to be well again: fenced nodes are taken back, mirrors copied, publishes resent, and what
-/// is left consumed.
+/// The deadline for recovery: nodes unfenced, followers synced, publishes resent and all messages
+/// consumed.
 const QUIESCENT_BY: u64 = FAULTS_UNTIL + 60_000;
 
-/// Lines of the story that are shown of a run that went wrong.
+/// The number of trace lines shown for a failed run.
 const TRACE_LINES: usize = 150;
 
-/// What a run is.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Scenario {
     pub(super) seed: u64,
     pub(super) bug: Option<Bug>,
-    /// Nodes with messages, of three.
+    /// How many of the three nodes are data nodes.
     n_data: usize,
     policy: Vec<(&'static str, ParameterValue)>,
     quorum: bool,
 }
 
 impl Scenario {
-    /// The setting of a seed: two data nodes and a witness, or three; one of several policies.
+    /// Derives the scenario from a seed: two data nodes and a witness or three data nodes, and one
+    /// of several policies.
     pub(super) fn of(seed: u64, bug: Option<Bug>) -> Self {
         let all = || ("ha-mode", "all".into());
         let (policy, quorum) = match seed % 5 {
@@ -54,17 +55,17 @@ impl Scenario {
     }
 }
 
-/// How a run ended.
+/// The result of a run.
 pub(super) struct RunResult {
     pub(super) violation: Option<String>,
     pub(super) stats: RunStats,
-    /// A number that stands for everything that happened.
+    /// A hash of all events.
     pub(super) history: u64,
-    /// The last of what happened.
+    /// The end of the trace.
     pub(super) trace: String,
 }
 
-/// Something that happens at a time.
+/// A scheduled event.
 #[derive(Debug)]
 pub(super) enum Event {
     Arrives {
@@ -73,12 +74,12 @@ pub(super) enum Event {
         generation: u32,
         packet: Packet,
     },
-    /// The disk of a node has synced, in one life of its process.
+    /// A node's disk has completed an fsync that the process `boot` started.
     Synced {
         node: usize,
         boot: u32,
     },
-    /// A process does what it does from time to time.
+    /// A process runs its periodic work.
     Tick {
         node: usize,
         boot: u32,
@@ -88,10 +89,10 @@ pub(super) enum Event {
         node: usize,
         boot: u32,
         id: u32,
-        /// Who has delivered, and in which epoch.
+        /// The delivering leader and its epoch.
         from: (usize, crate::ids::Epoch),
     },
-    /// Those who agree look around.
+    /// The Raft model runs its periodic work.
     RaftTick,
     Start {
         node: usize,
@@ -100,7 +101,7 @@ pub(super) enum Event {
     NextFault,
 }
 
-/// What goes from node to node.
+/// A message between nodes.
 #[derive(Clone, Debug)]
 pub(super) enum Packet {
     Replica(ReplicaMessage),
@@ -117,23 +118,23 @@ pub(super) enum Packet {
     Acks { id: u32 },
 }
 
-/// One machine.
+/// One host, with its disk and at most one process.
 pub(super) struct Machine {
     pub(super) store: DataDirId,
     pub(super) disk: Disk,
-    /// The disk as it once was.
+    /// An earlier state of the disk, for a rollback.
     pub(super) backup: Option<(DataDirId, Disk)>,
     pub(super) slow_until: u64,
     pub(super) process: Option<Process>,
     pub(super) boot: u32,
-    /// It hangs until then.
+    /// The process hangs until this time.
     pub(super) paused_until: u64,
     clock_offset: u64,
-    /// How much faster than true time its clock is, in thousandths.
+    /// How much faster than true time the clock runs, in thousandths.
     clock_drift: i64,
 }
 
-/// Everything there is.
+/// The whole state of a run.
 pub(super) struct World {
     pub(super) now: u64,
     pub(super) random: StdRng,
@@ -159,9 +160,9 @@ pub(super) fn index_of(node: NodeId) -> usize {
     usize::try_from(node.0 - 1).unwrap()
 }
 
-/// Runs until all is at rest, or something is broken.
-pub(super) fn run(setting: Scenario) -> RunResult {
-    let mut world = World::new(&setting);
+/// Runs until the cluster is quiescent or an invariant is violated.
+pub(super) fn run(scenario: Scenario) -> RunResult {
+    let mut world = World::new(&scenario);
     while world.checker.violation.is_none() {
         if world.now > FAULTS_UNTIL && world.is_quiescent() {
             world.checker.at_end();
@@ -172,8 +173,8 @@ pub(super) fn run(setting: Scenario) -> RunResult {
             if world.is_empty() {
                 world.checker.at_end();
             }
-            let why = world.outstanding_work();
-            world.checker.violate(|| format!("L1: no rest: {why}"));
+            let reason = world.outstanding_work();
+            world.checker.violate(|| format!("L1: not quiescent: {reason}"));
             break;
         }
         world.step();
@@ -185,19 +186,19 @@ pub(super) fn run(setting: Scenario) -> RunResult {
 }
 
 impl World {
-    fn new(setting: &Scenario) -> Self {
-        let mut random = StdRng::seed_from_u64(setting.seed);
-        Bug::plant(setting.bug);
-        let mut queues = Queues::new(&setting.policy);
+    fn new(scenario: &Scenario) -> Self {
+        let mut random = StdRng::seed_from_u64(scenario.seed);
+        Bug::plant(scenario.bug);
+        let mut queues = Queues::new(&scenario.policy);
         let mut arguments = Table::new();
-        if setting.quorum {
+        if scenario.quorum {
             arguments.insert("x-queue-type", "quorum");
         }
         let queue = queues.declare("q", arguments);
         let mut raft = RaftModel::new();
         for node in 0..3 {
-            let role = if node < setting.n_data { NodeRole::Data } else { NodeRole::Witness };
-            raft.found(name_of(node as u64 + 1), role, store_of(node));
+            let role = if node < scenario.n_data { NodeRole::Data } else { NodeRole::Witness };
+            raft.add_initial_node(name_of(node as u64 + 1), role, store_of(node));
         }
         raft.declare(&queue, id_of(0));
         let machine = |node| Machine {
@@ -235,12 +236,12 @@ impl World {
         world
     }
 
-    /// Whether there are faults and publishers.
+    /// Returns whether faults and publishers are still active.
     pub(super) fn injects_faults(&self) -> bool {
         self.now < FAULTS_UNTIL
     }
 
-    /// What a node's clock shows.
+    /// Returns a node's local time.
     pub(super) fn clock(&self, node: usize) -> Timestamp {
         let machine = &self.machines[node];
         let now = i64::try_from(self.now).unwrap();
@@ -262,18 +263,18 @@ impl World {
         }
     }
 
-    /// What copies say survives being written and read.
+    /// Checks that a replica message survives encoding and decoding.
     fn check_bytes(&mut self, message: &ReplicaMessage) {
         let frame = Frame::Copies(vec![message.clone()]);
         let mut bytes = Vec::new();
         let written = frame.encode(1, &mut bytes);
         let read = Frame::decode(&bytes, PAYLOAD_BYTES_MAX);
         if written.is_err() || read != Ok(Some((frame, 1, bytes.len()))) {
-            self.checker.violate(|| format!("a message is changed on the way: {message:?}"));
+            self.checker.violate(|| format!("a message does not survive encoding: {message:?}"));
         }
     }
 
-    /// Adds a line to the story.
+    /// Adds a line to the trace.
     pub(super) fn log_trace(&mut self, line: String) {
         self.hasher.write(line.as_bytes());
         if self.trace.len() == TRACE_LINES {
@@ -284,10 +285,10 @@ impl World {
 
     fn step(&mut self) {
         let Some(((when, n), event)) = self.events.pop_first() else {
-            return self.checker.violate(|| "L1: nothing happens any more".into());
+            return self.checker.violate(|| "L1: the event queue is empty".into());
         };
         self.now = when;
-        // What hangs does it later.
+        // A paused process handles the event later.
         let node = match &event {
             Event::Arrives { to, .. } => Some(*to),
             Event::Synced { node, .. }
@@ -302,10 +303,10 @@ impl World {
             return;
         }
         self.log_trace(format!("{when} {event:?}"));
-        self.happen(event);
+        self.handle(event);
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) {
         match event {
             Event::Arrives { from, to, generation, packet } => {
                 if self.network.arrives(from, to, generation) {
@@ -319,7 +320,7 @@ impl World {
             }
             Event::Synced { .. } | Event::Tick { .. } | Event::ClientAcks { .. } => {}
             Event::RaftTick => {
-                self.agree();
+                self.tick_raft();
                 self.at(50, Event::RaftTick);
             }
             Event::Start { node } => self.start(node),
@@ -367,7 +368,7 @@ impl World {
         }
     }
 
-    /// A connection is new: what was on its way is lost, and both ends know.
+    /// Re-establishes a connection. Packets in flight are lost, and both ends are notified.
     pub(super) fn reconnect(&mut self, a: usize, b: usize) {
         for (from, to) in [(a, b), (b, a)] {
             self.network.reset(from, to);
@@ -380,26 +381,26 @@ impl World {
         self.outstanding_work().is_empty()
     }
 
-    /// Whether no copy has a message left.
+    /// Returns whether all replicas are empty.
     fn is_empty(&self) -> bool {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.map(|process| process.committed.len()).sum::<usize>() == 0
     }
 
-    /// What the leader has to do.
+    /// Returns the state of the newest leader.
     fn leading(&self) -> Option<&super::process::LeaderState> {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.filter_map(|process| process.leading.as_ref()).max_by_key(|it| it.epoch)
     }
 
-    /// What is not at rest.
+    /// Describes why the cluster is not quiescent; empty if it is.
     fn outstanding_work(&self) -> String {
-        let record = self.raft.now().queue(self.queue).unwrap();
+        let assignment = self.raft.now().queue(self.queue).unwrap();
         if !self.checker.is_drained() {
-            return format!("not everything that was confirmed is consumed: {record:?}");
+            return format!("some confirmed messages are not consumed: {assignment:?}");
         }
-        if record.replicas.iter().any(|replica| !replica.is_in_sync()) {
-            return format!("not all copies are in sync: {record:?}");
+        if assignment.replicas.iter().any(|replica| !replica.is_in_sync()) {
+            return format!("not all replicas are in sync: {assignment:?}");
         }
         for (node, machine) in self.machines.iter().enumerate() {
             let Some(process) = &machine.process else { return format!("node {node} is down") };
@@ -407,28 +408,30 @@ impl World {
                 return format!("node {node} waits for confirms");
             }
             let replica =
-                process.replica.as_ref().filter(|_| record.replica(id_of(node)).is_some());
+                process.replica.as_ref().filter(|_| assignment.replica(id_of(node)).is_some());
             let Some(replica) = replica else { continue };
             if process.committed.len() > 0 {
                 let left: Vec<_> = process.committed.messages().collect();
                 return format!("node {node} has {left:?} left; {:?}", self.leading());
             }
             if replica.log().end().index != self.checker.n_committed() {
-                return format!("the log of node {node} is not like the others");
+                return format!("the log of node {node} differs from the committed log");
             }
         }
         String::new()
     }
 
-    /// At rest, all copies are the same.
+    /// Checks that all in-sync replicas have the committed log on disk.
     fn compare_replicas(&mut self) {
-        let record = self.raft.now().queue(self.queue).unwrap();
+        let assignment = self.raft.now().queue(self.queue).unwrap();
         let upto = self.checker.n_committed();
-        for node in record.in_sync() {
+        for node in assignment.in_sync() {
             let node = index_of(node);
             let entry = |index| self.checker.committed_entry(index);
             if !self.machines[node].disk.holds(upto, entry) {
-                return self.checker.violate(|| format!("I4: node {node} has another log on disk"));
+                return self
+                    .checker
+                    .violate(|| format!("I4: node {node} has a different log on disk"));
             }
         }
     }
