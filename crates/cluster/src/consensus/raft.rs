@@ -10,6 +10,7 @@ mod leader;
 mod level;
 mod log;
 mod machine;
+mod membership;
 mod messages;
 mod network;
 mod proposals;
