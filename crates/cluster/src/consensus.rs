@@ -65,7 +65,7 @@ impl From<Result<Applied, BrokerError>> for TopologyOutcome {
     fn from(applied: Result<Applied, BrokerError>) -> Self {
         match applied {
             Ok(Applied { outcome, changes }) => {
-                let next = changes.iter().filter_map(Change::consequence).collect();
+                let next = changes.iter().filter_map(Change::follow_up_command).collect();
                 Self { outcome: Ok(outcome), next }
             }
             Err(error) => Self { outcome: Err(error), next: Vec::new() },

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use leveret_engine::view::AgreementView;
+use leveret_engine::view::RaftView;
 use leveret_engine::{Change, OpIndex, Timestamp, Topology};
 
 use crate::ids::{ConfigVersion, Epoch, Incarnation, NodeId, Position, ProducerId, ReplicaId};
@@ -226,7 +226,7 @@ impl RaftConsensus {
     /// Deprecated alias.
     #[deprecated(note = "renamed to `stats`")]
     #[inline]
-    pub fn figures(&self) -> AgreementView {
+    pub fn figures(&self) -> RaftView {
         self.stats()
     }
 

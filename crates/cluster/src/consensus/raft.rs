@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::thread::{JoinHandle, ThreadId};
 
-use leveret_engine::view::AgreementView;
+use leveret_engine::view::RaftView;
 use leveret_engine::{BrokerError, Command, Timestamp, TopologyConfig};
 use leveret_store::MetaStore;
 use openraft::{BasicNode, Raft, SnapshotPolicy};
@@ -244,7 +244,7 @@ impl RaftConsensus {
     }
 
     /// Returns the Raft statistics for the management API.
-    pub fn stats(&self) -> AgreementView {
+    pub fn stats(&self) -> RaftView {
         self.proposals.stats()
     }
 

@@ -104,7 +104,7 @@ impl RaftState {
         for (number, command) in (1..).zip(&state.commands) {
             let refused =
                 |error: BrokerError| SnapshotRefused { number, reason: error.to_string() };
-            topology.apply_agreed(command, Timestamp(0)).map_err(refused)?;
+            topology.apply_committed(command, Timestamp(0)).map_err(refused)?;
         }
         Ok(Self { topology, metadata: state.metadata.clone() })
     }
@@ -118,7 +118,7 @@ impl RaftState {
                 ApplyResult::Topology(TopologyOutcome::skipped())
             }
             MetadataEntry::Topology(command) => {
-                let applied = self.topology.apply_agreed(command, now);
+                let applied = self.topology.apply_committed(command, now);
                 if let Ok(applied) = &applied {
                     self.metadata.apply_topology_changes(&applied.changes, from, &mut changes);
                 }

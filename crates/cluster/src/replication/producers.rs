@@ -45,7 +45,7 @@ impl PublishSet {
         if range.start > self.last {
             return (range.end, false);
         }
-        let (end, missing) = self.missing.stretch(range.start..range.end.min(self.last + 1));
+        let (end, missing) = self.missing.leading_run(range.start..range.end.min(self.last + 1));
         (end, !missing)
     }
 

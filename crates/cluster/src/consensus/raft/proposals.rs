@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leveret_engine::view::AgreementView;
+use leveret_engine::view::RaftView;
 use leveret_engine::{BrokerError, Command, Timestamp};
 use openraft::{BasicNode, LogId, RaftMetrics};
 use parking_lot::Mutex;
@@ -51,7 +51,7 @@ pub(super) struct Proposals {
     transfer_to: Mutex<Option<NodeId>>,
     /// Whether this node is transferring leadership.
     is_transferring: AtomicBool,
-    stats: Mutex<AgreementView>,
+    stats: Mutex<RaftView>,
     status: Mutex<RaftStatus>,
 }
 
@@ -203,7 +203,7 @@ impl Proposals {
     }
 
     /// Returns the Raft statistics.
-    pub(super) fn stats(&self) -> AgreementView {
+    pub(super) fn stats(&self) -> RaftView {
         *self.stats.lock()
     }
 
@@ -231,7 +231,7 @@ impl Proposals {
         };
         let mut stats = self.stats.lock();
         let seconds = latency.map_or(stats.commit_latency_seconds, |latency| latency.as_secs_f64());
-        *stats = AgreementView {
+        *stats = RaftView {
             term: metrics.current_term,
             last_written: metrics.last_log_index.unwrap_or(0),
             last_applied: index(&metrics.last_applied),

@@ -104,7 +104,7 @@ impl Node {
 
 impl StateMachine for Node {
     fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
-        self.state.lock().topology.offer(command, now).transpose().map(TopologyOutcome::from)
+        self.state.lock().topology.submit(command, now).transpose().map(TopologyOutcome::from)
     }
     fn apply(&self, entry: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
         assert!(!self.panics.load(Ordering::SeqCst), "injected panic");
