@@ -18,6 +18,7 @@ mod frames;
 mod handshake;
 mod listen;
 mod peer;
+mod span;
 mod stream;
 
 use std::collections::BTreeMap;

@@ -8,6 +8,7 @@ use std::task::{Poll, Waker};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, timeout};
+use tracing::{Span, error};
 
 use super::calls::{LINK_TIMEOUT, PROBE_INTERVAL};
 use super::handshake::Connection;
@@ -44,12 +45,14 @@ struct Inner {
     sender_waker: Option<Waker>,
     /// The protocol version of the connection.
     version: u16,
+    /// The connection's span, which is entered only to log an error.
+    span: Option<Span>,
 }
 
 impl Outbox {
     /// Opens the outbox for a new connection with this protocol version.
-    pub(super) fn open(&self, version: u16) {
-        *self.inner.lock() = Inner { open: true, version, ..Inner::default() };
+    pub(super) fn open(&self, version: u16, span: Span) {
+        *self.inner.lock() = Inner { open: true, version, span: Some(span), ..Inner::default() };
     }
 
     /// Closes the outbox and drops its frames.
@@ -77,7 +80,8 @@ impl Outbox {
         // until the connection is re-established.
         let written = frame.encode_as(inner.version, 0, &mut inner.bytes);
         if let Err(error) = &written {
-            tracing::error!(node = %to, %error, "cannot encode frame; resetting the peer connection");
+            let _entered = inner.span.as_ref().map(Span::enter);
+            error!(node = %to, %error, "cannot encode frame; resetting the peer connection");
         }
         inner.broken = written.is_err();
         drop(inner);
@@ -240,7 +244,7 @@ mod tests {
         }
         let woken = Arc::new(Woken(AtomicBool::new(false)));
         let (outbox, waker) = (Outbox::default(), Waker::from(Arc::clone(&woken)));
-        outbox.open(VERSION);
+        outbox.open(VERSION, Span::none());
         let frame = Frame::Agreement(vec![0; OUTBOX_BYTES_MAX].into());
         (0..2).for_each(|_| outbox.push(NodeId(1), &frame));
         assert!(outbox.is_full(&waker));

@@ -35,6 +35,15 @@ pub(super) enum ConnectionKind {
 }
 
 impl ConnectionKind {
+    /// Returns the kind's name in log lines.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Calls => "calls",
+            Self::Frames => "frames",
+            Self::Streams => "stream",
+        }
+    }
+
     fn of(stream: u32) -> Option<Self> {
         match stream {
             1 => Some(Self::Calls),

@@ -7,10 +7,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tracing::{debug, warn};
+use tracing::{Instrument as _, Span, debug, warn};
 
 use super::handshake::{self, Connection, ConnectionKind, HANDSHAKE_TIMEOUT};
-use super::{Transport, calls, frames};
+use super::{Transport, calls, frames, span};
 use crate::ids::NodeId;
 use crate::wire::Hello;
 
@@ -30,14 +30,17 @@ pub(super) async fn run(transport: Weak<Transport>, listener: TcpListener) {
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {
-            Ok((socket, _)) => {
+            Ok((socket, address)) => {
                 let Some(transport) = transport.upgrade() else { return };
                 tokio::spawn(async move {
-                    let connection =
-                        timeout(HANDSHAKE_TIMEOUT, accept_handshake(&transport, socket)).await;
+                    let span = span::inbound(&address);
+                    let handshake = accept_handshake(&transport, socket).instrument(span.clone());
+                    let connection = timeout(HANDSHAKE_TIMEOUT, handshake).await;
                     drop(permit);
                     if let Ok(Some((connection, kind))) = connection {
-                        serve(&transport, connection, kind);
+                        let Hello { node, name, .. } = &connection.theirs;
+                        span::identify(&span, *node, Some(name), kind);
+                        serve(&transport, connection, kind, span);
                     }
                 });
             }
@@ -73,7 +76,7 @@ fn serve_stream(transport: &Transport, from: NodeId, connection: Connection) {
     }
 }
 
-fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind) {
+fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind, span: Span) {
     let from = connection.theirs.node;
     if kind == ConnectionKind::Streams {
         return serve_stream(transport, from, connection);
@@ -105,7 +108,7 @@ fn serve(transport: &Transport, connection: Connection, kind: ConnectionKind) {
             // There is no handler yet. The peer will retry.
             _ => return,
         };
-        debug!(node = %from, %ended, "inbound peer connection closed");
+        span.in_scope(|| debug!(node = %from, %ended, "inbound peer connection closed"));
     });
     incoming.push((key, task));
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
-use tracing::{debug, info, warn};
+use tracing::{Span, debug, info, warn};
 
 use super::calls::{self, PendingCall, QUEUED_CALLS_MAX};
 use super::frames::{self, Outbox};
 use super::handshake::{self, ConnectionKind, HandshakeError};
-use super::{FrameHandler, Transport};
+use super::{FrameHandler, Transport, span};
 use crate::ids::{Incarnation, NodeId};
 
 /// The first and the longest reconnect delay.
@@ -146,6 +146,10 @@ impl Backoff {
 }
 
 impl Dialer {
+    fn span(&self, name: Option<&str>, kind: ConnectionKind) -> Span {
+        span::outbound(self.node, name, &self.address, kind)
+    }
+
     /// Waits for `pause`, or until the peer dials this node.
     async fn wait_for_retry(&self, pause: Duration) {
         // Either outcome ends the wait.
@@ -181,6 +185,8 @@ impl Dialer {
         reachability: Arc<AtomicReachability>,
     ) {
         let mut backoff = Backoff::new();
+        // Failed attempts are logged with the name from the last connection.
+        let mut span = self.span(None, ConnectionKind::Calls);
         loop {
             let connection =
                 calls::reject_calls_during(&mut requests, self.connect(ConnectionKind::Calls))
@@ -188,12 +194,18 @@ impl Dialer {
             let pause = match connection {
                 None => return,
                 Some(Ok(connection)) => {
-                    info!(node = %self.node, name = %connection.theirs.name, protocol = connection.version(), "connected to peer");
+                    let (name, protocol) = (&connection.theirs.name, connection.version());
+                    span = self.span(Some(name), ConnectionKind::Calls);
+                    span.in_scope(
+                        || info!(node = %self.node, %name, protocol, "connected to peer"),
+                    );
                     backoff = Backoff::new();
                     reachability.set(Reachability::Connected);
                     let ended = calls::run_client(connection, &mut requests).await;
                     reachability.set(Reachability::Disconnected);
-                    backoff.failed(self.node, &format_args!("connection lost: {ended}"))
+                    span.in_scope(|| {
+                        backoff.failed(self.node, &format_args!("connection lost: {ended}"))
+                    })
                 }
                 Some(Err(error)) => {
                     let gone = matches!(error, HandshakeError::Gone { .. });
@@ -202,7 +214,7 @@ impl Dialer {
                     } else {
                         Reachability::Disconnected
                     });
-                    backoff.failed(self.node, &error)
+                    span.in_scope(|| backoff.failed(self.node, &error))
                 }
             };
             calls::reject_calls_during(&mut requests, self.wait_for_retry(pause)).await;
@@ -219,10 +231,12 @@ impl Dialer {
                 }
                 Some(Ok(connection)) => {
                     let incarnation = connection.theirs.incarnation;
-                    outbox.open(connection.version());
+                    let span = self.span(Some(&connection.theirs.name), ConnectionKind::Frames);
+                    outbox.open(connection.version(), span.clone());
                     let up = LinkGuard { node: self.node, outbox: &outbox, frames: &*to };
-                    to.up(self.node, incarnation);
+                    span.in_scope(|| to.up(self.node, incarnation));
                     let ended = frames::send(connection, &outbox).await;
+                    let _entered = span.enter();
                     drop(up);
                     debug!(node = %self.node, %ended, "outbound frame connection closed");
                 }

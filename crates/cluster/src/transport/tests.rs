@@ -301,3 +301,46 @@ async fn dialling_the_wrong_node_does_not_replace_a_connection() {
     assert_eq!(a.call_until_ok(2, 6).await, Frame::Heard { number: 106 });
     assert!(a.events.try_recv().is_err(), "the connection has ended");
 }
+
+/// Collects the log output of the test process.
+struct LogCapture;
+
+static CAPTURED: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+
+impl std::io::Write for LogCapture {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        CAPTURED.lock().extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn warning_carries_the_peer_span_at_log_level_warn() {
+    // A thread-local subscriber would race with other tests for tracing's callsite cache.
+    let subscriber = tracing_subscriber::fmt().with_env_filter("warn").with_ansi(false);
+    tracing::subscriber::set_global_default(subscriber.with_writer(|| LogCapture).finish())
+        .unwrap();
+    tracing::callsite::rebuild_interest_cache();
+
+    let (a, b) = (start(identity(1)).await, start(identity(77)).await);
+    a.transport.add_peer(NodeId(77), &b.address);
+    a.call_until_ok(77, 5).await;
+    b.transport.shutdown();
+
+    let span = format!(
+        r#"WARN peer{{direction="outbound" address={} id=77 name="rabbit@77" kind="calls"}}"#,
+        b.address
+    );
+    let log = || String::from_utf8_lossy(&CAPTURED.lock()).into_owned();
+    let is_expected = |line: &str| line.contains(&span) && line.contains("connection lost");
+    let logged = tokio::time::timeout(TIMEOUT, async {
+        while !log().lines().any(is_expected) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    assert!(logged.await.is_ok(), "{}", log());
+}
