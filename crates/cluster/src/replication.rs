@@ -2,7 +2,7 @@
 //!
 //! The queue's leader sends log entries to its followers. An entry is committed once every in-sync
 //! replica (ISR) has it on disk. The leader and the ISR are decided only through Raft, in
-//! [`Metadata`](crate::metadata::Metadata). So an epoch has at most one leader, and an out-of-sync
+//! [`crate::metadata`]. So an epoch has at most one leader, and an out-of-sync
 //! replica is promoted only by policy or by an operator.
 //!
 //! - [`Replica`] is the state machine of one replica, as leader or follower. It takes inputs and

@@ -111,7 +111,7 @@ pub enum ClusterCommand {
         /// The replica's node.
         node: NodeId,
     },
-    /// Records a node's Raft log watermark. It does not change [`Metadata`]; it lets peers detect a
+    /// Records a node's Raft log watermark. It does not change the metadata; it lets peers detect a
     /// node that returns with a shorter log.
     NoteLog {
         /// The node.

@@ -221,8 +221,9 @@ fn proxy_requests_keep_their_released_bytes() {
         ProxyRequest::HeldUp { queue, consumer },
         ProxyRequest::PutBack { queue, consumer, untaken: vec![range] },
     ];
-    let unwrap = |frame| if let Frame::Ask(Epoch(2), ask) = frame { Some(ask) } else { None };
-    check_frames("proxy-requests", &all, |ask| Frame::Ask(Epoch(2), ask), unwrap);
+    let unwrap =
+        |frame| if let Frame::Ask(Epoch(2), request) = frame { Some(request) } else { None };
+    check_frames("proxy-requests", &all, |request| Frame::Ask(Epoch(2), request), unwrap);
 }
 
 #[test]
@@ -256,6 +257,6 @@ fn proxy_events_keep_their_released_bytes() {
         ProxyEvent::Recall { queue, consumer },
     ];
     all.extend(responses.map(|told| ProxyEvent::Answer { request: REQUEST, queue, told }));
-    let unwrap = |frame| if let Frame::Tell(tell) = frame { Some(tell) } else { None };
+    let unwrap = |frame| if let Frame::Tell(event) = frame { Some(event) } else { None };
     check_frames("proxy-events", &all, Frame::Tell, unwrap);
 }

@@ -276,7 +276,7 @@ impl Progress {
         self.flow = match self.flow {
             Flow::Probe { prev, .. } => Flow::Probe { prev, requested: false },
             Flow::Stream { .. } => Flow::Probe { prev: self.received, requested: false },
-            copy @ Flow::Snapshot { .. } => copy,
+            snapshot @ Flow::Snapshot { .. } => snapshot,
         };
     }
 

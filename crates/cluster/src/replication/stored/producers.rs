@@ -41,7 +41,7 @@ impl Producers {
     /// Decodes positions, and returns the bytes after them.
     ///
     /// # Errors
-    /// [`Unreadable`].
+    /// [`ReplicaDecodeError`].
     pub fn read(bytes: &[u8]) -> Result<(Self, &[u8]), ReplicaDecodeError> {
         let (all, rest) =
             postcard::take_from_bytes::<Vec<Encoded>>(bytes).map_err(|_| ReplicaDecodeError)?;

@@ -109,14 +109,14 @@ impl Cluster {
             store: DataDirId(node.into()),
             durable: Arc::new(|| 0),
         };
-        let (tell, failed) = sync_channel(1);
+        let (sender, failed) = sync_channel(1);
         let opening = RaftOptions {
             store: Arc::clone(&host.store) as _,
             config: TopologyConfig::default(),
             first: first(),
             now: NOW,
             member: Some(member),
-            failed: Box::new(move |reason| drop(tell.send(reason))),
+            failed: Box::new(move |reason| drop(sender.send(reason))),
         };
         let max = if release == Release::New { FeatureLevel(u8::MAX) } else { FeatureLevel::V0 };
         let OpenedRaft { state, consensus, .. } =
