@@ -204,9 +204,9 @@ fn delayed_messages_can_be_listed_and_cancelled() {
     ctl(&data, &["cancel_delayed", "later", cells[0]]);
     let named = ["ctl", "--data-dir", data.to_str().unwrap()];
     let refused = |arguments: &[&str]| fails(&[&named[..], arguments].concat());
-    assert!(refused(&["cancel_delayed", "later", cells[0]]).contains("it was taken back"));
+    assert!(refused(&["cancel_delayed", "later", cells[0]]).contains("already routed"));
     assert!(refused(&["list_delayed", "none"]).contains("'none' in vhost '/' does not exist"));
-    assert!(refused(&["list_delayed", "amq.direct"]).contains("is not x-delayed-message"));
+    assert!(refused(&["list_delayed", "amq.direct"]).contains("is not of type x-delayed"));
 }
 
 #[test]
