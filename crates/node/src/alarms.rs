@@ -11,8 +11,9 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::{FeatureLevel, Incarnation, NodeId};
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::wire::Frame;
 use leveret_engine::Timestamp;
 use leveret_engine::view::{Alarm, PeerAlarm};
 use leveret_frontend::Event;

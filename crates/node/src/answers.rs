@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::Proposed;
+use leveret_cluster::ProposalResult;
 use leveret_engine::command::Outcome;
-use leveret_engine::view::DeleteOnly;
+use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, QueueDeclare, QueueKind, QueueMeta, Timestamp,
 };
@@ -29,7 +29,11 @@ impl Node {
         channel: ChannelKey,
         command: Command,
         now: Timestamp,
-        reply: impl Fn(&Self, Proposed, Timestamp) -> Option<Answer> + Clone + Send + Sync + 'static,
+        reply: impl Fn(&Self, ProposalResult, Timestamp) -> Option<Answer>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
     ) -> Option<Answer> {
         let command = match handle.details() {
             Some(client) => command.by(&client.connection.user),
@@ -43,10 +47,10 @@ impl Node {
         }
         let reply_later = reply.clone();
         // It is applied later if it has to wait for a deletion.
-        let is_transient = matches!(command.deed(), Command::DeclareExchange(it) if !it.durable);
+        let is_transient = matches!(command.inner(), Command::DeclareExchange(it) if !it.durable);
         let (told, client) = (self.remote.last_sent(), handle);
         let (node, handle) = (self.weak(), Arc::clone(handle));
-        let later = Box::new(move |proposed: Proposed| {
+        let later = Box::new(move |proposed: ProposalResult| {
             if let Some(node) = node.upgrade()
                 && let Some(answer) = reply_later(&node, proposed, now)
                 && let Some(answer) = match is_transient {
@@ -72,7 +76,7 @@ impl Node {
         counts: Counts,
         now: Timestamp,
     ) -> Option<Answer> {
-        if let Err(error) = check_delete(counts, DeleteOnly { if_unused, if_empty }) {
+        if let Err(error) = check_delete(counts, DeleteConditions { if_unused, if_empty }) {
             return Some(Answer::Deleted(Err(error(meta.resource()))));
         }
         // rabbitmq: who deletes a stream is not told how much was in it

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_engine::settings::{DeadLetterStrategy, QueueKind};
-use leveret_engine::{DeathReason, Deaths};
+use leveret_engine::{DeathCount, DeathReason};
 
 /// Every case that there can be, and how many there were.
-pub(crate) struct DeathCounters(Vec<(Deaths, AtomicU64)>);
+pub(crate) struct DeathCounters(Vec<(DeathCount, AtomicU64)>);
 
 impl Default for DeathCounters {
     fn default() -> Self {
@@ -15,27 +15,29 @@ impl Default for DeathCounters {
         for kind in [QueueKind::Classic, QueueKind::Quorum] {
             for reason in DeathReason::ALL {
                 for strategy in [None, Some(most), Some(least)] {
-                    cases.push(Deaths { kind, reason: Some(reason), strategy, n: 0 });
+                    cases.push(DeathCount { kind, reason: Some(reason), strategy, n: 0 });
                 }
             }
-            cases.push(Deaths { kind, reason: None, strategy: Some(least), n: 0 });
+            cases.push(DeathCount { kind, reason: None, strategy: Some(least), n: 0 });
         }
         Self(cases.into_iter().map(|case| (case, AtomicU64::new(0))).collect())
     }
 }
 
 impl DeathCounters {
-    pub(crate) fn add(&self, deaths: Deaths) {
-        let case = Deaths { n: 0, ..deaths };
+    pub(crate) fn add(&self, deaths: DeathCount) {
+        let case = DeathCount { n: 0, ..deaths };
         if let Some((_, n)) = self.0.iter().find(|(own, _)| *own == case) {
             n.fetch_add(deaths.n, Ordering::Relaxed);
         }
     }
 
     /// All of them.
-    pub(crate) fn all(&self) -> Vec<Deaths> {
-        let told =
-            |(case, n): &(Deaths, AtomicU64)| Deaths { n: n.load(Ordering::Relaxed), ..*case };
+    pub(crate) fn all(&self) -> Vec<DeathCount> {
+        let told = |(case, n): &(DeathCount, AtomicU64)| DeathCount {
+            n: n.load(Ordering::Relaxed),
+            ..*case
+        };
         self.0.iter().map(told).collect()
     }
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use leveret_engine::drops::Dropped;
 use leveret_engine::exchange::deduplication::Candidate;
-use leveret_engine::{ChannelKey, ConnectionId, Passage, SettleOutcome, Settled, Timestamp};
+use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, ConnectionId, RouteDecision, Timestamp};
 use leveret_frontend::Screening;
 use parking_lot::Mutex;
 
@@ -46,12 +46,12 @@ pub(crate) struct Dedup {
 impl Dedup {
     /// Whether an answer of a queue is for a tracked publish.
     #[inline]
-    pub(crate) fn owns(settled: &Settled) -> bool {
+    pub(crate) fn owns(settled: &Confirm) -> bool {
         settled.channel == DEDUP_CHANNEL
     }
 
     /// Notes that a queue refuses tracked publishes only because its leader changed.
-    pub(crate) fn mark_retryable(&self, settled: &Settled) {
+    pub(crate) fn mark_retryable(&self, settled: &Confirm) {
         self.tracker.lock().mark_retryable(settled);
     }
 
@@ -62,9 +62,9 @@ impl Dedup {
         candidate: &Candidate,
         screening: &mut Screening,
         now: Timestamp,
-    ) -> Passage {
+    ) -> RouteDecision {
         let passage = self.tracker.lock().screen(exchange, candidate, &mut screening.ticket, now);
-        screening.is_duplicate |= passage == Passage::Duplicate;
+        screening.is_duplicate |= passage == RouteDecision::Duplicate;
         passage
     }
 }
@@ -81,8 +81,8 @@ impl Node {
     ) -> (ChannelKey, u64) {
         self.dedup.tracker.lock().routed(ticket, n_queues, confirm);
         // Routing counts as one answer, so that a publish without queues finishes too.
-        let outcome = SettleOutcome::Accepted;
-        turn.tracked.push(Settled { channel: DEDUP_CHANNEL, first_tag: ticket, n: 1, outcome });
+        let outcome = ConfirmOutcome::Accepted;
+        turn.tracked.push(Confirm { channel: DEDUP_CHANNEL, first_tag: ticket, n: 1, outcome });
         (DEDUP_CHANNEL, ticket)
     }
 

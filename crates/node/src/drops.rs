@@ -12,7 +12,7 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_cluster::replication::Notice;
+use leveret_cluster::metadata::MetadataEvent;
 use leveret_engine::drops::{DropCause, DropSite, DropTotal, Dropped};
 use leveret_engine::{Command, Effects, Queue, QueueId, Timestamp};
 use parking_lot::Mutex;
@@ -124,9 +124,9 @@ impl Node {
 
     /// Records the stale promotions that make this node a leader. A promotion that is replayed
     /// from the log names an earlier incarnation as the leader, so it is not counted again.
-    pub(crate) fn record_stale_promotions(&self, notices: &[Notice], now: Timestamp) {
+    pub(crate) fn record_stale_promotions(&self, notices: &[MetadataEvent], now: Timestamp) {
         for notice in notices {
-            if let Notice::UncleanPromotion { queue, .. } = notice
+            if let MetadataEvent::UncleanPromotion { queue, .. } = notice
                 && self.leads(*queue)
                 && let Some(meta) = self.queue_meta(*queue)
             {
@@ -167,10 +167,10 @@ impl Node {
 /// Sends on the dead letters of a queue that is being deleted and reports its other messages, if
 /// this replica leads it.
 pub(crate) fn report_deletion(cell: &QueueCell, queue: &Queue, fx: &mut Effects) {
-    if queue.leads() {
+    if queue.is_leader() {
         let is_unused = cell.deleting.load(Ordering::Relaxed);
         let cause = if is_unused { DropCause::QueueUnused } else { DropCause::QueueDeleted };
-        let n_saved = queue.flush_letters(fx);
+        let n_saved = queue.flush_dead_letters(fx);
         queue.report_drop(cause, queue.n_messages() - n_saved, fx);
     }
 }

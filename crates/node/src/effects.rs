@@ -6,14 +6,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::replication::{NodeId, SessionId};
+use leveret_cluster::ids::{NodeId, ProducerId};
 use leveret_engine::drops::{DropCause, Dropped};
-use leveret_engine::exchange::delay::Due;
-use leveret_engine::queue::ops::OpIndex;
+use leveret_engine::exchange::delay::DueMessage;
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::settings::DeadLetterStrategy;
 use leveret_engine::{
-    Block, ChannelKey, ConfirmRun, ConnectionId, ConsumerId, DeadLetter, Effects, Exchange,
-    Incoming, Queue, QueueId, QueueMeta, Routable, Routed, SettleOutcome, Settled, Timestamp,
+    Block, ChannelKey, Confirm, ConfirmOutcome, ConfirmRun, ConnectionId, ConsumerId, DeadLetter,
+    Effects, Exchange, PublishBatch, Queue, QueueId, QueueMeta, Routable, Routed, Timestamp,
 };
 use leveret_frontend::{Event, Screening};
 use smallvec::SmallVec;
@@ -46,7 +46,7 @@ pub(crate) struct Turn<'a> {
     fx: Effects,
     dead_letters: VecDeque<DeadLetter>,
     /// Messages whose time has come.
-    due: VecDeque<Due>,
+    due: VecDeque<DueMessage>,
     /// Dead letters whose queues are to be told what became of them.
     letter_outcomes: Vec<LetterOutcome>,
     /// Holds the journal's open group until the dead letters are in their queues.
@@ -55,9 +55,9 @@ pub(crate) struct Turn<'a> {
     /// Consumers of other nodes that have something to take.
     ready_remote: SmallVec<[ConsumerId; 2]>,
     /// Answers to sessions, and who gives them.
-    producer_confirms: Vec<(QueueId, SessionId, Settled)>,
+    producer_confirms: Vec<(QueueId, ProducerId, Confirm)>,
     /// Answers for publishes through deduplication exchanges.
-    pub(crate) tracked: Vec<Settled>,
+    pub(crate) tracked: Vec<Confirm>,
     /// Work for the proxies, oldest first.
     proxy_work: VecDeque<ProxyWork>,
 }
@@ -69,7 +69,7 @@ pub(crate) enum ProxyWork {
     /// Admits the new consumers that waited until the existing ones had resumed after a failover.
     AdmitConsumers(QueueId),
     /// Tells a queue's leader that a producer has ended, with all its publishes confirmed.
-    EndProducer(QueueId, SessionId),
+    EndProducer(QueueId, ProducerId),
 }
 
 /// What a turn brings about for the connection whose turn it is.
@@ -134,7 +134,7 @@ impl Turn<'_> {
     /// Confirms a message whose queue was deleted meanwhile: that is how a deletion answers what was outstanding.
     // rabbitmq: publisher confirms
     pub(crate) fn confirm_at_once(&mut self, channel: ChannelKey, tag: u64) {
-        let settled = Settled { channel, first_tag: tag, n: 1, outcome: SettleOutcome::Accepted };
+        let settled = Confirm { channel, first_tag: tag, n: 1, outcome: ConfirmOutcome::Accepted };
         if Dedup::owns(&settled) {
             self.tracked.push(settled);
         } else if let Some((_, own)) = &mut self.local {
@@ -196,12 +196,12 @@ impl Node {
         }
         for settled in turn.fx.settled.drain(..) {
             if LetterTracker::owns(&settled) {
-                if settled.outcome == SettleOutcome::Rejected && !self.leads(cell.id) {
+                if settled.outcome == ConfirmOutcome::Rejected && !self.leads(cell.id) {
                     self.letters.retry_if_refused(&settled);
                 }
                 self.letters.confirm(&settled, |answered| turn.letter_outcomes.push(answered));
             } else if Dedup::owns(&settled) {
-                if settled.outcome == SettleOutcome::Rejected && !self.leads(cell.id) {
+                if settled.outcome == ConfirmOutcome::Rejected && !self.leads(cell.id) {
                     self.dedup.mark_retryable(&settled);
                 }
                 turn.tracked.push(settled);
@@ -237,7 +237,7 @@ impl Node {
     }
 
     /// Tells a publisher what became of its messages: a client of this node, or letters.
-    pub(crate) fn confirm_publisher(&self, settled: Settled, turn: &mut Turn<'_>) {
+    pub(crate) fn confirm_publisher(&self, settled: Confirm, turn: &mut Turn<'_>) {
         if LetterTracker::owns(&settled) {
             self.letters.confirm(&settled, |answered| turn.letter_outcomes.push(answered));
             return;
@@ -335,7 +335,7 @@ impl Node {
     }
 
     /// Routes a message whose time has come. Without a target it is gone.
-    fn release_delayed(&self, due: &Due, turn: &mut Turn<'_>) {
+    fn release_delayed(&self, due: &DueMessage, turn: &mut Turn<'_>) {
         let (block, keys) = (due.released(turn.now), due.routing_keys());
         let message = InternalMessage { exchange: &due.exchange, keys: &keys, block: &block };
         let (queue, position) = (due.source, due.position);
@@ -382,7 +382,7 @@ impl Node {
         let confirm = self.tracked_confirm(screening, cells.len(), Some(confirm), turn);
         for cell in cells {
             let confirms = SmallVec::from_iter(confirm);
-            let incoming = Incoming { block: message.block.clone(), confirms };
+            let incoming = PublishBatch { block: message.block.clone(), confirms };
             self.publish(&cell, None, incoming, turn);
         }
     }
@@ -407,10 +407,10 @@ impl Node {
         let now = turn.now;
         self.with_queue(&cell, turn, |queue, fx| {
             // After a failover the next leader sends the letter again and decides on it.
-            if let Some(cause) = dropped.filter(|_| queue.leads()) {
+            if let Some(cause) = dropped.filter(|_| queue.is_leader()) {
                 queue.report_drop(cause, 1, fx);
             }
-            queue.letter_answered(letter.position, taken, now, fx);
+            queue.confirm_dead_letter(letter.position, taken, now, fx);
         });
     }
 
@@ -452,8 +452,10 @@ impl Node {
     fn send_to(&self, targets: Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
         let confirm = self.tracked_confirm(targets.screening, targets.cells.len(), None, turn);
         for cell in &targets.cells {
-            let incoming =
-                Incoming { block: message.block.clone(), confirms: SmallVec::from_iter(confirm) };
+            let incoming = PublishBatch {
+                block: message.block.clone(),
+                confirms: SmallVec::from_iter(confirm),
+            };
             self.publish(cell, None, incoming, turn);
         }
     }
@@ -472,7 +474,7 @@ impl Node {
         };
         let topology = self.topology.read();
         let Some(vhost) = topology.vhost(vhost) else { return targets };
-        let routable = Routable::of_record(&message.block.record(0), message.keys);
+        let routable = Routable::from_record(&message.block.record(0), message.keys);
         let mut routed = Routed::new(self.random_seed());
         let pass = |exchange: &Exchange| {
             let keep = || message.block.clone();

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use foldhash::HashMap;
-use leveret_cluster::replication::wire::dedup::ExchangeName;
-use leveret_engine::exchange::Kept;
+use leveret_cluster::wire::dedup::ExchangeName;
+use leveret_engine::exchange::RetainedMessage;
 use leveret_engine::exchange::deduplication::{Candidate, SeenKeys, Stamp, StampedKey};
 use leveret_engine::{
-    BindingSpec, Block, Destination, Exchange, ExchangeState, Incoming, Passage, QueueId,
+    BindingSpec, Block, Destination, Exchange, ExchangeState, PublishBatch, QueueId, RouteDecision,
     Timestamp, Topology,
 };
 use leveret_frontend::Screening;
@@ -119,7 +119,7 @@ pub(crate) struct Replay {
     vhost: Arc<str>,
     to: ReplayTo,
     /// Oldest first.
-    messages: Vec<Kept>,
+    messages: Vec<RetainedMessage>,
 }
 
 enum ReplayTo {
@@ -146,14 +146,14 @@ impl Node {
         screening: &mut Screening,
         now: Timestamp,
         keep: impl FnOnce() -> Block,
-    ) -> Passage {
+    ) -> RouteDecision {
         let Some(cell) = self.exchanges.find(&exchange.vhost, &exchange.name) else {
-            return Passage::Route;
+            return RouteDecision::Route;
         };
         let candidate = cell.candidate(properties, now);
         if screening.is_preview && (candidate.is_some() || cell.state.lock().history().is_some()) {
             screening.is_deferred = true;
-            return Passage::Route;
+            return RouteDecision::Route;
         }
         match candidate {
             Some(candidate) => self.dedup.screen(&cell, &candidate, screening, now),
@@ -168,9 +168,9 @@ impl Node {
         properties: &[u8],
         now: Timestamp,
         keep: impl FnOnce() -> Block,
-    ) -> Passage {
+    ) -> RouteDecision {
         let Some(cell) = self.exchanges.find(&exchange.vhost, &exchange.name) else {
-            return Passage::Route;
+            return RouteDecision::Route;
         };
         self.pass_cell(&cell, properties, now, keep)
     }
@@ -181,11 +181,11 @@ impl Node {
         properties: &[u8],
         now: Timestamp,
         keep: impl FnOnce() -> Block,
-    ) -> Passage {
+    ) -> RouteDecision {
         let mut state = cell.state.lock();
-        match state.pass(properties, now, keep) {
+        match state.admit(properties, now, keep) {
             // In a cluster every node has in memory what came its way: its publishers wait for no other.
-            Passage::Kept if self.membership().is_some() => Passage::Route,
+            RouteDecision::Kept if self.membership().is_some() => RouteDecision::Route,
             passage => passage,
         }
     }
@@ -211,7 +211,7 @@ impl Node {
         let exchanges = self.exchanges.inner.read();
         let stored = exchanges.by_name.iter().filter_map(|((vhost, name), cell)| {
             let exchange = topology.vhost(vhost)?.exchange(name)?;
-            let own = exchange.own_queue().filter(|_| !exchange.kind.delays())?;
+            let own = exchange.backing_queue().filter(|_| !exchange.kind.delays())?;
             Some((Arc::clone(cell), self.queues.get(topology.queue(vhost, &own)?.id)?))
         });
         stored.collect()
@@ -252,15 +252,15 @@ impl Node {
             ReplayTo::Queue(id) => {
                 let Some(cell) = self.queues.get(*id) else { return };
                 for message in &replay.messages {
-                    let block = message.renewed(now);
-                    let incoming = Incoming { block, confirms: SmallVec::new() };
+                    let block = message.to_replay_block(now);
+                    let incoming = PublishBatch { block, confirms: SmallVec::new() };
                     self.publish(&cell, None, incoming, turn);
                 }
             }
             ReplayTo::Exchange(name) => {
                 // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
                 for message in replay.messages.iter().rev() {
-                    let (block, keys) = (message.renewed(now), message.routing_keys());
+                    let (block, keys) = (message.to_replay_block(now), message.routing_keys());
                     let message = InternalMessage { exchange: name, keys: &keys, block: &block };
                     self.send(&replay.vhost, &message, |_| true, turn);
                 }

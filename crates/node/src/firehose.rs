@@ -1,7 +1,7 @@
 //! Publishes copies of messages to the firehose of their vhost.
 // rabbitmq: rabbit_trace
 
-use leveret_engine::firehose::{Copy, EXCHANGE, Event, Sighting};
+use leveret_engine::firehose::{EXCHANGE, Event, Observation, TraceMessage};
 use leveret_frontend::{Tap, TapEvent};
 
 use crate::effects::{InternalMessage, Turn};
@@ -17,7 +17,7 @@ impl Node {
         self.send_diagnostic(tap.vhost, &message, turn);
     }
 
-    fn firehose_copy(&self, tap: &Tap<'_>, connection: &str) -> Option<Copy> {
+    fn firehose_copy(&self, tap: &Tap<'_>, connection: &str) -> Option<TraceMessage> {
         let topology = self.topology.read();
         let name = |id| topology.queue_by_id(id).map(|queue| &*queue.name);
         let routed: Vec<&str>;
@@ -30,7 +30,7 @@ impl Node {
                 Event::Delivered { queue: name(queue)?, redelivered }
             }
         };
-        let seen = Sighting {
+        let seen = Observation {
             node: &self.name,
             vhost: tap.vhost,
             connection,
@@ -38,6 +38,6 @@ impl Node {
             user: tap.user,
             event,
         };
-        Copy::of(&tap.record, &seen)
+        TraceMessage::new(&tap.record, &seen)
     }
 }

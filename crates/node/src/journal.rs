@@ -33,10 +33,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
+use leveret_cluster::ids::ProducerId;
 use leveret_cluster::replication::stored::Producers;
-use leveret_cluster::replication::{Numbers, SessionId, Ticket};
+use leveret_cluster::replication::{PublishSet, WriteTicket};
 use leveret_engine::QueueId;
-use leveret_engine::queue::ops::{LoggedOp, Op, OpIndex, Trace};
+use leveret_engine::queue::storage::ops::{DiskFootprint, LoggedOp, Op, OpIndex};
 use leveret_store::Slot;
 use parking_lot::{Condvar, Mutex};
 
@@ -128,7 +129,7 @@ struct OpenGroup {
     entries: Vec<Entry>,
     bytes: usize,
     /// Producer positions whose ops are about to be appended.
-    staged: Vec<(QueueId, SessionId, Numbers)>,
+    staged: Vec<(QueueId, ProducerId, PublishSet)>,
     /// Slots of queues that are gone.
     dropped: Vec<Slot>,
     /// Slots that are to be read out before they go.
@@ -166,7 +167,7 @@ enum Content {
     /// The ops of a queue that has no other copy.
     Ops(Vec<LoggedOp>),
     /// What a copy keeps: up to which entry and under which ticket.
-    Replica { writes: Vec<ReplicaWrite>, last: OpIndex, ticket: Ticket },
+    Replica { writes: Vec<ReplicaWrite>, last: OpIndex, ticket: WriteTicket },
 }
 
 /// What a queue's cell remembers for the journal.
@@ -228,7 +229,7 @@ impl JournalState {
 impl Journal {
     /// Takes the ops of a queue, whose lock the caller holds; not those that the disk need not hear of.
     pub(crate) fn append(&self, cell: &Arc<QueueCell>, ops: &mut Vec<LoggedOp>) {
-        let bytes: usize = ops.iter().filter(|it| it.trace != Trace::None).map(size).sum();
+        let bytes: usize = ops.iter().filter(|it| it.trace != DiskFootprint::None).map(size).sum();
         if bytes == 0 {
             return ops.clear();
         }

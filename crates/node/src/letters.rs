@@ -2,7 +2,7 @@
 // rabbitmq: quorum queues, at-least-once dead lettering
 
 use leveret_engine::drops::DropCause;
-use leveret_engine::{ChannelKey, ConfirmRun, ConnectionId, QueueId, Seq, SettleOutcome, Settled};
+use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, ConfirmRun, ConnectionId, QueueId, Seq};
 use parking_lot::Mutex;
 
 use crate::id_map::IdMap;
@@ -70,12 +70,12 @@ impl LetterTracker {
     }
 
     /// Whether an answer is one for a dead letter.
-    pub(crate) fn owns(settled: &Settled) -> bool {
+    pub(crate) fn owns(settled: &Confirm) -> bool {
         settled.channel == LETTER_CHANNEL
     }
 
     /// Marks letters whose target refused them only because its leader changed.
-    pub(crate) fn retry_if_refused(&self, settled: &Settled) {
+    pub(crate) fn retry_if_refused(&self, settled: &Confirm) {
         let mut inner = self.inner.lock();
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             let waiting = inner.waiting.get_mut(&ticket);
@@ -86,11 +86,11 @@ impl LetterTracker {
     }
 
     /// Takes in answers; those that were the last of their letters are told.
-    pub(crate) fn confirm(&self, settled: &Settled, mut told: impl FnMut(LetterOutcome)) {
+    pub(crate) fn confirm(&self, settled: &Confirm, mut told: impl FnMut(LetterOutcome)) {
         let mut inner = self.inner.lock();
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             let Some(waiting) = inner.waiting.get_mut(&ticket) else { continue };
-            waiting.refused |= settled.outcome == SettleOutcome::Rejected;
+            waiting.refused |= settled.outcome == ConfirmOutcome::Rejected;
             waiting.n -= 1;
             if waiting.n == 0
                 && let Some(Waiting { letter, refused, .. }) = inner.waiting.remove(&ticket)
@@ -107,8 +107,8 @@ impl LetterTracker {
 mod tests {
     use super::*;
 
-    fn answer(ticket: u64, outcome: SettleOutcome) -> Settled {
-        Settled { channel: LETTER_CHANNEL, first_tag: ticket, n: 1, outcome }
+    fn answer(ticket: u64, outcome: ConfirmOutcome) -> Confirm {
+        Confirm { channel: LETTER_CHANNEL, first_tag: ticket, n: 1, outcome }
     }
 
     #[test]
@@ -128,9 +128,9 @@ mod tests {
             });
             told.get(before).copied()
         };
-        assert_eq!(settle(runs[0].first_tag, SettleOutcome::Rejected), None);
-        assert_eq!(settle(runs[1].first_tag, SettleOutcome::Accepted), Some((1, true)));
-        assert_eq!(settle(runs[0].first_tag, SettleOutcome::Accepted), Some((0, false)));
-        assert_eq!(settle(runs[0].first_tag, SettleOutcome::Accepted), None);
+        assert_eq!(settle(runs[0].first_tag, ConfirmOutcome::Rejected), None);
+        assert_eq!(settle(runs[1].first_tag, ConfirmOutcome::Accepted), Some((1, true)));
+        assert_eq!(settle(runs[0].first_tag, ConfirmOutcome::Accepted), Some((0, false)));
+        assert_eq!(settle(runs[0].first_tag, ConfirmOutcome::Accepted), None);
     }
 }

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use foldhash::HashSet;
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::proxy::{Ask, Tell, Told};
-use leveret_cluster::replication::{Message, NodeId};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::replication::ReplicaMessage;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
 use leveret_engine::{ConsumerId, QueueId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -91,13 +92,12 @@ impl Link {
 /// The bytes of messages in a frame.
 fn payload_bytes(frame: &Frame) -> usize {
     match frame {
-        Frame::Copies(messages) => messages.iter().map(Message::byte_len).sum(),
-        Frame::Ask(_, Ask::Publish { block, .. }) | Frame::Tell(Tell::Reply { block, .. }) => {
-            block.len()
-        }
+        Frame::Copies(messages) => messages.iter().map(ReplicaMessage::byte_len).sum(),
+        Frame::Ask(_, ProxyRequest::Publish { block, .. })
+        | Frame::Tell(ProxyEvent::Reply { block, .. }) => block.len(),
         Frame::Tell(
-            Tell::Deliver { messages, .. }
-            | Tell::Answer { told: Told::Got(Some((messages, _))), .. },
+            ProxyEvent::Deliver { messages, .. }
+            | ProxyEvent::Answer { told: ProxyResponse::Got(Some((messages, _))), .. },
         ) => messages.block.len(),
         _ => 0,
     }
@@ -148,7 +148,12 @@ impl Links {
     }
 
     /// Queues the replication messages of one queue, or parks them until the link has room.
-    pub(crate) fn send_replication(&self, to: NodeId, queue: QueueId, messages: Vec<Message>) {
+    pub(crate) fn send_replication(
+        &self,
+        to: NodeId,
+        queue: QueueId,
+        messages: Vec<ReplicaMessage>,
+    ) {
         let frame = Frame::Copies(messages);
         let mut inner = self.inner.lock();
         let Some(link) = inner.up.get_mut(&to) else { return };

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use foldhash::HashMap;
-use leveret_engine::auth::{LogIn, LoginCounts, LoginProof, LoginProtocol, Tokens};
+use leveret_engine::auth::{Credentials, LoginCounts, LoginProtocol, LoginRequest, TokenValidator};
 use leveret_engine::{AuthError, PeerAddress, Timestamp, User};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -17,7 +17,7 @@ const FAILURES_COUNT_MS: u64 = 60_000;
 const ADDRESSES_MAX: usize = 10_000;
 
 /// The counts of this node.
-pub(crate) struct Logins(Mutex<Inner>, OnceLock<Arc<dyn Tokens>>);
+pub(crate) struct Logins(Mutex<Inner>, OnceLock<Arc<dyn TokenValidator>>);
 
 struct Inner {
     /// Failed logins of an address within the time they count, after which it is held back.
@@ -47,9 +47,13 @@ impl Logins {
     }
 
     /// The user of a token, if the login shows one and tokens are read here.
-    fn by_token(&self, login: &LogIn<'_>, now: Timestamp) -> Option<Result<Arc<User>, AuthError>> {
+    fn by_token(
+        &self,
+        login: &LoginRequest<'_>,
+        now: Timestamp,
+    ) -> Option<Result<Arc<User>, AuthError>> {
         let tokens = self.1.get()?;
-        let LoginProof::Password(password) = login.proof else { return None };
+        let Credentials::Password(password) = login.proof else { return None };
         let token = str::from_utf8(password).ok().filter(|text| is_token(text))?;
         Some(tokens.user(token, now).map(Arc::new).map_err(AuthError::from))
     }
@@ -97,7 +101,7 @@ impl Node {
     ///
     /// # Errors
     /// [`AuthError`]; clients are not told which.
-    pub fn log_in(&self, login: &LogIn<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
+    pub fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
         // Everybody on this machine has the same address, and so have all who come through a proxy on it.
         if !login.loopback && self.logins.0.lock().is_held_back(login.address, now) {
             self.logins.0.lock().counts(login.protocol).failed += 1;
@@ -105,8 +109,10 @@ impl Node {
         }
         let peer = PeerAddress { loopback: login.loopback };
         let user = self.logins.by_token(login, now).unwrap_or_else(|| match login.proof {
-            LoginProof::Password(password) => self.check_password(login.user, password, peer),
-            LoginProof::Certificate => self.topology.read().authenticate_external(login.user, peer),
+            Credentials::Password(password) => self.check_password(login.user, password, peer),
+            Credentials::Certificate => {
+                self.topology.read().authenticate_external(login.user, peer)
+            }
         });
         let mut logins = self.logins.0.lock();
         let Ok(_) = &user else {
@@ -125,7 +131,7 @@ impl Node {
     }
 
     /// From now on passwords that are bearer tokens are read by `tokens`, once and for all.
-    pub fn set_tokens(&self, tokens: Arc<dyn Tokens>) {
+    pub fn set_tokens(&self, tokens: Arc<dyn TokenValidator>) {
         // Only the server does it, when it starts.
         let _ = self.logins.1.set(tokens);
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_engine::queue::ops::OpIndex;
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::{ChannelKey, ConsumerId, QueueDeclare};
 use leveret_frontend::Event;
 use parking_lot::Mutex;

@@ -4,8 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
-use leveret_cluster::replication::{ClusterCommand, Metadata};
-use leveret_cluster::{DecidedDone, Done, MetaConsensus, Proposed, StateMachine};
+use leveret_cluster::metadata::{ClusterCommand, Metadata};
+use leveret_cluster::{
+    ClusterCallback, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
+};
 use leveret_engine::auth::User;
 use leveret_engine::{Command, ConnectionId, ConsumerId, QueueId, QueueMeta, Timestamp, Topology};
 use leveret_frontend::{ConnectionConfig, Event, Mechanism, Peer, Protocol};
@@ -135,7 +137,7 @@ impl Node {
     pub fn new(config: NodeConfig, now: Timestamp) -> Arc<Self> {
         let mut topology = config.topology;
         if let Some(me) = config.membership {
-            topology.number_transient(me.incarnation.0 as u32);
+            topology.init_transient_ids(me.incarnation.0 as u32);
         }
         let node = Arc::new_cyclic(|me: &Weak<Self>| Self {
             me: Weak::clone(me),
@@ -305,7 +307,12 @@ impl Node {
     }
 
     /// Proposes a change of the topology. `Some` is the outcome; with `None` it is told to `done`, later.
-    pub fn propose(&self, command: Command, now: Timestamp, done: Done) -> Option<Proposed> {
+    pub fn propose(
+        &self,
+        command: Command,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let pending = self.topology.read().pending_deletion(&command);
         if let Some(deletion) = pending {
             self.declare_after(deletion, command, now, done);
@@ -319,7 +326,7 @@ impl Node {
         &self,
         command: ClusterCommand,
         now: Timestamp,
-        done: DecidedDone,
+        done: ClusterCallback,
     ) {
         self.meta.decide(command, now, done);
     }

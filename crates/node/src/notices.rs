@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_cluster::replication::NodeId;
+use leveret_cluster::ids::NodeId;
 use leveret_engine::command::Change;
-use leveret_engine::notice::clients::{ClientFacts, ConsumerFacts};
-use leveret_engine::notice::{EVENT_EXCHANGE, EVENT_VHOST, Event, Notice};
+use leveret_engine::event::clients::{ClientInfo, ConsumerInfo};
+use leveret_engine::event::{EVENT_EXCHANGE, EVENT_VHOST, Event, EventMessage};
 use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, Topology};
 use leveret_frontend::ConnectionEnd;
 
@@ -38,8 +38,13 @@ impl Watched {
 }
 
 impl Node {
-    pub(crate) fn publish_notice(&self, vhost: &str, notice: Option<Notice>, turn: &mut Turn<'_>) {
-        let Some(Notice { exchange, key, block }) = notice else { return };
+    pub(crate) fn publish_notice(
+        &self,
+        vhost: &str,
+        notice: Option<EventMessage>,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(EventMessage { exchange, key, block }) = notice else { return };
         self.send_diagnostic(
             vhost,
             &InternalMessage { exchange, keys: &[&key], block: &block },
@@ -49,7 +54,7 @@ impl Node {
 
     /// Tells whoever listens what happened.
     pub(crate) fn publish_event(&self, event: Event, turn: &mut Turn<'_>) {
-        let notice = event.notice(turn.now);
+        let notice = event.into_message(turn.now);
         self.publish_notice(EVENT_VHOST, notice, turn);
     }
 
@@ -58,7 +63,7 @@ impl Node {
         &self,
         handle: &ConnectionHandle,
         turn: &mut Turn<'_>,
-        event: impl FnOnce(&ClientFacts<'_>) -> Event,
+        event: impl FnOnce(&ClientInfo<'_>) -> Event,
     ) {
         if self.watched.is_listened()
             && let Some(shape) = handle.details()
@@ -96,12 +101,14 @@ impl Node {
     ) {
         let (connection, queue) = (spec.channel.connection, &meta.name);
         let node = &self.name_or_own(Some(node_of_id(connection.0)));
-        let consumer = ConsumerFacts { node, vhost: &meta.vhost, queue, spec };
-        if let Some(event) = consumer.lost_queue(&meta.settings, by) {
+        let consumer = ConsumerInfo { node, vhost: &meta.vhost, queue, spec };
+        if let Some(event) = consumer.queue_deleted(&meta.settings, by) {
             self.publish_event(event, turn);
         }
         if let Some(handle) = self.connections.get(connection) {
-            self.publish_client_event(&handle, turn, |client| client.lost_consumer(queue, spec));
+            self.publish_client_event(&handle, turn, |client| {
+                client.cancelled_by_broker(queue, spec)
+            });
         }
     }
 
@@ -123,9 +130,9 @@ impl Node {
         &'a self,
         shape: &'a ConnectionDetails,
         handle: &'a ConnectionHandle,
-    ) -> ClientFacts<'a> {
+    ) -> ClientInfo<'a> {
         let info = &shape.connection;
-        ClientFacts {
+        ClientInfo {
             id: handle.id,
             peer: &info.peer,
             local: &handle.endpoints.local,
@@ -151,10 +158,10 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         self.publish_client_event(handle, turn, |client| {
-            ClientFacts { user, vhost, ..*client }.logged_in()
+            ClientInfo { user, vhost, ..*client }.logged_in()
         });
         self.publish_client_event(handle, turn, |client| {
-            ClientFacts { user, vhost, ..*client }.connected()
+            ClientInfo { user, vhost, ..*client }.connected()
         });
     }
 
@@ -169,7 +176,7 @@ impl Node {
         let refused = matches!(end, ConnectionEnd::LoginRefused { .. });
         if let ConnectionEnd::LoginRefused { user, reason } = end {
             self.publish_client_event(handle, turn, |client| {
-                ClientFacts { user, ..*client }.login_refused(reason)
+                ClientInfo { user, ..*client }.login_refused(reason)
             });
         }
         if refused || was_open {

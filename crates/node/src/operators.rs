@@ -11,12 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
 
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::{ClusterCommand, Dated, Metadata, NodeId, NodeRecord, Notice};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::{ClusterCommand, Metadata, MetadataEvent, NodeInfo, TimedEvent};
+use leveret_cluster::wire::Frame;
 use leveret_engine::Timestamp;
 use leveret_engine::command::Change;
-use leveret_engine::notice::EVENT_VHOST;
-use leveret_engine::notice::cluster::{ClusterEvent, ClusterNotice};
+use leveret_engine::event::EVENT_VHOST;
+use leveret_engine::event::cluster::{ClusterEvent, ClusterEventInfo};
 use parking_lot::Mutex;
 
 use crate::effects::Turn;
@@ -98,7 +99,7 @@ impl Node {
     /// time, so that it knows what the others do.
     pub(crate) fn record_cluster_events(
         &self,
-        notices: &[Notice],
+        notices: &[MetadataEvent],
         forgotten: Option<&Arc<str>>,
         at: Timestamp,
     ) {
@@ -106,9 +107,9 @@ impl Node {
             return;
         }
         self.record_stale_promotions(notices, at);
-        let in_words = |notice: &Notice| {
+        let in_words = |notice: &MetadataEvent| {
             let (dated, notice) =
-                (Dated { at, notice: *notice }, self.describe(notice, forgotten)?);
+                (TimedEvent { at, notice: *notice }, self.describe(notice, forgotten)?);
             Some(PendingClusterEvent { dated, notice })
         };
         let notices: Vec<_> = notices.iter().filter_map(in_words).collect();
@@ -134,7 +135,7 @@ impl Node {
         if self.watched.is_listened() {
             let mut turn = Turn::new(now);
             for untold in &publish {
-                let event = untold.notice.event().notice(untold.at());
+                let event = untold.notice.event().into_message(untold.at());
                 self.publish_notice(EVENT_VHOST, event, &mut turn);
             }
             self.finish(&mut turn);
@@ -154,12 +155,12 @@ impl Node {
         let metadata = self.peers.metadata();
         let own = metadata.node(me.node)?;
         let longer =
-            |(_, node): &(_, &NodeRecord)| node.is_live() && node.incarnation < me.incarnation;
+            |(_, node): &(_, &NodeInfo)| node.is_live() && node.incarnation < me.incarnation;
         let is_up = own.is_live() && own.incarnation == me.incarnation;
         is_up.then(|| metadata.nodes().filter(longer).count() as u64)
     }
 
-    fn mark_sent(&self, told: Vec<Dated>) {
+    fn mark_sent(&self, told: Vec<TimedEvent>) {
         if told.is_empty() {
             return;
         }
@@ -170,7 +171,7 @@ impl Node {
     }
 
     /// Another node has told operators something.
-    pub(crate) fn receive_sent_events(&self, told: &[Dated]) {
+    pub(crate) fn receive_sent_events(&self, told: &[TimedEvent]) {
         self.operators.outbox.lock().mark_sent_by_peer(told);
     }
 
@@ -214,7 +215,11 @@ impl Node {
     }
 
     /// `None` for what is gone again.
-    fn describe(&self, notice: &Notice, forgotten: Option<&Arc<str>>) -> Option<ClusterNotice> {
+    fn describe(
+        &self,
+        notice: &MetadataEvent,
+        forgotten: Option<&Arc<str>>,
+    ) -> Option<ClusterEventInfo> {
         use ClusterEvent as E;
         let metadata = self.peers.metadata();
         let name = |id: NodeId| -> Arc<str> {
@@ -227,16 +232,16 @@ impl Node {
             (event, node, None, detail)
         };
         let (event, node, queue, detail) = match notice {
-            Notice::NodeAdded(id) => of_node(E::NodeJoined, *id, "has joined the cluster"),
-            Notice::NodeUp(id) => of_node(E::NodeUp, *id, "is up"),
-            Notice::NodeDown(id) => of_node(E::NodeDown, *id, "is down"),
-            Notice::NodeLostData(id) => {
+            MetadataEvent::NodeAdded(id) => of_node(E::NodeJoined, *id, "has joined the cluster"),
+            MetadataEvent::NodeUp(id) => of_node(E::NodeUp, *id, "is up"),
+            MetadataEvent::NodeDown(id) => of_node(E::NodeDown, *id, "is down"),
+            MetadataEvent::NodeLostData(id) => {
                 of_node(E::NodeLostData, *id, "has come with an empty or an older disk than it had")
             }
-            Notice::NodeForgotten(id) => {
+            MetadataEvent::NodeForgotten(id) => {
                 of_node(E::NodeForgotten, *id, "is no longer in the cluster")
             }
-            Notice::LeaderChanged { queue, from, to } => {
+            MetadataEvent::LeaderChanged { queue, from, to } => {
                 let from_live = from.is_some_and(|from| metadata.is_live(from));
                 let was = from.map_or_else(|| "nobody".into(), name);
                 let (event, node, detail) = match to {
@@ -257,19 +262,19 @@ impl Node {
                 };
                 (event, node, Some(*queue), detail)
             }
-            Notice::UncleanPromotion { queue, to } => {
+            MetadataEvent::UncleanPromotion { queue, to } => {
                 let node = name(*to);
                 let detail = format!(
                     "is led by its mirror on {node}, which was not in sync: messages may be lost"
                 );
                 (E::QueuePromotedUnclean, node, Some(*queue), detail)
             }
-            Notice::InSync { queue, node } => {
+            MetadataEvent::InSync { queue, node } => {
                 let node = name(*node);
                 let detail = format!("has a mirror in sync on {node}");
                 (E::QueueInSync, node, Some(*queue), detail)
             }
-            Notice::LostSync { queue, node } => {
+            MetadataEvent::LostSync { queue, node } => {
                 let node = name(*node);
                 let mut detail = format!("has lost its mirror in sync on {node}");
                 let record = metadata.queue(*queue).filter(|record| record.leader.is_some());
@@ -278,7 +283,7 @@ impl Node {
                 }
                 (E::QueueLostSync, node, Some(*queue), detail)
             }
-            Notice::QueueLost(queue) => {
+            MetadataEvent::QueueLost(queue) => {
                 let detail = "has no copy left that has all messages: `leveret ctl promote_queue` lets another lead"
                     .into();
                 (E::QueueLost, Arc::clone(&self.name), Some(*queue), detail)
@@ -286,20 +291,20 @@ impl Node {
         };
         drop(metadata);
         let Some(id) = queue else {
-            return Some(ClusterNotice { event, node, queue: None, detail });
+            return Some(ClusterEventInfo { event, node, queue: None, detail });
         };
         let meta = self.queue_meta(id)?;
         let (vhost, name) = (Arc::clone(&meta.vhost), Arc::clone(&meta.name));
         let detail = format!("queue '{name}' in vhost '{vhost}' {detail}");
-        Some(ClusterNotice { event, node, queue: Some((vhost, name)), detail })
+        Some(ClusterEventInfo { event, node, queue: Some((vhost, name)), detail })
     }
 }
 
 /// One line in the log.
-fn log(notice: &ClusterNotice) {
+fn log(notice: &ClusterEventInfo) {
     let (event, node) = (notice.event.name(), &*notice.node);
     let (vhost, queue) = notice.queue.as_ref().map(|(vhost, name)| (&**vhost, &**name)).unzip();
-    if notice.event.is_trouble() {
+    if notice.event.is_warning() {
         tracing::warn!(event, node, vhost, queue, "{}", notice.detail);
     } else {
         tracing::info!(event, node, vhost, queue, "{}", notice.detail);

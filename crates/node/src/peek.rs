@@ -1,6 +1,6 @@
 //! Looking at the messages of a queue without taking them. Copies, made when somebody asks.
 
-use leveret_engine::view::HandGot;
+use leveret_engine::view::AdminMessage;
 use leveret_engine::with_returns;
 use leveret_engine::{Budget, Delivery, QueueId, Seq, Timestamp};
 
@@ -14,7 +14,7 @@ const AT_ONCE: Budget = Budget { records: 256, bytes: 1 << 20 };
 #[derive(Debug, Default)]
 pub struct Peeked {
     /// They are as they were.
-    pub messages: Vec<HandGot>,
+    pub messages: Vec<AdminMessage>,
     /// How many are ready in the queue.
     pub ready: u64,
     /// Where to look on, if there may be more. Nothing may have come yet: what is on disk is being read.
@@ -47,11 +47,11 @@ impl Node {
 }
 
 /// A message as `basic.get` would show it; how many are behind it, whoever puts them together knows.
-pub(crate) fn shown(found: &Delivery, keep_bytes: usize) -> HandGot {
+pub(crate) fn shown(found: &Delivery, keep_bytes: usize) -> AdminMessage {
     let record = found.block.record(found.first);
     let body = record.body().bytes();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    HandGot {
+    AdminMessage {
         redelivered: found.redelivered || record.redelivered(),
         exchange: text(record.exchange()),
         routing_key: text(record.routing_key()),

@@ -5,10 +5,11 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Waker;
 
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::{
-    Changes, ClusterCommand, FeatureLevel, Incarnation, Metadata, NodeId, Refusal, Reply,
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::metadata::{
+    ClusterCommand, ClusterReply, FeatureLevel, Metadata, MetadataChanges, MetadataError,
 };
+use leveret_cluster::wire::Frame;
 use leveret_engine::command::Change;
 use leveret_engine::{QueueId, Timestamp, Topology};
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -74,14 +75,14 @@ impl Peers {
     }
 
     /// Follows what a command of the topology changed, with the topology locked.
-    pub(crate) fn follow(&self, changed: &[Change], from: NodeId) -> Changes {
-        let mut changes = Changes::default();
-        self.metadata.write().follow(changed, from, &mut changes);
+    pub(crate) fn follow(&self, changed: &[Change], from: NodeId) -> MetadataChanges {
+        let mut changes = MetadataChanges::default();
+        self.metadata.write().apply_topology_changes(changed, from, &mut changes);
         changes
     }
 
     /// Puts other nodes and copies in the place of these: all records count as changed.
-    pub(crate) fn replace(&self, by: &Metadata) -> Changes {
+    pub(crate) fn replace(&self, by: &Metadata) -> MetadataChanges {
         let mut metadata = self.metadata.write();
         let both = metadata.queues().chain(by.queues()).map(|(queue, _)| queue);
         let mut touched: Vec<_> = both.collect();
@@ -89,7 +90,7 @@ impl Peers {
         touched.dedup();
         metadata.clone_from(by);
         self.note_feature_level(by);
-        Changes { touched, ..Changes::default() }
+        MetadataChanges { touched, ..MetadataChanges::default() }
     }
 
     /// Applies a change of nodes and copies, with the topology locked.
@@ -97,10 +98,10 @@ impl Peers {
         &self,
         command: &ClusterCommand,
         topology: &Topology,
-    ) -> (Result<Reply, Refusal>, Changes) {
-        let mut changes = Changes::default();
+    ) -> (Result<ClusterReply, MetadataError>, MetadataChanges) {
+        let mut changes = MetadataChanges::default();
         let mut metadata = self.metadata.write();
-        let reply = metadata.decide(command, topology, &mut changes);
+        let reply = metadata.apply_with_topology(command, topology, &mut changes);
         self.note_feature_level(&metadata);
         (reply, changes)
     }
@@ -228,7 +229,7 @@ impl Node {
 
     /// Records of queues have changed: whoever has a copy learns its record, whoever works with one led elsewhere finds
     /// its leader.
-    pub(crate) fn apply_assignments(&self, changes: &Changes, now: Timestamp) {
+    pub(crate) fn apply_assignments(&self, changes: &MetadataChanges, now: Timestamp) {
         if self.peers.membership.is_none() || changes.touched.is_empty() {
             return;
         }

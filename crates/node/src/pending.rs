@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_engine::{Block, ChannelKey, ConfirmRun, Incoming, NewRecord, QueueId, Settle};
+use leveret_engine::{Block, ChannelKey, ConfirmRun, NewRecord, PublishBatch, QueueId, Settle};
 use smallvec::SmallVec;
 
 use crate::id_map::IdMap;
@@ -70,10 +70,10 @@ impl QueueBatch {
     }
 
     /// Hands out what has been published, leaving room for as much again.
-    pub(crate) fn take_incoming(&mut self) -> Incoming {
+    pub(crate) fn take_incoming(&mut self) -> PublishBatch {
         self.hint = self.block.byte_len().min(CAPACITY_HINT_MAX);
         self.records = self.block.len() as usize;
-        Incoming {
+        PublishBatch {
             block: std::mem::take(&mut self.block),
             confirms: std::mem::take(&mut self.confirms),
         }

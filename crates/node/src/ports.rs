@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use leveret_cluster::Proposed;
-use leveret_engine::auth::LogIn;
+use leveret_cluster::ProposalResult;
+use leveret_engine::auth::LoginRequest;
 use leveret_engine::drops::{DropCause, Dropped};
 use leveret_engine::exchange::ExchangeCounters;
-use leveret_engine::queue::ops::OpIndex;
-use leveret_engine::view::DeleteOnly;
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, Delivery,
-    Effects, Exchange, HandOver, NewRecord, Passage, Queue, QueueDeclare, QueueId, QueueMeta,
-    Settle, Timestamp, Topology, TraceContext, TraceShare, User,
+    Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta, RouteDecision,
+    Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
 };
 use leveret_frontend::{Answer, Broker, Call, Counts, Event, Screening, Tap};
 use parking_lot::RwLockReadGuard;
@@ -83,7 +83,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         &mut self,
         channel: ChannelKey,
         command: Command,
-        reply: impl Fn(&Node, Proposed, Timestamp) -> Answer + Clone + Send + Sync + 'static,
+        reply: impl Fn(&Node, ProposalResult, Timestamp) -> Answer + Clone + Send + Sync + 'static,
     ) -> Option<Answer> {
         self.node.propose_for_client(
             self.handle,
@@ -118,7 +118,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         if_empty: bool,
     ) -> Option<Answer> {
         let counts = if self.node.leads(meta.id) {
-            self.node.decide_delete_if(meta, DeleteOnly { if_unused, if_empty })
+            self.node.decide_delete_if(meta, DeleteConditions { if_unused, if_empty })
         } else {
             match self.node.no_leader_error(meta.id) {
                 Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
@@ -167,7 +167,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
         let taken = self.with_live_queue(queue, |queue, fx| queue.consume(spec, now, fx));
         if let (Some((meta, spec)), Some(Ok(()))) = (told, &taken) {
             self.node.publish_client_event(self.handle, self.turn, |client| {
-                client.consumes(&meta.name, &spec)
+                client.consumer_created(&meta.name, &spec)
             });
         }
         if self.node.is_deleted(queue) {
@@ -201,7 +201,7 @@ impl<'n, 's> NodeBroker<'n, 's> {
             let gone = if listened { queue.consumer(consumer) } else { None };
             let gone = gone.map(|view| view.spec.clone());
             if channel_stays {
-                queue.take_last(consumer, now, &mut last, fx);
+                queue.take_remaining(consumer, now, &mut last, fx);
             }
             queue.cancel(consumer, hand_over, now, fx);
             gone
@@ -294,7 +294,7 @@ impl Broker for NodeBroker<'_, '_> {
         self.node.topology.read()
     }
 
-    fn log_in(&self, login: &LogIn<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
+    fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
         self.node.log_in(login, now)
     }
 
@@ -327,7 +327,7 @@ impl Broker for NodeBroker<'_, '_> {
         }
     }
 
-    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> Passage {
+    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
         self.node.pass(exchange, record.properties, self.turn.now, || block_of(record))
     }
 
@@ -336,7 +336,7 @@ impl Broker for NodeBroker<'_, '_> {
         exchange: &Exchange,
         record: &NewRecord<'_>,
         screening: &mut Screening,
-    ) -> Passage {
+    ) -> RouteDecision {
         self.node.screen(exchange, record.properties, screening, self.turn.now, || block_of(record))
     }
 
@@ -358,7 +358,7 @@ impl Broker for NodeBroker<'_, '_> {
     }
 
     #[inline]
-    fn followed(&self) -> TraceShare {
+    fn followed(&self) -> TraceSampler {
         self.node.spans.followed()
     }
 
@@ -532,7 +532,7 @@ fn flush_publishes(
             queue.settle(settled, now, fx);
         }
         queue.publish(incoming, now, fx);
-        queue.is_pressed(now)
+        queue.needs_backpressure(now)
     });
     batch.settles.drain(..early);
     if pressed {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 
-use leveret_engine::queue::ops::{Keep, Log, OpIndex, Shown};
+use leveret_engine::queue::storage::ops::{LogMode, OpIndex, Persistence, Visibility};
 use leveret_engine::view::{MessageStats, Totals};
 use leveret_engine::{Effects, Queue, QueueId, QueueKind, QueueMeta, Timestamp};
 use parking_lot::{Mutex, RwLock};
@@ -23,7 +23,7 @@ pub(crate) struct QueueCell {
     /// Whether it has asked to be deleted, so that it neither asks again nor is looked at until it is.
     pub(crate) deleting: AtomicBool,
     /// Which of its messages are kept on disk, if any.
-    pub(crate) keep: Option<Keep>,
+    pub(crate) keep: Option<Persistence>,
     /// Where the journal has it.
     pub(crate) journal: JournalState,
     /// Its copy on this node, if other nodes have copies as well.
@@ -43,7 +43,7 @@ impl QueueCell {
             now,
         );
         if clustered {
-            queue.let_letters_stay();
+            queue.always_park_dead_letters();
         }
         let keep = keep(meta).filter(|_| keeps);
         queue.set_log(kept(keep, OpIndex(1)), now, &mut Effects::default());
@@ -80,25 +80,26 @@ impl QueueCell {
         upto: OpIndex,
         get: impl FnOnce(&mut Queue) -> Option<T>,
     ) -> Poll<Option<T>> {
-        let found = if queue.may_hide_urgent(upto) { None } else { get(queue) };
-        let is_early = found.is_none() && (queue.is_get_early() || queue.is_hiding(upto));
+        let found = if queue.may_hide_higher_priority(upto) { None } else { get(queue) };
+        let is_early =
+            found.is_none() && (queue.should_retry_get() || queue.has_hidden_messages(upto));
         if is_early && !self.journal.is_deleted() { Poll::Pending } else { Poll::Ready(found) }
     }
 }
 
 /// Which messages of a queue are kept on disk.
-fn keep(meta: &QueueMeta) -> Option<Keep> {
+fn keep(meta: &QueueMeta) -> Option<Persistence> {
     let which = match meta.kind {
         // rabbitmq: what exchanges keep survives a restart whatever its delivery mode
-        QueueKind::Classic if !meta.is_of_exchange() => Keep::Persistent,
-        _ => Keep::All,
+        QueueKind::Classic if !meta.is_backing_queue() => Persistence::Persistent,
+        _ => Persistence::All,
     };
     meta.settings.durable.then_some(which)
 }
 
 /// The log of a queue that keeps `keep`.
-pub(crate) fn kept(keep: Option<Keep>, next: OpIndex) -> Log {
-    keep.map_or(Log::Memory, |keep| Log::Kept { next, keep, shown: Shown::AtOnce })
+pub(crate) fn kept(keep: Option<Persistence>, next: OpIndex) -> LogMode {
+    keep.map_or(LogMode::Memory, |keep| LogMode::Kept { next, keep, shown: Visibility::AtOnce })
 }
 
 /// How often queues came and went. Written as they do, read by whoever asks.

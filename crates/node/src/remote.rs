@@ -47,9 +47,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use foldhash::HashSet;
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::proxy::{Ask, Tell};
-use leveret_cluster::replication::{Epoch, Incarnation, Known, NodeId, SessionId};
+use leveret_cluster::ids::{Epoch, Incarnation, NodeId, ProducerId};
+use leveret_cluster::replication::ProducerState;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{ConnectionId, ConsumerId, QueueId, Seq, SeqRange, Timestamp};
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
@@ -139,9 +140,9 @@ struct ProxyState {
     /// What clients have acknowledged last: a leader that dies may not have heard of it.
     acked: RangeSet,
     /// What clients have settled while nobody could be told.
-    late: Vec<leveret_cluster::replication::wire::proxy::Done>,
+    late: Vec<leveret_cluster::wire::proxy::SettledRange>,
     /// Sessions that have ended while nobody could be told.
-    ended: Vec<SessionId>,
+    ended: Vec<ProducerId>,
     /// Whether a client cancelled a consumer while no leader could be told.
     consumer_left: bool,
 }
@@ -188,12 +189,17 @@ impl Remote {
     }
 
     /// What is known of the publishes to a queue that this node leads alone, for the log of its copies. Under the queue's lock.
-    pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(SessionId, u64)> {
+    pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(ProducerId, u64)> {
         self.producers.written_producers(queue)
     }
 
     /// The log of a queue's copies ends: what it has of publishes in this reign stays known. Under the queue's lock.
-    pub(crate) fn take_log_over(&self, queue: QueueId, reign: Epoch, log: Vec<(SessionId, Known)>) {
+    pub(crate) fn take_log_over(
+        &self,
+        queue: QueueId,
+        reign: Epoch,
+        log: Vec<(ProducerId, ProducerState)>,
+    ) {
         self.producers.take_log_over(queue, reign, log);
     }
 
@@ -294,11 +300,11 @@ impl Node {
         proxy
     }
 
-    fn send_request(&self, leader: NodeId, ask: Ask) {
+    fn send_request(&self, leader: NodeId, ask: ProxyRequest) {
         self.send_frame(leader, Frame::Ask(self.epoch_of(asked::queue_of(&ask)), ask));
     }
 
-    fn send_event(&self, node: NodeId, tell: Tell) {
+    fn send_event(&self, node: NodeId, tell: ProxyEvent) {
         self.send_frame(node, Frame::Tell(tell));
     }
 }

@@ -2,10 +2,11 @@
 
 use std::task::Waker;
 
-use leveret_cluster::DecidedDone;
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::{ClusterCommand, NodeId};
-use leveret_engine::notice::cluster::ClusterEvent;
+use leveret_cluster::ClusterCallback;
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::ClusterCommand;
+use leveret_cluster::wire::Frame;
+use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::{Command, QueueId, Timestamp};
 use leveret_store::MessageStore;
 
@@ -85,7 +86,7 @@ pub type Untold = PendingClusterEvent;
 impl Node {
     /// The old name of [`Node::propose_cluster_command`].
     #[deprecated(note = "renamed to `propose_cluster_command`")]
-    pub fn decide(&self, command: ClusterCommand, now: Timestamp, done: DecidedDone) {
+    pub fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
         self.propose_cluster_command(command, now, done);
     }
 
@@ -188,7 +189,12 @@ impl SealedGroup {
 impl Node {
     /// The old name of [`Node::propose_acked`].
     #[deprecated(note = "renamed to `propose_acked`")]
-    pub fn propose_known(&self, command: Command, now: Timestamp, done: leveret_cluster::Done) {
+    pub fn propose_known(
+        &self,
+        command: Command,
+        now: Timestamp,
+        done: leveret_cluster::ProposalCallback,
+    ) {
         self.propose_acked(command, now, done);
     }
 

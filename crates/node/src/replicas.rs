@@ -24,14 +24,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use leveret_cluster::bugs::Bug;
+use leveret_cluster::ids::{Epoch, NodeId, ProducerId};
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_cluster::replication::{
-    self, Bug, ClusterCommand, Entry, Epoch, Fatal, Happened, Known, Message, NodeId, Payload,
-    SessionId, Ticket,
+    self, Entry, FatalError, Payload, ProducerState, ReplicaEvent, ReplicaMessage, WriteTicket,
 };
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::ops::encode::decode_ops;
-use leveret_engine::queue::ops::{Op, OpIndex};
-use leveret_engine::{Damaged, Effects, QueueId, Timestamp};
+use leveret_engine::queue::storage::ops::encode::decode_ops;
+use leveret_engine::queue::storage::ops::{Op, OpIndex};
+use leveret_engine::{Corrupt, Effects, QueueId, Timestamp};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -72,16 +74,16 @@ pub(crate) struct Replicas {
     /// Followers that were sent something they cannot decode.
     suspended: SuspendedFollowers,
     /// Why this node must not go on.
-    fatal: Mutex<Option<Fatal>>,
+    fatal: Mutex<Option<FatalError>>,
 }
 
 /// Whether a copy begins to come.
-fn begins_snapshot(happened: &Happened) -> bool {
-    matches!(happened, Happened::Received(part) if part.part == 0)
+fn begins_snapshot(happened: &ReplicaEvent) -> bool {
+    matches!(happened, ReplicaEvent::Received(part) if part.part == 0)
 }
 
 /// Decodes the ops of a log entry.
-pub(crate) fn decode_entry_ops(entry: &Entry) -> Result<SmallVec<[(OpIndex, Op); 1]>, Damaged> {
+pub(crate) fn decode_entry_ops(entry: &Entry) -> Result<SmallVec<[(OpIndex, Op); 1]>, Corrupt> {
     let bytes: &[u8] = match &entry.payload {
         Payload::Op(op) => &op.bytes,
         Payload::EpochStart | Payload::SessionEnd(_) => &[],
@@ -146,7 +148,12 @@ impl Node {
     }
 
     /// What copies on another node tell those on this one.
-    pub(crate) fn receive_messages(&self, from: NodeId, messages: Vec<Message>, now: Timestamp) {
+    pub(crate) fn receive_messages(
+        &self,
+        from: NodeId,
+        messages: Vec<ReplicaMessage>,
+        now: Timestamp,
+    ) {
         let mut turn = Turn::new(now);
         for message in messages {
             // One that is not here, or not any more: its leader asks again.
@@ -166,17 +173,22 @@ impl Node {
         let mut turn = Turn::new(now);
         for cell in self.replicated_queues() {
             self.with_replica(&cell, &mut turn, |replica, now, fx| {
-                replica.reconnected(node, now, fx);
+                replica.on_reconnect(node, now, fx);
             });
         }
         self.finish(&mut turn);
     }
 
     /// What a copy has written is on disk.
-    pub(crate) fn replica_written(&self, cell: &Arc<QueueCell>, upto: Ticket, turn: &mut Turn<'_>) {
+    pub(crate) fn replica_written(
+        &self,
+        cell: &Arc<QueueCell>,
+        upto: WriteTicket,
+        turn: &mut Turn<'_>,
+    ) {
         self.with_driver(cell, turn, |driver, now, fx| {
             if let Some(replica) = driver.replica_mut() {
-                replica.written(upto, now, fx);
+                replica.on_durable(upto, now, fx);
             }
             fx.sends.extend(driver.incoming.as_mut().and_then(|incoming| incoming.written()));
         });
@@ -187,11 +199,11 @@ impl Node {
     pub(crate) fn logged_producer_state(
         &self,
         cell: &QueueCell,
-        session: SessionId,
-    ) -> Option<(Epoch, Known)> {
+        session: ProducerId,
+    ) -> Option<(Epoch, ProducerState)> {
         let known = cell.replica.lock().as_ref().map(|driver| driver.producer_state(session));
         if Bug::AppendsResentPublishes.is_planted() {
-            return known.map(|(reign, _)| (reign, Known::default()));
+            return known.map(|(reign, _)| (reign, ProducerState::default()));
         }
         known
     }
@@ -200,7 +212,7 @@ impl Node {
     pub(crate) fn end_logged_producer(
         &self,
         cell: &Arc<QueueCell>,
-        session: SessionId,
+        session: ProducerId,
         turn: &mut Turn<'_>,
     ) {
         if !cell.replica.is_present() {
@@ -219,7 +231,7 @@ impl Node {
     /// The same for all sessions of which something is said, of all queues that this node leads.
     pub(crate) fn end_logged_producers(
         &self,
-        ended: impl Fn(SessionId) -> bool,
+        ended: impl Fn(ProducerId) -> bool,
         turn: &mut Turn<'_>,
     ) {
         for cell in self.replicated_queues() {
@@ -325,7 +337,7 @@ impl Node {
         if let Some(fatal) = fatal {
             return self.stop_for(fatal);
         }
-        if happened.iter().any(|it| matches!(it, Happened::Quarantined { .. })) {
+        if happened.iter().any(|it| matches!(it, ReplicaEvent::Quarantined { .. })) {
             self.journal.quarantine(cell);
         }
         let kept = driver.journal_writes(writes, &happened, cell.journal.slot().is_some());
@@ -342,11 +354,12 @@ impl Node {
         if driver.awaits_checkpoint() && happened.iter().any(begins_snapshot) {
             self.request_snapshot(cell);
         }
-        let committed =
-            happened.iter().any(|it| matches!(it, Happened::Committed(_) | Happened::Final));
+        let committed = happened
+            .iter()
+            .any(|it| matches!(it, ReplicaEvent::Committed(_) | ReplicaEvent::Final));
         for happened in happened {
-            if happened == Happened::Deposed {
-                let had = queue.taken();
+            if happened == ReplicaEvent::Deposed {
+                let had = queue.unacked_ranges();
                 driver.note_stood_down(had.clone(), now);
                 // Where the record says so, they have been led away.
                 if self.leads(cell.id) {
@@ -356,7 +369,7 @@ impl Node {
             driver.apply_event(queue, happened, now, fx);
         }
         if driver.has_unreadable_entry {
-            return self.stop_for(Fatal::UnreadableEntry { queue: cell.id });
+            return self.stop_for(FatalError::UnreadableEntry { queue: cell.id });
         }
         driver.update_delivery(queue, self.replicas.lease_until(), now, fx);
         if committed && driver.outgoing.as_ref().is_some_and(|sending| sending.waits_for_commit()) {
@@ -382,7 +395,7 @@ impl Node {
     }
 
     /// Makes the store's writer end the process.
-    fn stop_for(&self, fatal: Fatal) {
+    fn stop_for(&self, fatal: FatalError) {
         self.replicas.fatal.lock().get_or_insert(fatal);
         self.journal.request_tasks();
     }
@@ -393,7 +406,7 @@ impl Node {
         self.journal.request_checkpoints();
     }
 
-    fn send_messages(&self, queue: QueueId, sends: Vec<(NodeId, Message)>) {
+    fn send_messages(&self, queue: QueueId, sends: Vec<(NodeId, ReplicaMessage)>) {
         for (to, messages) in frames_of(sends) {
             self.peers.links.send_replication(to, queue, messages);
         }
@@ -401,8 +414,8 @@ impl Node {
 }
 
 /// Messages that go to a node together, in their order.
-fn frames_of(sends: Vec<(NodeId, Message)>) -> Vec<(NodeId, Vec<Message>)> {
-    let mut frames: Vec<(NodeId, usize, Vec<Message>)> = Vec::new();
+fn frames_of(sends: Vec<(NodeId, ReplicaMessage)>) -> Vec<(NodeId, Vec<ReplicaMessage>)> {
+    let mut frames: Vec<(NodeId, usize, Vec<ReplicaMessage>)> = Vec::new();
     for (to, message) in sends {
         let bytes = message.byte_len();
         let last = frames.iter_mut().rfind(|(node, ..)| *node == to);

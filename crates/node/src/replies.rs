@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use foldhash::HashMap;
-use leveret_cluster::replication::NodeId;
+use leveret_cluster::ids::NodeId;
 use leveret_engine::ChannelKey;
 use parking_lot::RwLock;
 

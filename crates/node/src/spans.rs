@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leveret_engine::{Timestamp, TraceContext, TraceShare};
+use leveret_engine::{Timestamp, TraceContext, TraceSampler};
 use leveret_frontend::{Tap, TapEvent};
 use parking_lot::Mutex;
 
@@ -61,13 +61,13 @@ pub struct Spans {
 /// What waits to be taken, and which traces are followed.
 #[derive(Default)]
 pub(crate) struct SpanTable {
-    followed: OnceLock<TraceShare>,
+    followed: OnceLock<TraceSampler>,
     waiting: Mutex<Spans>,
 }
 
 impl SpanTable {
     #[inline]
-    pub(crate) fn followed(&self) -> TraceShare {
+    pub(crate) fn followed(&self) -> TraceSampler {
         self.followed.get().copied().unwrap_or_default()
     }
 
@@ -82,7 +82,7 @@ impl SpanTable {
 
 impl Node {
     /// From now on keeps what happens to messages of these traces, once and for all.
-    pub fn follow_traces(&self, share: TraceShare) {
+    pub fn follow_traces(&self, share: TraceSampler) {
         // Whoever comes first counts.
         let _ = self.spans.followed.set(share);
     }

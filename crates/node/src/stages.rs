@@ -1,7 +1,7 @@
 //! How long messages took for the stages of their way, over all queues of this node. Counters that are read.
 
 use leveret_engine::view::Distribution;
-use leveret_engine::{Stage, Timed};
+use leveret_engine::{LatencySample, Stage};
 use leveret_store::{BUCKETS, Histogram, Recorder};
 
 /// Bounds of the classes in milliseconds: what clients notice, and what operators do.
@@ -20,7 +20,7 @@ impl Default for StageTimes {
 }
 
 impl StageTimes {
-    pub(crate) fn add(&self, timed: Timed) {
+    pub(crate) fn add(&self, timed: LatencySample) {
         self.of(timed.stage).add_many(timed.ms, timed.n);
     }
 
@@ -57,7 +57,7 @@ mod tests {
     fn times_are_counted_in_the_class_that_holds_them() {
         let stages = StageTimes::default();
         for (ms, n) in [(0, 3), (1, 1), (2, 1), (10_000_000, 2)] {
-            stages.add(Timed { stage: Stage::Queue, ms, n });
+            stages.add(LatencySample { stage: Stage::Queue, ms, n });
         }
         let queue = stages.distribution(Stage::Queue);
         assert_eq!(queue.buckets[..2], [(0.001, 4), (0.005, 5)]);

@@ -9,11 +9,12 @@ mod tests;
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::{Changes, ClusterCommand, Metadata, NodeId};
-use leveret_cluster::{Agreed, Answer, Settled, State, StateMachine};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::{ClusterCommand, Metadata, MetadataChanges};
+use leveret_cluster::{ApplyResult, MetadataEntry, StateMachine, StateSnapshot, TopologyOutcome};
 use leveret_engine::command::{Change, Outcome};
-use leveret_engine::notice::Event;
-use leveret_engine::notice::changes::Deed;
+use leveret_engine::event::Event;
+use leveret_engine::event::changes::AppliedCommand;
 use leveret_engine::{Applied, BindingSpec, BrokerError, Command, QueueMeta, Timestamp, Topology};
 
 use crate::connections::ConnectionDetails;
@@ -57,34 +58,38 @@ enum Clients {
 }
 
 impl StateMachine for Node {
-    fn offer(&self, command: &Command, now: Timestamp) -> Option<Settled> {
+    fn offer(&self, command: &Command, now: Timestamp) -> Option<TopologyOutcome> {
         self.change(command, CommandSource::Local, now, |topology| {
-            topology.offer(command, now).transpose()
+            topology.submit(command, now).transpose()
         })
     }
 
-    fn apply(&self, agreed: &Agreed, from: NodeId, now: Timestamp) -> Answer {
+    fn apply(&self, agreed: &MetadataEntry, from: NodeId, now: Timestamp) -> ApplyResult {
         match agreed {
-            Agreed::Topology(command) if self.with_metadata(|all| all.supersedes(command)) => {
+            MetadataEntry::Topology(command)
+                if self.with_metadata(|all| all.supersedes(command)) =>
+            {
                 self.change_transients(now, |update| update.committed(command, from, None));
-                Answer::Topology(Settled::skipped())
+                ApplyResult::Topology(TopologyOutcome::skipped())
             }
-            Agreed::Topology(command) => {
+            MetadataEntry::Topology(command) => {
                 let mut collected = None;
                 let settled =
                     self.change(command, CommandSource::Committed(from), now, |topology| {
-                        let applied = topology.apply_agreed(command, now);
-                        collected =
-                            applied.as_ref().ok().and_then(|it| it.collected_too_early(command));
+                        let applied = topology.apply_committed(command, now);
+                        collected = applied
+                            .as_ref()
+                            .ok()
+                            .and_then(|it| it.prematurely_deleted_exchange(command));
                         Some(applied)
                     });
                 if let Some((declare, bindings)) = collected {
                     self.keep_exchange(declare, bindings, now);
                 }
                 let gone = || Err(BrokerError::ShuttingDown).into();
-                Answer::Topology(settled.unwrap_or_else(gone))
+                ApplyResult::Topology(settled.unwrap_or_else(gone))
             }
-            Agreed::Cluster(command) => {
+            MetadataEntry::Cluster(command) => {
                 let forgotten = forgotten(command, &self.peers.metadata());
                 let (reply, changes) = self.peers.decide(command, &self.topology.read());
                 self.apply_assignments(&changes, now);
@@ -101,24 +106,24 @@ impl StateMachine for Node {
                 if let (ClusterCommand::Forget { node }, Ok(_)) = (command, &reply) {
                     self.forget_producers_of(*node, now);
                 }
-                Answer::Cluster(reply)
+                ApplyResult::Cluster(reply)
             }
         }
     }
 
-    fn snapshot(&self) -> State {
+    fn snapshot(&self) -> StateSnapshot {
         let commands = self.topology.read().snapshot_commands();
-        State { commands, metadata: self.peers.metadata().clone() }
+        StateSnapshot { commands, metadata: self.peers.metadata().clone() }
     }
 
-    fn restore(&self, state: &State, now: Timestamp) {
+    fn restore(&self, state: &StateSnapshot, now: Timestamp) {
         if let Err(difference) = self.try_restore(state, now) {
             panic!("the topology differs from the Raft snapshot after installing it: {difference}");
         }
     }
 
-    fn try_restore(&self, state: &State, now: Timestamp) -> Result<(), String> {
-        let mut records = Changes::default();
+    fn try_restore(&self, state: &StateSnapshot, now: Timestamp) -> Result<(), String> {
+        let mut records = MetadataChanges::default();
         let mut verdict = Ok(());
         self.change_quietly(now, |topology| {
             records = self.peers.replace(&state.metadata);
@@ -187,7 +192,7 @@ impl Node {
         source: CommandSource,
         now: Timestamp,
         change: impl FnOnce(&mut Topology) -> Option<Result<Applied, BrokerError>>,
-    ) -> Option<Settled> {
+    ) -> Option<TopologyOutcome> {
         let (settled, follow_ups, records) = {
             let mut topology = self.topology.write();
             let applied = change(&mut topology)?;
@@ -195,7 +200,7 @@ impl Node {
                 (CommandSource::Committed(from), Ok(applied)) => {
                     self.peers.follow(&applied.changes, from)
                 }
-                _ => Changes::default(),
+                _ => MetadataChanges::default(),
             };
             let repairs =
                 self.with_transients(&mut topology, now, |update| match (source, &applied) {
@@ -230,16 +235,17 @@ impl Node {
                 && let Ok(applied) = &applied
             {
                 let node = &self.node_of_events(&applied.changes);
-                let events = Deed { command, applied, topology: &topology, node }.events();
+                let events =
+                    AppliedCommand { command, applied, topology: &topology, node }.events();
                 follow_ups.extend(events.into_iter().map(FollowUp::Publish));
             }
             let bound = is_own
                 && matches!(&applied, Ok(applied)
                 if matches!(applied.outcome, Outcome::Bound { created: true }));
-            if bound && let Command::Bind(spec) = command.deed() {
+            if bound && let Command::Bind(spec) = command.inner() {
                 follow_ups.extend(self.replay_of(&topology, spec).map(FollowUp::Replay));
             }
-            (Settled::from(applied), follow_ups, records)
+            (TopologyOutcome::from(applied), follow_ups, records)
         };
         self.apply_assignments(&records, now);
         self.record_cluster_events(&records.notices, None, now);

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use leveret_engine::auth::LoginCounts;
 use leveret_engine::drops::DropTotal;
 use leveret_engine::view::{
-    ChannelFlows, ChannelView, ConnectionView, ConsumerView, Distribution, ExchangeTotals,
-    HandDelayed, HandWaiting, MessageStats, QueueFigures, Registry, RoutedTotals, TlsView, Totals,
-    VhostTotals,
+    ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView, Distribution,
+    ExchangeTotals, MessageStats, MessageSummary, QueueMetrics, Registry, RoutedTotals, TlsView,
+    Totals, VhostTotals,
 };
 use leveret_engine::{
-    BrokerError, ConnectionId, Deaths, QueueId, QueueKind, QueueMeta, QueueResidence, ResourceName,
-    Seq, Stage, Timestamp, Topology,
+    BrokerError, ConnectionId, DeathCount, QueueId, QueueKind, QueueMeta, QueueResidence,
+    ResourceName, Seq, Stage, Timestamp, Topology,
 };
 use leveret_frontend::{ChannelInfo, Event, FlowsInfo, MessageCounters};
 
@@ -36,7 +36,7 @@ impl Registry for Node {
         f(&self.topology.read());
     }
 
-    fn queue_figures(&self, id: QueueId) -> Option<QueueFigures> {
+    fn queue_figures(&self, id: QueueId) -> Option<QueueMetrics> {
         let cell = self.queues.get(id).filter(|_| self.leads(id))?;
         let queue = cell.queue.lock();
         let single = queue.settings().single_active_consumer;
@@ -48,24 +48,24 @@ impl Registry for Node {
                 })
                 .map(|consumer| Arc::clone(&consumer.spec.tag))
         };
-        Some(QueueFigures {
+        Some(QueueMetrics {
             counts: queue.counts(),
             stats: *queue.stats(),
             memory: queue.memory() as u64,
             oldest_ready: queue.oldest_ready(),
-            delivers_at_once: queue.delivers_at_once(),
+            delivers_at_once: queue.has_ready_consumer(),
             exclusive_consumer: tag(true, true),
             single_active_consumer: tag(single, false),
         })
     }
 
-    fn delayed(&self, id: QueueId, n: usize) -> Vec<HandDelayed> {
+    fn delayed(&self, id: QueueId, n: usize) -> Vec<DelayedMessageView> {
         let Some(cell) = self.queues.get(id) else { return Vec::new() };
         let queue = cell.queue.lock();
-        let shown = queue.delayed().take(n).map(|(position, due, record)| HandDelayed {
+        let shown = queue.delayed().take(n).map(|(position, due, record)| DelayedMessageView {
             id: position.0,
             due,
-            message: record.map(|record| HandWaiting {
+            message: record.map(|record| MessageSummary {
                 routing_key: String::from_utf8_lossy(record.routing_key()).into_owned(),
                 properties: record.properties().to_vec(),
                 body_bytes: record.body_len() as u64,
@@ -193,7 +193,7 @@ impl Registry for Node {
         channels.collect()
     }
 
-    fn deaths(&self) -> Vec<Deaths> {
+    fn deaths(&self) -> Vec<DeathCount> {
         self.deaths.all()
     }
 

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::dedup::{DedupMessage, ExchangeName};
-use leveret_cluster::replication::{FeatureLevel, NodeId};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::dedup::{DedupMessage, ExchangeName};
 use leveret_engine::exchange::deduplication::{Stamp, StampedKey};
-use leveret_engine::{Settled, Timestamp};
+use leveret_engine::{Confirm, Timestamp};
 use smallvec::SmallVec;
 
 use crate::effects::Turn;
@@ -40,7 +41,7 @@ struct Batch {
     number: u64,
     deadline: Timestamp,
     awaited: SmallVec<[NodeId; 4]>,
-    acks: Vec<Settled>,
+    acks: Vec<Confirm>,
 }
 
 /// The keys that are still to be fetched from one peer.
@@ -86,9 +87,9 @@ impl Node {
     pub(super) fn share_keys(
         &self,
         keys: Vec<(ExchangeName, Vec<StampedKey>)>,
-        acks: Vec<Settled>,
+        acks: Vec<Confirm>,
         now: Timestamp,
-    ) -> Vec<Settled> {
+    ) -> Vec<Confirm> {
         if keys.is_empty() || !self.shares_keys() {
             return acks;
         }

@@ -159,7 +159,8 @@ fn duplicates_beyond_the_tracking_limit_are_routed() {
     let candidate = cell.candidate(&properties, broker.now).unwrap();
     let screen =
         |_| broker.node.dedup.screen(&cell, &candidate, &mut Screening::default(), broker.now);
-    let n_routed = (0..TRACKED_MAX + 3).map(screen).filter(|it| *it == Passage::Route).count();
+    let n_routed =
+        (0..TRACKED_MAX + 3).map(screen).filter(|it| *it == RouteDecision::Route).count();
     assert_eq!((n_routed, broker.node.dedup.tracker.lock().len()), (1 + 3, TRACKED_MAX));
 }
 

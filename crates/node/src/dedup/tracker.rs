@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::dedup::ExchangeName;
+use leveret_cluster::wire::dedup::ExchangeName;
 use leveret_engine::drops::DropCause;
 use leveret_engine::exchange::deduplication::{Candidate, Claim, KeyState, StampedKey};
-use leveret_engine::{ChannelKey, Passage, SettleOutcome, Settled, Timestamp};
+use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, RouteDecision, Timestamp};
 use smallvec::SmallVec;
 
 use crate::exchanges::ExchangeCell;
@@ -45,10 +45,10 @@ struct Tracked {
 pub(super) struct Finished {
     /// The keys that became safe.
     pub(super) keys: Vec<(ExchangeName, Vec<StampedKey>)>,
-    pub(super) acks: Vec<Settled>,
-    pub(super) nacks: Vec<Settled>,
+    pub(super) acks: Vec<Confirm>,
+    pub(super) nacks: Vec<Confirm>,
     /// The nacks for dead letters that are to be tried again.
-    pub(super) retries: Vec<Settled>,
+    pub(super) retries: Vec<Confirm>,
     /// One entry per message that is now known to be dropped.
     pub(super) dropped: Vec<(ExchangeName, DropCause)>,
 }
@@ -61,30 +61,30 @@ impl Tracker {
         candidate: &Candidate,
         ticket: &mut Option<u64>,
         now: Timestamp,
-    ) -> Passage {
+    ) -> RouteDecision {
         let passage = exchange.with_keys(|keys| {
             let state = keys.state_of(candidate, now);
             if state == KeyState::Safe {
-                return Passage::Duplicate;
+                return RouteDecision::Duplicate;
             }
             if ticket.is_none() && self.publishes.len() >= TRACKED_MAX {
-                return Passage::Route;
+                return RouteDecision::Route;
             }
             let own = *ticket.get_or_insert_with(|| self.begin(exchange));
             let KeyState::Claimed(first) = state else {
                 let claim = keys.claim(candidate, own, now);
                 self.get(own).claims.push((Arc::clone(exchange), claim));
-                return Passage::Route;
+                return RouteDecision::Route;
             };
             // Waiting only for older tickets rules out a cycle across several exchanges.
             if first >= own {
-                return Passage::Route;
+                return RouteDecision::Route;
             }
             self.get(first).duplicates.push(own);
             self.get(own).n_open += 1;
-            Passage::Duplicate
+            RouteDecision::Duplicate
         });
-        passage.unwrap_or(Passage::Route)
+        passage.unwrap_or(RouteDecision::Route)
     }
 
     /// Notes where a message goes. Without a queue its keys are released at once, so that the next
@@ -105,20 +105,20 @@ impl Tracker {
     }
 
     /// Notes that a run of tickets is refused only because the leader of its queue changed.
-    pub(super) fn mark_retryable(&mut self, settled: &Settled) {
+    pub(super) fn mark_retryable(&mut self, settled: &Confirm) {
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             self.get(ticket).is_retryable = true;
         }
     }
 
     /// Takes an answer for a run of tickets.
-    pub(super) fn settle(&mut self, settled: &Settled, finished: &mut Finished) {
+    pub(super) fn settle(&mut self, settled: &Confirm, finished: &mut Finished) {
         for ticket in settled.first_tag..settled.first_tag + u64::from(settled.n) {
             let Some(tracked) = self.publishes.get_mut(&ticket) else {
                 debug_assert!(false, "ticket {ticket} is answered more often than it has queues");
                 continue;
             };
-            tracked.is_refused |= settled.outcome != SettleOutcome::Accepted;
+            tracked.is_refused |= settled.outcome != ConfirmOutcome::Accepted;
             self.count_down(ticket, finished);
         }
     }
@@ -179,11 +179,11 @@ impl Tracked {
         }
         if let Some((channel, first_tag)) = self.confirm {
             let (answers, outcome) = if is_accepted {
-                (&mut finished.acks, SettleOutcome::Accepted)
+                (&mut finished.acks, ConfirmOutcome::Accepted)
             } else {
-                (&mut finished.nacks, SettleOutcome::Rejected)
+                (&mut finished.nacks, ConfirmOutcome::Rejected)
             };
-            let settled = Settled { channel, first_tag, n: 1, outcome };
+            let settled = Confirm { channel, first_tag, n: 1, outcome };
             answers.push(settled);
             if LetterTracker::owns(&settled) && self.is_retryable {
                 finished.retries.push(settled);

@@ -6,10 +6,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::replication::stored::{Head, Kept, PartChunk, write_kept};
-use leveret_cluster::replication::{Position, Ticket};
-use leveret_engine::queue::ops::OpIndex;
-use leveret_engine::queue::ops::encode::{WholeBlock, chunk_of};
+use leveret_cluster::ids::Position;
+use leveret_cluster::replication::WriteTicket;
+use leveret_cluster::replication::stored::{
+    CheckpointHead, LogWrite, SnapshotChunk, encode_writes,
+};
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::queue::storage::ops::encode::{LoggedChunk, find_chunk};
 use leveret_store::{Batch, ChunkIndex, ChunkPut, Slot, StoreError};
 
 use super::recovery::{incoming_head, replica_head};
@@ -20,11 +23,11 @@ use crate::queues::QueueCell;
 /// What a copy wants kept.
 pub(crate) enum ReplicaWrite {
     /// What belongs into the log.
-    Log(Kept),
+    Log(LogWrite),
     /// A chunk of a copy that is on its way here.
-    Chunk { chunk: PartChunk, to: ChunkDestination },
+    Chunk { chunk: SnapshotChunk, to: ChunkDestination },
     /// The copy that has come takes the place of the one before: its head, and the state of its queue.
-    Replace { head: Head, state: Arc<[u8]>, from: ChunkDestination },
+    Replace { head: CheckpointHead, state: Arc<[u8]>, from: ChunkDestination },
     /// No more comes of the copy that was on its way: its chunks go.
     Abandon,
     /// The preceding writes repeat the whole log, so older records are no longer needed for it.
@@ -41,13 +44,13 @@ pub(crate) enum ChunkDestination {
 }
 
 impl ReplicaWrite {
-    pub(super) fn as_log(&self) -> Option<&Kept> {
+    pub(super) fn as_log(&self) -> Option<&LogWrite> {
         if let Self::Log(kept) = self { Some(kept) } else { None }
     }
 
     fn size(&self) -> usize {
         match self {
-            Self::Log(Kept::Append { entries, .. }) => {
+            Self::Log(LogWrite::Append { entries, .. }) => {
                 entries.iter().map(|entry| entry.byte_len()).sum()
             }
             Self::Log(_) | Self::Abandon | Self::Relocated => OP_BYTES,
@@ -64,7 +67,7 @@ impl Journal {
         &self,
         cell: &Arc<QueueCell>,
         kept: Vec<ReplicaWrite>,
-        (last, ticket): (OpIndex, Ticket),
+        (last, ticket): (OpIndex, WriteTicket),
     ) -> u64 {
         let bytes: usize = kept.iter().map(ReplicaWrite::size).sum();
         let replaced = kept.iter().any(|write| matches!(write, ReplicaWrite::Replace { .. }));
@@ -143,8 +146,8 @@ impl JournalState {
 }
 
 /// Whether it says something that is in no entry.
-pub(super) fn is_note(kept: &Kept) -> bool {
-    matches!(kept, Kept::Begins { .. } | Kept::Life(_) | Kept::Ends)
+pub(super) fn is_note(kept: &LogWrite) -> bool {
+    matches!(kept, LogWrite::Begins { .. } | LogWrite::Life(_) | LogWrite::Ends)
 }
 
 /// Adds what a copy keeps to a batch. Says which blocks are chunks in the record, and of which entries.
@@ -153,7 +156,7 @@ pub(super) fn encode(
     cell: &QueueCell,
     writes: Vec<ReplicaWrite>,
     slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
-) -> Result<Vec<(Position, WholeBlock)>, StoreError> {
+) -> Result<Vec<(Position, LoggedChunk)>, StoreError> {
     let place = &cell.journal;
     let mut kept = Vec::new();
     for write in writes {
@@ -175,7 +178,7 @@ pub(super) fn encode(
                 let own = match (from, place.slot()) {
                     (ChunkDestination::SameSlot, Some(own)) => {
                         // Whatever stands in older records, the log goes on from here.
-                        kept.push(Kept::Begins { life: head.life, base: head.base });
+                        kept.push(LogWrite::Begins { life: head.life, base: head.base });
                         own
                     }
                     (from, before) => {
@@ -203,9 +206,9 @@ pub(super) fn encode(
     let start = record.len();
     record.extend_from_slice(&[0; ENTRY_HEAD]);
     record.push(REPLICA_ENTRY);
-    let ops = write_kept(&kept, record);
+    let ops = encode_writes(&kept, record);
     let chunk = |(position, op): (Position, Range<usize>)| {
-        let mut whole = chunk_of(record.get(op.clone())?)?;
+        let mut whole = find_chunk(record.get(op.clone())?)?;
         whole.bytes = op.start + whole.bytes.start..op.start + whole.bytes.end;
         Some((position, whole))
     };
@@ -248,8 +251,8 @@ fn incoming(
     Ok(own)
 }
 
-fn put(slot: Slot, chunk: PartChunk) -> ChunkPut {
-    let PartChunk { priority, first, end, n, bytes, min_expiry, first_at, flags, data } = chunk;
+fn put(slot: Slot, chunk: SnapshotChunk) -> ChunkPut {
+    let SnapshotChunk { priority, first, end, n, bytes, min_expiry, first_at, flags, data } = chunk;
     let index = ChunkIndex { n, end_seq: end, bytes, min_expiry, first_at, flags };
     ChunkPut { slot, priority, first_seq: first, index, data: data.to_vec().into() }
 }

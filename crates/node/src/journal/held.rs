@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::replication::Bug;
+use leveret_cluster::bugs::Bug;
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::checkpoint::Checkpoint;
-use leveret_engine::queue::ops::OpIndex;
+use leveret_engine::queue::storage::checkpoint::Checkpoint;
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::Batch;
 use parking_lot::Mutex;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use leveret_cluster::replication::NodeId;
-use leveret_engine::queue::checkpoint::{ChunkId, check_chunk};
-use leveret_engine::queue::ops::OpIndex;
+use leveret_cluster::ids::NodeId;
+use leveret_engine::queue::storage::checkpoint::{ChunkId, check_chunk};
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_engine::{ChannelKey, QueueId, Timestamp};
 use leveret_store::ChunkKey;
 use parking_lot::Mutex;
@@ -175,7 +175,8 @@ impl Node {
             return true;
         };
         let mut turn = Turn::new(now);
-        let sound = self.with_queue(&cell, &mut turn, |queue, fx| queue.loaded(id, bytes, now, fx));
+        let sound =
+            self.with_queue(&cell, &mut turn, |queue, fx| queue.chunk_loaded(id, bytes, now, fx));
         self.retry_gets(&cell, &mut turn);
         self.finish(&mut turn);
         sound

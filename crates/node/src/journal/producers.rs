@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_cluster::ids::ProducerId;
+use leveret_cluster::replication::PublishSet;
 use leveret_cluster::replication::stored::Producers;
-use leveret_cluster::replication::{Numbers, SessionId};
 use leveret_engine::QueueId;
 use leveret_store::{Batch, Slot, StoreError};
 
@@ -20,7 +21,12 @@ pub(super) const PRODUCERS_ENTRY: u8 = 0xc1;
 
 impl Journal {
     /// Stores a position together with the queue's next ops. The caller holds the queue's lock until it has appended them.
-    pub(crate) fn stage_position(&self, queue: QueueId, producer: SessionId, position: Numbers) {
+    pub(crate) fn stage_position(
+        &self,
+        queue: QueueId,
+        producer: ProducerId,
+        position: PublishSet,
+    ) {
         self.open.lock().staged.push((queue, producer, position));
     }
 

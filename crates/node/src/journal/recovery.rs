@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, Producers, read_kept};
-use leveret_cluster::replication::{Entry, Ticket};
-use leveret_engine::queue::checkpoint::{ChunkId, ChunkMeta};
-use leveret_engine::queue::ops::encode::{ReadRecord, WholeBlock, decode_ops_of};
-use leveret_engine::queue::ops::{Op, OpIndex};
-use leveret_engine::queue::recovery::Recovery;
+use leveret_cluster::replication::stored::{
+    CheckpointHead, LogWrite, Producers, ReplicaRecovery, decode_writes,
+};
+use leveret_cluster::replication::{Entry, WriteTicket};
+use leveret_engine::queue::storage::checkpoint::{ChunkId, ChunkMeta};
+use leveret_engine::queue::storage::ops::encode::{
+    CommitRecordReader, LoggedChunk, decode_ops_from,
+};
+use leveret_engine::queue::storage::ops::{Op, OpIndex};
+use leveret_engine::queue::storage::recovery::Recovery;
 use leveret_engine::{QueueId, Seq, SeqRange, Timestamp};
 use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
 
@@ -50,7 +54,7 @@ pub(super) fn head_with(queue: QueueId, producers: &Producers) -> Vec<u8> {
 }
 
 /// The start of the checkpoint of a copy.
-pub(super) fn replica_head(queue: QueueId, copy: &Head) -> Vec<u8> {
+pub(super) fn replica_head(queue: QueueId, copy: &CheckpointHead) -> Vec<u8> {
     let mut head = head_of(VERSION_REPLICA, queue);
     copy.write(&mut head);
     head
@@ -143,36 +147,36 @@ const ADVICE: &str =
 pub(crate) struct StoredQueue {
     pub(crate) cell: Arc<QueueCell>,
     recovery: Recovery,
-    replica: Option<FoundCopy>,
+    replica: Option<ReplicaRecovery>,
     /// All entries that the records have of the log so far. If that ends, the checkpoint may be of a later time, know nothing
     /// of it, and need it all the same.
     entries: BTreeMap<OpIndex, Entry>,
     /// The op at which its copy began.
     began: OpIndex,
     /// What records have as chunks of it, and which.
-    logged: Vec<(WholeBlock, Gcn)>,
+    logged: Vec<(LoggedChunk, Gcn)>,
     /// Producer positions from the time in which it had no replication log.
     producers: Producers,
 }
 
 /// A copy as the store has it, and the op up to which its queue has been made again.
-pub(crate) type StoredReplica = Option<(FoundCopy, OpIndex)>;
+pub(crate) type StoredReplica = Option<(ReplicaRecovery, OpIndex)>;
 
 impl StoredQueue {
     /// Decodes a checkpoint, given the `version` of its header and the `bytes` after the queue id.
     fn from_checkpoint(cell: Arc<QueueCell>, version: u8, bytes: &[u8]) -> Result<Self, String> {
         let (mut recovery, mut copy, mut state) = (Recovery::default(), None, bytes);
         if version == VERSION_REPLICA {
-            let (head, rest) = Head::read(bytes).map_err(|error| error.to_string())?;
+            let (head, rest) = CheckpointHead::read(bytes).map_err(|error| error.to_string())?;
             recovery.keep_transient();
-            (copy, state) = (Some(FoundCopy::with_head(head)), rest);
+            (copy, state) = (Some(ReplicaRecovery::with_head(head)), rest);
         }
         let mut producers = Producers::default();
         if version == VERSION_PRODUCERS {
             (producers, state) = Producers::read(bytes).map_err(|error| error.to_string())?;
         }
         if !state.is_empty() {
-            recovery.checkpoint(state).map_err(|error| error.to_string())?;
+            recovery.add_checkpoint(state).map_err(|error| error.to_string())?;
         }
         let (entries, began, logged) = Default::default();
         Ok(Self { cell, recovery, replica: copy, entries, began, logged, producers })
@@ -187,7 +191,7 @@ impl StoredQueue {
         let Some(copy) = self.replica.take() else { return Ok((self.recovery, None)) };
         let applied = match alone {
             true => OpIndex(u64::MAX),
-            false => self.recovery.included().max(copy.base().index).max(self.began),
+            false => self.recovery.checkpoint_op().max(copy.base().index).max(self.began),
         };
         for (index, entry) in copy.entries() {
             // Later entries are decoded too: the replica would acknowledge them, and apply them once it is promoted.
@@ -201,31 +205,32 @@ impl StoredQueue {
     }
 
     fn replay_entry(&mut self, index: OpIndex, entry: &Entry) -> Result<(), String> {
-        self.recovery.saw(index);
+        self.recovery.note_op_index(index);
         for (index, op) in decode_entry(index, entry)? {
             self.recovery.replay(index, op);
         }
         Ok(())
     }
 
-    fn take(&mut self, kept: Kept) -> Result<(), String> {
+    fn take(&mut self, kept: LogWrite) -> Result<(), String> {
         match &kept {
-            Kept::Begins { .. } => self.entries.clear(),
-            Kept::Append { first, entries } => {
+            LogWrite::Begins { .. } => self.entries.clear(),
+            LogWrite::Append { first, entries } => {
                 self.entries.extend((first.0..).map(OpIndex).zip(entries.iter().cloned()))
             }
-            Kept::Truncate { first } => _ = self.entries.split_off(first),
-            Kept::Life(_) | Kept::Ends => {}
+            LogWrite::Truncate { first } => _ = self.entries.split_off(first),
+            LogWrite::Life(_) | LogWrite::Ends => {}
         }
         match kept {
-            Kept::Begins { life, base } if self.replica.is_none() => {
+            LogWrite::Begins { life, base } if self.replica.is_none() => {
                 self.began = base.index;
                 let producers = std::mem::take(&mut self.producers).0;
                 let sessions =
-                    producers.iter().flat_map(|(id, numbers)| numbers.written(*id)).collect();
-                self.replica = Some(FoundCopy::with_head(Head { life, base, sessions }));
+                    producers.iter().flat_map(|(id, numbers)| numbers.flatten(*id)).collect();
+                self.replica =
+                    Some(ReplicaRecovery::with_head(CheckpointHead { life, base, sessions }));
             }
-            Kept::Ends => {
+            LogWrite::Ends => {
                 self.replica = None;
                 for (index, entry) in std::mem::take(&mut self.entries) {
                     self.replay_entry(index, &entry)?;
@@ -233,7 +238,7 @@ impl StoredQueue {
             }
             kept => {
                 if let Some(copy) = &mut self.replica {
-                    copy.take(kept);
+                    copy.replay(kept);
                 }
             }
         }
@@ -243,7 +248,7 @@ impl StoredQueue {
     /// Takes in an entry of a record, whose bytes begin `at` that place; says up to which op it goes.
     fn replay(
         &mut self,
-        record: &mut ReadRecord<'_>,
+        record: &mut CommitRecordReader<'_>,
         at: usize,
         bytes: &[u8],
     ) -> Result<(OpIndex, Relocation), String> {
@@ -257,17 +262,17 @@ impl StoredQueue {
             return Ok((last, Relocation::Impossible));
         }
         let Some(kept) = bytes.strip_prefix(&[REPLICA_ENTRY]) else {
-            for op in decode_ops_of(record, at..at + bytes.len()) {
+            for op in decode_ops_from(record, at..at + bytes.len()) {
                 let (index, op) = op.map_err(|error| error.to_string())?;
                 last = index;
                 self.recovery.replay(index, op);
             }
             return Ok((last, Relocation::Impossible));
         };
-        let kept = read_kept(kept).map_err(|error| error.to_string())?;
+        let kept = decode_writes(kept).map_err(|error| error.to_string())?;
         let relocation = Relocation::of(kept.iter());
         for kept in kept {
-            if let Kept::Append { first, entries } = &kept {
+            if let LogWrite::Append { first, entries } = &kept {
                 last = last.max(OpIndex(first.0 + entries.len() as u64 - 1));
             }
             if is_note(&kept) {
@@ -333,7 +338,7 @@ pub(crate) fn scan_store(
     for (slot, one) in &mut scan.queues {
         store.chunk_indexes(*slot, &mut |key, index| {
             let (id, meta) = chunk(key, index);
-            one.recovery.chunk(id, &meta);
+            one.recovery.add_chunk(id, &meta);
         })?;
     }
     store.records(&mut |gcn, record| match replay_record(gcn, record, &mut scan.queues) {
@@ -352,7 +357,7 @@ impl Node {
     pub fn delivered_before(&self) -> Option<Delivered> {
         let mut all = Delivered::new();
         for cell in self.queues.all().into_iter().filter(|cell| cell.keep.is_some()) {
-            let ranges = cell.queue.lock().delivered_before()?;
+            let ranges = cell.queue.lock().delivered_ranges()?;
             if !ranges.is_empty() {
                 all.push((cell.id, ranges));
             }
@@ -383,7 +388,7 @@ impl Node {
             self.journal.window.lock().add(gcn, bytes, queues);
         })?;
         for &(slot, id) in &scan.unclaimed {
-            match id.filter(|id| self.topology.read().is_to_come(*id)) {
+            match id.filter(|id| self.topology.read().is_future_queue_id(*id)) {
                 Some(id) => self.journal.quarantine_undeclared(slot, id),
                 None => report.forgotten += 1,
             }
@@ -421,17 +426,17 @@ impl Node {
             return Ok(self.restore_replica(&cell, recovery, copy, turn));
         }
         if let Some(delivered) = delivered {
-            recovery.delivered(delivered);
+            recovery.set_delivered(delivered);
         }
         let log = kept(cell.keep, recovery.next_op());
         if was_copy {
-            let end = (OpIndex(recovery.next_op().0 - 1), Ticket::default());
-            self.journal.append_replica(&cell, vec![ReplicaWrite::Log(Kept::Ends)], end);
+            let end = (OpIndex(recovery.next_op().0 - 1), WriteTicket::default());
+            self.journal.append_replica(&cell, vec![ReplicaWrite::Log(LogWrite::Ends)], end);
         }
         Ok(self.with_queue(&cell, turn, |queue, fx| {
             queue.recover(recovery, log, now, fx);
             if !was_copy {
-                logged.iter().for_each(|(block, gcn)| queue.logged(block, gcn.0));
+                logged.iter().for_each(|(block, gcn)| queue.note_logged_chunk(block, gcn.0));
             }
             queue.counts().ready
         }))
@@ -444,7 +449,7 @@ fn replay_record(
     record: &[u8],
     queues: &mut IdMap<Slot, StoredQueue>,
 ) -> Result<Vec<Ops>, String> {
-    let (mut all, mut read, mut left) = (Vec::new(), ReadRecord::new(record), record);
+    let (mut all, mut read, mut left) = (Vec::new(), CommitRecordReader::new(record), record);
     while !left.is_empty() {
         let (slot, ops, rest) = split_entry(left).ok_or("an entry is cut short")?;
         left = rest;
@@ -452,7 +457,7 @@ fn replay_record(
         let Some(found) = queues.get_mut(&slot) else { continue };
         let last = found.replay(&mut read, record.len() - rest.len() - ops.len(), ops);
         let (last, relocation) = last.map_err(|error| format!("slot {slot}: {error}"))?;
-        found.logged.extend(read.take_whole().into_iter().map(|block| (block, gcn)));
+        found.logged.extend(read.take_chunks().into_iter().map(|block| (block, gcn)));
         let place = &found.cell.journal;
         let (life, notes) = (place.generation(), place.notes());
         all.push(Ops { cell: Arc::clone(&found.cell), generation: life, last, notes, relocation });

@@ -10,12 +10,13 @@
 use std::sync::Arc;
 
 use foldhash::HashSet;
-use leveret_cluster::replication::stored::Kept;
-use leveret_cluster::replication::{OpLog, Position};
+use leveret_cluster::ids::Position;
+use leveret_cluster::replication::OpLog;
+use leveret_cluster::replication::stored::LogWrite;
 use leveret_engine::QueueId;
-use leveret_engine::queue::checkpoint::{Checkpoint, ChunkBytes};
-use leveret_engine::queue::ops::OpIndex;
-use leveret_engine::queue::ops::encode::WholeBlock;
+use leveret_engine::queue::storage::checkpoint::{Checkpoint, ChunkBytes};
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::queue::storage::ops::encode::LoggedChunk;
 use leveret_store::Gcn;
 
 use super::ReplicaWrite;
@@ -40,8 +41,8 @@ pub(super) enum Relocation {
 }
 
 impl Relocation {
-    pub(super) fn of<'a>(mut writes: impl Iterator<Item = &'a Kept>) -> Self {
-        if writes.any(|kept| matches!(kept, Kept::Ends)) {
+    pub(super) fn of<'a>(mut writes: impl Iterator<Item = &'a LogWrite>) -> Self {
+        if writes.any(|kept| matches!(kept, LogWrite::Ends)) {
             Self::Impossible
         } else {
             Self::Possible
@@ -114,8 +115,9 @@ impl Node {
         let (life, log) = (driver.identity(), replica.log());
         let (base, first) = (log.base(), OpIndex(log.base().index.0 + 1));
         let entries: Vec<_> = log.entries().map(|(_, entry)| entry.clone()).collect();
-        let append = (!entries.is_empty()).then_some(Kept::Append { first, entries });
-        let kept = [Kept::Begins { life, base }, Kept::Life(life), Kept::Truncate { first }];
+        let append = (!entries.is_empty()).then_some(LogWrite::Append { first, entries });
+        let kept =
+            [LogWrite::Begins { life, base }, LogWrite::Life(life), LogWrite::Truncate { first }];
         let writes = kept.into_iter().chain(append).map(ReplicaWrite::Log);
         self.journal.append_replica(
             cell,
@@ -130,7 +132,7 @@ impl Node {
         &self,
         cell: &QueueCell,
         life: u64,
-        blocks: &[(Position, WholeBlock)],
+        blocks: &[(Position, LoggedChunk)],
         gcn: Gcn,
     ) -> bool {
         self.journal.pending_checkpoints.change(cell, |held| {
@@ -157,7 +159,7 @@ fn relocated_bytes(cell: &QueueCell) -> Option<u64> {
 fn refer_to_record(
     checkpoint: &mut Checkpoint,
     log: &OpLog,
-    blocks: &[(Position, WholeBlock)],
+    blocks: &[(Position, LoggedChunk)],
     gcn: Gcn,
 ) -> bool {
     let current = blocks.iter().filter(|(position, _)| log.has(*position));

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use foldhash::HashSet;
 use leveret_engine::QueueId;
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::checkpoint::{Checkpoint, ChunkBytes, InRecord};
-use leveret_engine::queue::ops::OpIndex;
+use leveret_engine::queue::storage::checkpoint::{Checkpoint, ChunkBytes, ChunkLocation};
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::{
     Batch, ChunkData, ChunkIndex, ChunkKey, ChunkPut, Gcn, RecordPart, Slot, StoreError,
 };
@@ -93,12 +93,12 @@ impl Ops {
 impl Record {
     /// Whether nothing is left of what its ops put into their queues.
     fn is_settled(&self) -> bool {
-        self.all(|queue, op| queue.is_settled(op))
+        self.all(|queue, op| queue.needs_no_chunks(op))
     }
 
     /// Whether each of its queues has more than `bytes` before what comes now: all of that is going to be written again.
     fn is_waiting_behind(&self, bytes: u64) -> bool {
-        self.all(|queue, op| queue.counts().ready_bytes > bytes || queue.is_settled(op))
+        self.all(|queue, op| queue.counts().ready_bytes > bytes || queue.needs_no_chunks(op))
     }
 
     fn all(&self, holds: impl Fn(&Queue, OpIndex) -> bool) -> bool {
@@ -197,7 +197,7 @@ impl Node {
             let large = queue.shared_bodies().filter(|body| body.len() >= COUNTED_ONCE);
             let again = large.filter(|body| !bodies.insert(body.as_ptr())).map(Bytes::len);
             used += queue.memory() - again.sum::<usize>();
-            garbage += queue.garbage();
+            garbage += queue.n_obsolete_chunks();
         }
         if garbage > 0
             && self.journal.n_checks.fetch_add(1, Ordering::Relaxed) >= SWEEP_EVERY_CHECKS
@@ -252,7 +252,7 @@ impl Node {
     fn remove_garbage(&self, batch: &mut Batch, written: &mut Vec<WrittenCheckpoint>) {
         for cell in self.queues.all() {
             self.add_checkpoint(batch, written, &cell, |queue| {
-                (queue.garbage() > 0).then(|| queue.checkpoint(OpIndex(0)))
+                (queue.n_obsolete_chunks() > 0).then(|| queue.checkpoint(OpIndex(0)))
             });
         }
     }
@@ -342,7 +342,7 @@ pub(super) fn put(
     WrittenCheckpoint { cell: Arc::clone(cell), number: checkpoint.number }
 }
 
-fn in_record(InRecord { gcn, at, len, bodies }: InRecord) -> ChunkData {
+fn in_record(ChunkLocation { gcn, at, len, bodies }: ChunkLocation) -> ChunkData {
     let part = |at, len| RecordPart { gcn: Gcn(gcn), at, len };
     match bodies {
         None => ChunkData::InRecord(part(at, len)),
@@ -351,7 +351,10 @@ fn in_record(InRecord { gcn, at, len, bodies }: InRecord) -> ChunkData {
 }
 
 /// A chunk as the store names it.
-pub(super) fn chunk_key(slot: Slot, id: leveret_engine::queue::checkpoint::ChunkId) -> ChunkKey {
+pub(super) fn chunk_key(
+    slot: Slot,
+    id: leveret_engine::queue::storage::checkpoint::ChunkId,
+) -> ChunkKey {
     ChunkKey { slot, priority: id.first.level(), first_seq: id.first.index(), gcn: Gcn(id.gcn) }
 }
 

@@ -5,10 +5,11 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use foldhash::HashSet;
-use leveret_cluster::replication::{Position, Ticket};
+use leveret_cluster::ids::Position;
+use leveret_cluster::replication::WriteTicket;
 use leveret_engine::Timestamp;
-use leveret_engine::queue::ops::encode::{WholeBlock, WrittenBodies, encode_ops_to};
-use leveret_engine::queue::ops::{LoggedOp, OpIndex};
+use leveret_engine::queue::storage::ops::encode::{LoggedChunk, WrittenBodies, encode_ops_to};
+use leveret_engine::queue::storage::ops::{LoggedOp, OpIndex};
 use leveret_store::{Batch, Gcn, Slot, StoreError};
 
 use super::relocate::Relocation;
@@ -58,11 +59,11 @@ pub(super) struct GroupMember {
     /// What was written that is no op.
     pub(super) notes: u64,
     /// Of what a copy keeps.
-    pub(super) ticket: Option<Ticket>,
+    pub(super) ticket: Option<WriteTicket>,
     /// The blocks that the record has as chunks.
-    whole: Vec<WholeBlock>,
+    whole: Vec<LoggedChunk>,
     /// The same of a copy, with the entries that they are in.
-    replica_blocks: Vec<(Position, WholeBlock)>,
+    replica_blocks: Vec<(Position, LoggedChunk)>,
     relocation: Relocation,
     /// Whether the group repeats the queue's whole replication log.
     has_whole_log: bool,
@@ -214,7 +215,7 @@ impl Node {
             }
             let mut queue = cell.queue.lock();
             match cell.replica.lock().as_mut() {
-                None => whole.iter().for_each(|block| queue.logged(block, gcn.0)),
+                None => whole.iter().for_each(|block| queue.note_logged_chunk(block, gcn.0)),
                 Some(copy) if cell.journal.generation() == *life => {
                     copy.logged(&mut queue, std::mem::take(copied), gcn.0);
                 }
@@ -240,7 +241,9 @@ impl Node {
         let mut turn = Turn::new(now);
         for GroupMember { cell, last, ticket, .. } in sealed.queues {
             match ticket {
-                None => self.with_queue(&cell, &mut turn, |queue, fx| queue.durable(last, now, fx)),
+                None => {
+                    self.with_queue(&cell, &mut turn, |queue, fx| queue.mark_durable(last, now, fx))
+                }
                 Some(ticket) => self.replica_written(&cell, ticket, &mut turn),
             }
         }
@@ -312,7 +315,7 @@ impl SealedGroup {
         ops: &[LoggedOp],
         bodies: &mut WrittenBodies,
         slot: &mut dyn FnMut() -> Result<Slot, StoreError>,
-    ) -> Result<Vec<WholeBlock>, StoreError> {
+    ) -> Result<Vec<LoggedChunk>, StoreError> {
         let record = &mut self.batch.record;
         let start = record.len();
         record.extend_from_slice(&[0; ENTRY_HEAD]);

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use leveret_engine::queue::ops::Log;
+use leveret_engine::queue::storage::ops::LogMode;
 use leveret_engine::settings::QueueSettings;
-use leveret_engine::view::HandGot;
+use leveret_engine::view::AdminMessage;
 use leveret_engine::{Effects, Queue, QueueId, Timestamp};
 use leveret_store::{MessageStore, ReadError, Slot, StoreError};
 
@@ -79,9 +79,9 @@ impl<'a> QuarantinedReplica<'a> {
             Queue::new(live.id(), vhost, name, QueueSettings::default(), BEFORE_ALL)
         };
         let (mut recovery, _) = found.finish(true)?;
-        recovery.hold_nothing();
+        recovery.unpark_all();
         let mut fx = Effects::default();
-        queue.recover(recovery, Log::Memory, BEFORE_ALL, &mut fx);
+        queue.recover(recovery, LogMode::Memory, BEFORE_ALL, &mut fx);
         Ok(Self { slot, store, queue, fx })
     }
 
@@ -94,7 +94,7 @@ impl<'a> QuarantinedReplica<'a> {
 
 /// What is damaged is left out.
 impl Iterator for QuarantinedReplica<'_> {
-    type Item = Result<HandGot, StoreError>;
+    type Item = Result<AdminMessage, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -103,11 +103,11 @@ impl Iterator for QuarantinedReplica<'_> {
                     Err(ReadError::Store(failed)) => return Some(Err(failed)),
                     read => read.ok(),
                 };
-                self.queue.loaded(id, bytes.as_ref(), BEFORE_ALL, &mut self.fx);
+                self.queue.chunk_loaded(id, bytes.as_ref(), BEFORE_ALL, &mut self.fx);
             }
             match self.queue.get_no_ack(BEFORE_ALL, &mut self.fx) {
                 Some((got, message_count)) if !got.block.is_hole(got.first) => {
-                    return Some(Ok(HandGot { message_count, ..shown(&got, usize::MAX) }));
+                    return Some(Ok(AdminMessage { message_count, ..shown(&got, usize::MAX) }));
                 }
                 None if self.fx.loads.is_empty() => return None,
                 _ => {}

@@ -10,15 +10,15 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use leveret_cluster::LocalConsensus;
-use leveret_cluster::replication::Metadata;
+use leveret_cluster::metadata::Metadata;
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::command::{ApplyTo, PolicySpec, QueueDeclare};
 use leveret_engine::limits::TopologyLimits;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
 use leveret_engine::{
-    Block, Body, ChannelKey, Command, ConfirmRun, ConsumerId, ConsumerSpec, Effects, Incoming,
-    NewRecord, Outcome, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
+    Block, Body, ChannelKey, Command, ConfirmRun, ConsumerId, ConsumerSpec, Effects, NewRecord,
+    Outcome, PublishBatch, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
 };
 use leveret_frontend::{Event, Peer};
 use leveret_protocol::Connection;
@@ -101,10 +101,10 @@ impl Bench {
         for body in bodies {
             block.push(&record(&body, persistent));
         }
-        self.take_in(Incoming { block, ..Incoming::default() });
+        self.take_in(PublishBatch { block, ..PublishBatch::default() });
     }
 
-    fn take_in(&self, incoming: Incoming) {
+    fn take_in(&self, incoming: PublishBatch) {
         let mut turn = Turn::new(NOW);
         self.node.with_queue(&self.main, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
         self.node.finish(&mut turn);
@@ -114,7 +114,7 @@ impl Bench {
     fn publish_to_both(&self, body: &Bytes) {
         let mut turn = Turn::new(NOW);
         for cell in [&self.main, &self.dead] {
-            let mut incoming = Incoming::default();
+            let mut incoming = PublishBatch::default();
             incoming.block.push(&NewRecord { body: Body::Shared(body), ..record(b"", true) });
             self.node.with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
         }
@@ -367,7 +367,7 @@ fn confirms_of_persistent_messages_wait_for_the_disk_and_others_do_not() {
         mail.events.iter().map(n).sum::<u32>()
     };
     for persistent in [false, true] {
-        let mut incoming = Incoming::default();
+        let mut incoming = PublishBatch::default();
         incoming.block.push(&record(b"body", persistent));
         let run = ConfirmRun { first_record: 0, n: 1, channel, first_tag: 1 };
         incoming.confirms.push(run);
@@ -442,7 +442,7 @@ fn chunks_that_are_written_beside_later_groups_lose_nothing() {
         bench.node.limit_memory(1 << 20);
         assert!(bench.node.journal.memory_pressure.load(Ordering::Relaxed), "publishers rest");
         let group = bench.seal().expect("something was published");
-        assert!(group.batch.is_record());
+        assert!(group.batch.is_record_only());
         bench.write(group);
     }
     assert!(bench.seal().is_none(), "checkpoints wait for those before");

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use leveret_cluster::replication::Dated;
+use leveret_cluster::metadata::TimedEvent;
 use leveret_engine::Timestamp;
-use leveret_engine::notice::cluster::ClusterNotice;
+use leveret_engine::event::cluster::ClusterEventInfo;
 
 /// How much longer each further node waits for those before it, in milliseconds: a webhook has been tried a few times by
 /// then.
@@ -24,9 +24,9 @@ const SENT_MAX: usize = 1_000;
 /// What happened and has not been told.
 #[derive(Clone, Debug)]
 pub struct PendingClusterEvent {
-    pub(crate) dated: Dated,
+    pub(crate) dated: TimedEvent,
     /// In words.
-    pub notice: ClusterNotice,
+    pub notice: ClusterEventInfo,
 }
 
 impl PendingClusterEvent {
@@ -39,7 +39,7 @@ impl PendingClusterEvent {
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     waiting: VecDeque<Waiting>,
-    sent: BTreeSet<Dated>,
+    sent: BTreeSet<TimedEvent>,
     pub(super) dropped: u64,
 }
 
@@ -112,13 +112,13 @@ impl Outbox {
     }
 
     /// Whether what was taken is still this node's to tell.
-    pub(super) fn is_taken(&self, dated: &Dated) -> bool {
+    pub(super) fn is_taken(&self, dated: &TimedEvent) -> bool {
         let is_it = |one: &&Waiting| one.untold.dated == *dated;
         self.waiting.iter().find(is_it).is_some_and(|one| one.stage == Stage::Taken)
     }
 
     /// This node has told something.
-    pub(super) fn mark_sent(&mut self, told: &[Dated]) {
+    pub(super) fn mark_sent(&mut self, told: &[TimedEvent]) {
         self.sent.extend(told);
         while self.sent.len() > SENT_MAX {
             self.sent.pop_first();
@@ -127,7 +127,7 @@ impl Outbox {
     }
 
     /// Another node has. If it was before this one, the rest is left to it for as long as if it had happened now.
-    pub(super) fn mark_sent_by_peer(&mut self, told: &[Dated]) {
+    pub(super) fn mark_sent_by_peer(&mut self, told: &[TimedEvent]) {
         let waited = self.waiting.len();
         self.mark_sent(told);
         if self.waiting.len() < waited {
@@ -136,7 +136,7 @@ impl Outbox {
     }
 
     /// What is known to be told.
-    pub(super) fn sent(&self) -> Vec<Dated> {
+    pub(super) fn sent(&self) -> Vec<TimedEvent> {
         self.sent.iter().copied().collect()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::task::Waker;
 
-use leveret_engine::notice::cluster::ClusterEvent;
+use leveret_engine::event::cluster::ClusterEvent;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Table, Timestamp};
 use rand::Rng;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use leveret_cluster::LocalConsensus;
-use leveret_cluster::replication::{Metadata, NodeRole, Reply, StoreMark};
+use leveret_cluster::ids::DataDirId;
+use leveret_cluster::metadata::{ClusterReply, Metadata, NodeRole};
 use leveret_engine::command::{QueueDeclare, VhostSpec};
 use leveret_engine::{Command, Outcome, Table, TopologyConfig};
 
@@ -15,14 +16,14 @@ const NOW: Timestamp = Timestamp(1_000);
 /// Node 1 of a cluster of which node 2 has registered as well.
 fn node() -> Arc<Node> {
     let mut metadata = Metadata::default();
-    let mut changes = Changes::default();
+    let mut changes = MetadataChanges::default();
     let mut decide = |command| metadata.apply(&command, &mut changes).unwrap();
     for n in 1..=2 {
         let (name, addresses) = (format!("rabbit@{n}").into(), Vec::new());
         decide(ClusterCommand::AddNode { name, addresses, role: NodeRole::Data });
-        let (node, store) = (NodeId(n), StoreMark(n.into()));
+        let (node, store) = (NodeId(n), DataDirId(n.into()));
         let registered = decide(ClusterCommand::Register { node, store, durable: 0 });
-        assert_eq!(registered, Reply::Registered(Incarnation(n)));
+        assert_eq!(registered, ClusterReply::Registered(Incarnation(n)));
     }
     let config = NodeConfig {
         name: "rabbit@1".into(),
@@ -69,7 +70,7 @@ fn a_new_queue_is_led_where_it_was_declared_until_its_node_starts_again() {
     let node = node();
     let queue = declare(&node, true);
     assert_eq!(node.leader_of(queue), Leads::Here);
-    let again = ClusterCommand::Register { node: NodeId(1), store: StoreMark(1), durable: 0 };
+    let again = ClusterCommand::Register { node: NodeId(1), store: DataDirId(1), durable: 0 };
     node.propose_cluster_command(again, NOW, Box::new(|decided| assert!(decided.is_ok())));
     // What is led by a later start of this node is not led by this one.
     assert_eq!(node.leader_of(queue), Leads::Nobody);

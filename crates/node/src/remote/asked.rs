@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use leveret_cluster::replication::wire::proxy::{Ask, Done, Messages, Subscriber, Tell, Told};
-use leveret_cluster::replication::{Epoch, NodeId, SessionId};
+use leveret_cluster::ids::{Epoch, NodeId, ProducerId};
+use leveret_cluster::wire::proxy::{
+    DeliveryBatch, ProxyEvent, ProxyRequest, ProxyResponse, RemoteConsumerSpec, SettledRange,
+};
 use leveret_engine::Command as C;
-use leveret_engine::queue::ops::OpIndex;
-use leveret_engine::view::DeleteOnly;
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     Block, BrokerError, Budget, ConsumerId, ConsumerSpec, DeleteCause, Delivery, Effects, HandOver,
     Queue, QueueId, Resumed, SeqRange, Settle, Settlement, StreamOffset, StreamRead, Timestamp,
@@ -30,69 +32,75 @@ const TURN_RECORDS: u32 = 4096;
 const TURN_BYTES: u32 = 256 * 1024;
 
 /// Whether a node is told what becomes of what it asks.
-fn is_answered(ask: &Ask) -> bool {
+fn is_answered(ask: &ProxyRequest) -> bool {
     match ask {
-        Ask::Publish { .. }
-        | Ask::Consume { .. }
-        | Ask::Resume { .. }
-        | Ask::DeleteIf { .. }
-        | Ask::Finish { .. }
-        | Ask::Get { .. }
-        | Ask::Purge { .. }
-        | Ask::Apply { .. }
-        | Ask::Counts { .. } => true,
-        Ask::EndSession { .. }
-        | Ask::Settle { .. }
-        | Ask::Cancel { .. }
-        | Ask::Room { .. }
-        | Ask::Credit { .. }
-        | Ask::HeldUp { .. }
-        | Ask::PutBack { .. }
-        | Ask::Roster { .. }
-        | Ask::StoodDown { .. } => false,
+        ProxyRequest::Publish { .. }
+        | ProxyRequest::Consume { .. }
+        | ProxyRequest::Resume { .. }
+        | ProxyRequest::DeleteIf { .. }
+        | ProxyRequest::Finish { .. }
+        | ProxyRequest::Get { .. }
+        | ProxyRequest::Purge { .. }
+        | ProxyRequest::Apply { .. }
+        | ProxyRequest::Counts { .. } => true,
+        ProxyRequest::EndSession { .. }
+        | ProxyRequest::Settle { .. }
+        | ProxyRequest::Cancel { .. }
+        | ProxyRequest::Room { .. }
+        | ProxyRequest::Credit { .. }
+        | ProxyRequest::HeldUp { .. }
+        | ProxyRequest::PutBack { .. }
+        | ProxyRequest::Roster { .. }
+        | ProxyRequest::StoodDown { .. } => false,
     }
 }
 
 /// The queue of which something is asked.
-pub(super) fn queue_of(ask: &Ask) -> QueueId {
+pub(super) fn queue_of(ask: &ProxyRequest) -> QueueId {
     match ask {
-        Ask::Publish { queue, .. }
-        | Ask::EndSession { queue, .. }
-        | Ask::Settle { queue, .. }
-        | Ask::Consume { queue, .. }
-        | Ask::Resume { queue, .. }
-        | Ask::DeleteIf { queue, .. }
-        | Ask::Roster { queue, .. }
-        | Ask::Cancel { queue, .. }
-        | Ask::Finish { queue, .. }
-        | Ask::Room { queue, .. }
-        | Ask::Credit { queue, .. }
-        | Ask::HeldUp { queue, .. }
-        | Ask::PutBack { queue, .. }
-        | Ask::Get { queue, .. }
-        | Ask::Purge { queue, .. }
-        | Ask::Apply { queue, .. }
-        | Ask::Counts { queue, .. }
-        | Ask::StoodDown { queue, .. } => *queue,
+        ProxyRequest::Publish { queue, .. }
+        | ProxyRequest::EndSession { queue, .. }
+        | ProxyRequest::Settle { queue, .. }
+        | ProxyRequest::Consume { queue, .. }
+        | ProxyRequest::Resume { queue, .. }
+        | ProxyRequest::DeleteIf { queue, .. }
+        | ProxyRequest::Roster { queue, .. }
+        | ProxyRequest::Cancel { queue, .. }
+        | ProxyRequest::Finish { queue, .. }
+        | ProxyRequest::Room { queue, .. }
+        | ProxyRequest::Credit { queue, .. }
+        | ProxyRequest::HeldUp { queue, .. }
+        | ProxyRequest::PutBack { queue, .. }
+        | ProxyRequest::Get { queue, .. }
+        | ProxyRequest::Purge { queue, .. }
+        | ProxyRequest::Apply { queue, .. }
+        | ProxyRequest::Counts { queue, .. }
+        | ProxyRequest::StoodDown { queue, .. } => *queue,
     }
 }
 
 impl Node {
     /// Takes what a node asks of the leader of a queue, which it knows in this epoch.
-    pub(crate) fn handle_request(&self, from: NodeId, epoch: Epoch, ask: Ask, now: Timestamp) {
+    pub(crate) fn handle_request(
+        &self,
+        from: NodeId,
+        epoch: Epoch,
+        ask: ProxyRequest,
+        now: Timestamp,
+    ) {
         let queue = queue_of(&ask);
         if is_answered(&ask) && epoch < self.epoch_of(queue) {
             // It asks again in each new epoch, and another leader may have done this long ago.
             return;
         }
-        let may_be_early = matches!(ask, Ask::StoodDown { .. });
+        let may_be_early = matches!(ask, ProxyRequest::StoodDown { .. });
         // Other nodes may have applied more of what was agreed on than this one.
         let is_not_here = match self.cell(queue) {
             Some(_) => !self.leads(queue),
-            None => self.topology.read().is_to_come(queue),
+            None => self.topology.read().is_future_queue_id(queue),
         };
         if is_not_here && !may_be_early {
-            if let Ask::Settle { settles, .. } = ask {
+            if let ProxyRequest::Settle { settles, .. } = ask {
                 self.settle_elsewhere(from, queue, settles);
             }
             // It knows more than this node does, or less. In the first case it is told when this one knows, too; that may be now.
@@ -112,77 +120,86 @@ impl Node {
         self.queues.get(queue)
     }
 
-    fn dispatch_request(&self, (from, epoch): (NodeId, Epoch), ask: Ask, turn: &mut Turn<'_>) {
+    fn dispatch_request(
+        &self,
+        (from, epoch): (NodeId, Epoch),
+        ask: ProxyRequest,
+        turn: &mut Turn<'_>,
+    ) {
         let answer = |request, queue, told| {
-            self.send_event(from, Tell::Answer { request, queue, told });
+            self.send_event(from, ProxyEvent::Answer { request, queue, told });
         };
         let now = turn.now;
         match ask {
-            Ask::Publish { queue, session, after, first, block } => {
+            ProxyRequest::Publish { queue, session, after, first, block } => {
                 self.handle_publish(from, queue, session, (after, first), &block, turn);
             }
-            Ask::EndSession { queue, session } => {
+            ProxyRequest::EndSession { queue, session } => {
                 self.end_producer(queue, session, turn);
             }
-            Ask::Settle { queue, settles } => self.handle_settle(from, queue, settles, turn),
-            Ask::Consume { request, queue, consumer } => {
+            ProxyRequest::Settle { queue, settles } => {
+                self.handle_settle(from, queue, settles, turn)
+            }
+            ProxyRequest::Consume { request, queue, consumer } => {
                 self.handle_consume((from, epoch), (request, queue), &consumer, None, turn);
             }
-            Ask::Resume { request, queue, consumer, held, was_active } => {
+            ProxyRequest::Resume { request, queue, consumer, held, was_active } => {
                 let resumed = Some(Resumed { held: &held, lost: &[], was_active });
                 self.handle_consume((from, epoch), (request, queue), &consumer, resumed, turn);
             }
-            Ask::Roster { queue, roster } => {
+            ProxyRequest::Roster { queue, roster } => {
                 self.handle_roster((from, epoch), queue, &roster, turn)
             }
             // Version 0.1.0 sends this to the old leader when it moves a consumer to the new one.
-            Ask::Cancel { queue, .. } if epoch > self.epoch_of(queue) => {
+            ProxyRequest::Cancel { queue, .. } if epoch > self.epoch_of(queue) => {
                 if let Some(cell) = self.cell(queue) {
                     self.suspend_consumers(&cell, from, epoch, turn);
                 }
             }
-            Ask::Cancel { queue, consumer, untaken, hand_over } => {
+            ProxyRequest::Cancel { queue, consumer, untaken, hand_over } => {
                 self.handle_cancel(from, (queue, consumer), &untaken, hand_over, turn);
             }
-            Ask::Finish { request, queue, consumer } => {
+            ProxyRequest::Finish { request, queue, consumer } => {
                 self.handle_finish(from, queue, consumer, turn);
-                answer(request, queue, Told::Finished);
+                answer(request, queue, ProxyResponse::Finished);
             }
-            Ask::Room { consumer, bytes, .. } => {
+            ProxyRequest::Room { consumer, bytes, .. } => {
                 if self.remote.consumers.add_room(from, consumer, bytes) {
                     self.serve_consumer(consumer, turn);
                 }
             }
-            Ask::Credit { consumer, limit, .. } => self.handle_credit(consumer, limit, turn),
-            Ask::HeldUp { consumer, .. } => self.handle_held_up(from, consumer),
-            Ask::PutBack { consumer, untaken, .. } => {
+            ProxyRequest::Credit { consumer, limit, .. } => {
+                self.handle_credit(consumer, limit, turn)
+            }
+            ProxyRequest::HeldUp { consumer, .. } => self.handle_held_up(from, consumer),
+            ProxyRequest::PutBack { consumer, untaken, .. } => {
                 self.handle_put_back(from, consumer, &untaken, turn)
             }
-            Ask::Get { request, queue } => match self.cell(queue) {
+            ProxyRequest::Get { request, queue } => match self.cell(queue) {
                 Some(cell) => self.handle_get(from, request, (&cell, None), turn),
-                None => answer(request, queue, Told::Got(None)),
+                None => answer(request, queue, ProxyResponse::Got(None)),
             },
-            Ask::Purge { request, queue } => {
+            ProxyRequest::Purge { request, queue } => {
                 let n = self.cell(queue).map_or(0, |cell| {
                     let purge = || self.with_queue(&cell, turn, |queue, fx| queue.purge(fx));
                     self.remote.purges.once((queue, from), request, purge)
                 });
-                answer(request, queue, Told::Purged(n));
+                answer(request, queue, ProxyResponse::Purged(n));
             }
             // Its name may be another queue's by now. The node hears that it is gone, which is its answer.
-            Ask::Apply { queue, .. } if self.is_deleted(queue) => {}
-            Ask::Apply { request, queue, command } => {
+            ProxyRequest::Apply { queue, .. } if self.is_deleted(queue) => {}
+            ProxyRequest::Apply { request, queue, command } => {
                 // It concerns this node alone, and so is done at once.
-                let (C::DeleteQueue { .. } | C::Bind(_) | C::Unbind(_)) = command.deed() else {
+                let (C::DeleteQueue { .. } | C::Bind(_) | C::Unbind(_)) = command.inner() else {
                     return tracing::error!(node = %from, "a change that is not one of a queue");
                 };
                 let before = self.remote.last_sent();
                 let came = self.propose(*command, now, Box::new(|_| {}));
                 let came = came.unwrap_or(Err(BrokerError::Internal("not applied at once".into())));
-                let told = Told::Applied(came);
-                self.send_once_acked(before, from, Tell::Answer { request, queue, told });
+                let told = ProxyResponse::Applied(came);
+                self.send_once_acked(before, from, ProxyEvent::Answer { request, queue, told });
             }
-            Ask::StoodDown { queue, reign, had } => {
+            ProxyRequest::StoodDown { queue, reign, had } => {
                 let Some(cell) = self.cell(queue) else { return };
                 self.with_queue(&cell, turn, |_, _| {
                     if let Some(copy) = cell.replica.lock().as_mut() {
@@ -191,15 +208,17 @@ impl Node {
                 });
                 self.poll_replica(&cell, turn);
             }
-            Ask::DeleteIf { request, queue, if_unused, if_empty } => {
+            ProxyRequest::DeleteIf { request, queue, if_unused, if_empty } => {
                 self.handle_delete_if(
                     from,
                     (request, queue),
-                    DeleteOnly { if_unused, if_empty },
+                    DeleteConditions { if_unused, if_empty },
                     turn,
                 );
             }
-            Ask::Counts { request, queue } => self.handle_counts(from, (request, queue), turn),
+            ProxyRequest::Counts { request, queue } => {
+                self.handle_counts(from, (request, queue), turn)
+            }
         }
     }
 
@@ -214,7 +233,7 @@ impl Node {
         if let Some(cell) = self.cell(queue) {
             self.with_queue(&cell, turn, |queue, fx| {
                 let mut last = Vec::new();
-                queue.take_last(consumer, now, &mut last, fx);
+                queue.take_remaining(consumer, now, &mut last, fx);
                 self.send_taken(from, queue, &last, now, fx);
                 self.remote.consumers.mark_cancelled(from, consumer);
                 queue.cancel(consumer, HandOver::AtOnce, now, fx);
@@ -234,7 +253,7 @@ impl Node {
             return self.remote.producers.turn_away(queue, from);
         }
         let counts = Some((counts.ready, counts.consumers));
-        let tell = Tell::Answer { request, queue, told: Told::Counts(counts) };
+        let tell = ProxyEvent::Answer { request, queue, told: ProxyResponse::Counts(counts) };
         if queue.is_transient() {
             // It may answer a declare, and until then the queue may lose its name.
             return self.send_once_acked(0, from, tell);
@@ -247,7 +266,7 @@ impl Node {
         &self,
         from: NodeId,
         (request, queue): (u64, QueueId),
-        only: DeleteOnly,
+        only: DeleteConditions,
         turn: &mut Turn<'_>,
     ) {
         // The node learns that the queue is deleted, which is its answer.
@@ -261,15 +280,15 @@ impl Node {
             }
             queue.counts()
         });
-        let told = Told::Counts(Some((counts.ready, counts.consumers)));
-        self.send_event(from, Tell::Answer { request, queue, told });
+        let told = ProxyResponse::Counts(Some((counts.ready, counts.consumers)));
+        self.send_event(from, ProxyEvent::Answer { request, queue, told });
     }
 
     fn handle_publish(
         &self,
         from: NodeId,
         queue: QueueId,
-        session: SessionId,
+        session: ProducerId,
         numbers: (u64, u64),
         block: &[u8],
         turn: &mut Turn<'_>,
@@ -285,11 +304,17 @@ impl Node {
         self.receive_publishes(Some(from), queue, session, numbers, block, turn);
     }
 
-    fn handle_settle(&self, from: NodeId, queue: QueueId, settles: Vec<Done>, turn: &mut Turn<'_>) {
+    fn handle_settle(
+        &self,
+        from: NodeId,
+        queue: QueueId,
+        settles: Vec<SettledRange>,
+        turn: &mut Turn<'_>,
+    ) {
         let now = turn.now;
         let Some(cell) = self.cell(queue) else { return };
         let any_earlier = self.with_queue(&cell, turn, |queue, fx| {
-            if !queue.leads() {
+            if !queue.is_leader() {
                 self.settle_when_led(cell.id, settles);
                 return false;
             }
@@ -311,13 +336,13 @@ impl Node {
         &self,
         (from, epoch): (NodeId, Epoch),
         (request, queue): (u64, QueueId),
-        consumer: &Subscriber,
+        consumer: &RemoteConsumerSpec,
         resumed: Option<Resumed<'_>>,
         turn: &mut Turn<'_>,
     ) {
         let answer = |taken| {
-            let told = Told::Consuming(taken);
-            self.send_event(from, Tell::Answer { request, queue, told });
+            let told = ProxyResponse::Consuming(taken);
+            self.send_event(from, ProxyEvent::Answer { request, queue, told });
         };
         let Some(cell) = self.cell(queue) else { return answer(Ok(None)) };
         let spec = match self.subscriber_spec(from, &cell, consumer) {
@@ -345,7 +370,8 @@ impl Node {
                 queue.release_taken(Some(id), &lost, now, fx);
                 queue.cancel(id, HandOver::AtOnce, now, fx);
             }
-            let channel_credit = consumer.channel_limit.map(|n| queue.far_credit(spec.channel, n));
+            let channel_credit =
+                consumer.channel_limit.map(|n| queue.remote_credit(spec.channel, n));
             let spec = ConsumerSpec { channel_credit, ..spec };
             let taken = match is_new || queue.is_stream() {
                 true => queue.consume(spec, now, fx),
@@ -373,7 +399,7 @@ impl Node {
         &self,
         from: NodeId,
         cell: &QueueCell,
-        subscriber: &Subscriber,
+        subscriber: &RemoteConsumerSpec,
     ) -> Result<Option<ConsumerSpec>, BrokerError> {
         let id = subscriber.id;
         if node_of_id(id.0) != from || node_of_id(subscriber.channel.connection.0) != from {
@@ -453,7 +479,10 @@ impl Node {
             // It went meanwhile, and would not give it back.
             self.suspend_node(from, turn);
         }
-        self.send_event(from, Tell::Answer { request, queue, told: Told::Got(found) });
+        self.send_event(
+            from,
+            ProxyEvent::Answer { request, queue, told: ProxyResponse::Got(found) },
+        );
     }
 
     /// Takes for a consumer of another node what its queue has for it, and in between what there is for others on its channel.
@@ -491,7 +520,7 @@ impl Node {
             if self.note_sending(queue, delivery, now, fx) {
                 let (queue, consumer) = (queue.id(), delivery.consumer);
                 let messages = messages(delivery);
-                self.send_event(node, Tell::Deliver { queue, consumer, messages });
+                self.send_event(node, ProxyEvent::Deliver { queue, consumer, messages });
             }
         }
     }
@@ -514,7 +543,7 @@ impl Node {
             }
             Some(0) => {}
             // Whoever had it of an earlier leader has given it back meanwhile.
-            Some(again) => queue.count_once(consumer, again, now, fx),
+            Some(again) => queue.discount_duplicates(consumer, again, now, fx),
         }
         true
     }
@@ -522,14 +551,14 @@ impl Node {
     /// A queue has cancelled a consumer of another node.
     pub(crate) fn cancel_remote_consumer(&self, queue: QueueId, consumer: ConsumerId) {
         if self.remote.consumers.remove(consumer) {
-            self.send_event(node_of_id(consumer.0), Tell::Cancelled { queue, consumer });
+            self.send_event(node_of_id(consumer.0), ProxyEvent::Cancelled { queue, consumer });
         }
     }
 }
 
-fn messages(delivery: &Delivery) -> Messages {
+fn messages(delivery: &Delivery) -> DeliveryBatch {
     let records = delivery.first..delivery.first + delivery.n;
-    Messages {
+    DeliveryBatch {
         first: delivery.first_seq,
         redelivered: delivery.redelivered,
         returns: (delivery.returns.all, delivery.returns.failed),

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_cluster::replication::NodeId;
-use leveret_cluster::replication::wire::proxy::{Messages, Subscriber, delivery_weight};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::proxy::{DeliveryBatch, RemoteConsumerSpec, delivery_weight};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
-    Block, Budget, ChannelCredit, ConsumerSpec, Delivery, QueueId, Returns, Seq, SeqRange,
+    Block, Budget, ChannelCredit, ConsumerSpec, Delivery, QueueId, ReturnCounts, Seq, SeqRange,
     StreamOffset,
 };
 use parking_lot::Mutex;
@@ -97,7 +97,10 @@ pub(super) fn weight(delivery: &Delivery) -> u64 {
 }
 
 /// The delivery that the leader has sent; `None` if it is no such thing.
-pub(super) fn delivery(to: leveret_engine::ConsumerId, messages: &Messages) -> Option<Delivery> {
+pub(super) fn delivery(
+    to: leveret_engine::ConsumerId,
+    messages: &DeliveryBatch,
+) -> Option<Delivery> {
     let block = Arc::new(Block::unpack(&messages.block).ok()?);
     let (all, failed) = messages.returns;
     Some(Delivery {
@@ -107,7 +110,7 @@ pub(super) fn delivery(to: leveret_engine::ConsumerId, messages: &Messages) -> O
         block,
         first_seq: messages.first,
         redelivered: messages.redelivered,
-        returns: Returns { all, failed },
+        returns: ReturnCounts { all, failed },
         from_stream: messages.from_stream,
     })
 }
@@ -165,10 +168,10 @@ impl ProxyConsumer {
     }
 
     /// What the leader has to know of it.
-    pub(crate) fn subscriber(&self) -> Subscriber {
+    pub(crate) fn subscriber(&self) -> RemoteConsumerSpec {
         let spec = &self.spec;
         let next = self.inbox.lock().next;
-        Subscriber {
+        RemoteConsumerSpec {
             id: spec.id,
             channel: spec.channel,
             tag: Arc::clone(&spec.tag),

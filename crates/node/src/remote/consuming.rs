@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::NodeId;
-use leveret_cluster::replication::wire::proxy::{Ask, Done, How};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::proxy::{ProxyRequest, SettleAction, SettledRange};
 use leveret_engine::{
     Budget, ConsumerId, ConsumerSpec, Delivery, HandOver, QueueId, SeqRange, Timestamp,
 };
@@ -68,7 +68,9 @@ impl Node {
     pub(super) fn notify_cancelled(&self, consumer: &ProxyConsumer, turn: &mut Turn<'_>) {
         let ProxyConsumer { queue_name, spec, handle, .. } = consumer;
         handle.mailbox.post(Event::Cancelled { channel: spec.channel, consumer: spec.id });
-        self.publish_client_event(handle, turn, |client| client.lost_consumer(queue_name, spec));
+        self.publish_client_event(handle, turn, |client| {
+            client.cancelled_by_broker(queue_name, spec)
+        });
     }
 
     /// Takes what has come for a consumer at one time; says whether there is more of it.
@@ -85,14 +87,14 @@ impl Node {
                 if let Some(proxy) = self.remote.proxy(queue) {
                     proxy.state.lock().note_acked([range]);
                 }
-                let done = Done { consumer: Some(id), range, how: How::Ack };
-                self.send_request(leader, Ask::Settle { queue, settles: vec![done] });
+                let done = SettledRange { consumer: Some(id), range, how: SettleAction::Ack };
+                self.send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
             }
             if taken.is_held_up {
-                self.send_request(leader, Ask::HeldUp { queue, consumer: id });
+                self.send_request(leader, ProxyRequest::HeldUp { queue, consumer: id });
             }
             if let Some(bytes) = taken.room {
-                self.send_request(leader, Ask::Room { queue, consumer: id, bytes });
+                self.send_request(leader, ProxyRequest::Room { queue, consumer: id, bytes });
             }
         }
         taken.more
@@ -145,7 +147,10 @@ impl Node {
             }
         }
         if let Some(leader) = leader {
-            self.send_request(leader, Ask::Cancel { queue, consumer: id, untaken, hand_over });
+            self.send_request(
+                leader,
+                ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over },
+            );
         }
     }
 
@@ -167,8 +172,10 @@ impl Node {
             }
             // It was cancelled while this was on its way, or before its leader knew that it leads.
             let (untaken, hand_over) = (vec![range], HandOver::AtOnce);
-            return self
-                .send_request(from, Ask::Cancel { queue, consumer: id, untaken, hand_over });
+            return self.send_request(
+                from,
+                ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over },
+            );
         };
         let arrived = consumer.arrived(from, delivery);
         if arrived.is_new {
@@ -176,8 +183,8 @@ impl Node {
             consumer.handle.mailbox.ready(Ready { source, consumer: id });
         }
         if let Some(range) = arrived.back {
-            let done = Done { consumer: Some(id), range, how: How::Requeue };
-            self.send_request(from, Ask::Settle { queue, settles: vec![done] });
+            let done = SettledRange { consumer: Some(id), range, how: SettleAction::Requeue };
+            self.send_request(from, ProxyRequest::Settle { queue, settles: vec![done] });
         }
     }
 }

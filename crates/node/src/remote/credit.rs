@@ -13,8 +13,8 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::NodeId;
-use leveret_cluster::replication::wire::proxy::{Ask, Tell};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_engine::{ChannelCredit, ConsumerId, QueueId, SeqRange};
 
 use super::ProxyConsumer;
@@ -36,7 +36,7 @@ pub(super) struct CreditShare {
 impl CreditShare {
     /// That of a consumer whose client has `spent` messages already.
     pub(super) fn new(credit: Arc<ChannelCredit>, consumer: ConsumerId, spent: u32) -> Self {
-        credit.take_beyond(spent);
+        credit.force_take(spent);
         Self { credit, consumer, spent, unspent: 0 }
     }
 
@@ -90,7 +90,7 @@ impl Node {
         if let Some((leader, limit)) = consumer.attached_to().zip(consumer.channel_limit()) {
             self.send_request(
                 leader,
-                Ask::Credit { queue: proxy.id, consumer: consumer.spec.id, limit },
+                ProxyRequest::Credit { queue: proxy.id, consumer: consumer.spec.id, limit },
             );
         }
     }
@@ -102,7 +102,7 @@ impl Node {
                 if let Some(leader) = consumer.attached_to() {
                     self.send_request(
                         leader,
-                        Ask::HeldUp { queue: proxy.id, consumer: consumer.spec.id },
+                        ProxyRequest::HeldUp { queue: proxy.id, consumer: consumer.spec.id },
                     );
                 }
             }
@@ -115,8 +115,8 @@ impl Node {
         let state = proxy.state.lock();
         let held = state.consumers.get(&consumer).and_then(|known| known.recall(leader));
         if let Some((untaken, bytes)) = held {
-            self.send_request(leader, Ask::PutBack { queue, consumer, untaken });
-            self.send_request(leader, Ask::Room { queue, consumer, bytes });
+            self.send_request(leader, ProxyRequest::PutBack { queue, consumer, untaken });
+            self.send_request(leader, ProxyRequest::Room { queue, consumer, bytes });
         }
     }
 }
@@ -127,14 +127,14 @@ impl Node {
         let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
         let now = turn.now;
         self.with_queue(&cell, turn, |queue, fx| {
-            queue.far_credit_changed(consumer, limit, now, fx)
+            queue.remote_credit_changed(consumer, limit, now, fx)
         });
     }
 
     pub(super) fn handle_held_up(&self, from: NodeId, consumer: ConsumerId) {
         let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
-        if cell.queue.lock().is_wanted_elsewhere(consumer) {
-            self.send_event(from, Tell::Recall { queue: cell.id, consumer });
+        if cell.queue.lock().is_wanted_by_other_channel(consumer) {
+            self.send_event(from, ProxyEvent::Recall { queue: cell.id, consumer });
         }
     }
 
@@ -151,7 +151,7 @@ impl Node {
             let sorted =
                 self.remote.consumers.split_settles(from, cell.id, &requeued(consumer, untaken));
             let ranges: Vec<_> = sorted.present.iter().map(|done| done.range).collect();
-            queue.put_back(consumer, &ranges, now, fx);
+            queue.return_undelivered(consumer, &ranges, now, fx);
         });
     }
 }

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_cluster::replication::{GONE_AFTER_MS, Incarnation, LEASE_OVER_MS, NodeId};
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::liveness::{GONE_AFTER_MS, LEASE_OVER_MS};
 use leveret_engine::Timestamp;
 
 use crate::topology::Member;

@@ -13,11 +13,10 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::proxy::{Ask, Roster, Tell};
-use leveret_cluster::replication::{
-    ClusterCommand, Epoch, FeatureLevel, Incarnation, NodeId, NodeState,
-};
+use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, NodeState};
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, Roster};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
     BrokerError, ConsumerId, Effects, HandOver, Queue, QueueId, Resumed, SeqRange, Timestamp,
@@ -38,7 +37,7 @@ const ANY_EPOCH: Epoch = Epoch(u64::MAX);
 
 /// The leader's side.
 impl Node {
-    /// Whether all nodes understand [`Ask::Resume`], [`Ask::Roster`] and [`Tell::RollCall`].
+    /// Whether all nodes understand [`ProxyRequest::Resume`], [`ProxyRequest::Roster`] and [`ProxyEvent::RollCall`].
     pub(super) fn uses_rosters(&self) -> bool {
         self.feature_level() >= FeatureLevel::V1
     }
@@ -241,7 +240,7 @@ impl Node {
             let steps = self.remote.roll_calls.lock().steps(id, peers_answer, now);
             for (node, step) in steps {
                 match step {
-                    Step::Ask => self.send_event(node, Tell::RollCall { queue: id, epoch }),
+                    Step::Ask => self.send_event(node, ProxyEvent::RollCall { queue: id, epoch }),
                     Step::Release => {
                         let released = self.remote.consumers.release((id, node), &[], |_| false);
                         requeue_released(queue, released, now, fx);
@@ -250,7 +249,7 @@ impl Node {
                     Step::GiveUp => {
                         for consumer in self.drop_unlisted(queue, node, &Roster::default(), now, fx)
                         {
-                            self.send_event(node, Tell::Cancelled { queue: id, consumer });
+                            self.send_event(node, ProxyEvent::Cancelled { queue: id, consumer });
                         }
                     }
                 }
@@ -335,7 +334,7 @@ impl Node {
     pub(super) fn send_roster(&self, proxy: &QueueProxy, leader: NodeId, epoch: Epoch) {
         // Locked while it is sent, so that no consumer starts or ends in between.
         let mut state = proxy.state.lock();
-        let ask = Ask::Roster { queue: proxy.id, roster: state.roster() };
+        let ask = ProxyRequest::Roster { queue: proxy.id, roster: state.roster() };
         self.send_frame(leader, Frame::Ask(epoch, ask));
     }
 
@@ -347,7 +346,7 @@ impl Node {
             return;
         }
         let Some(proxy) = self.remote.proxy(queue) else {
-            let ask = Ask::Roster { queue, roster: Roster::default() };
+            let ask = ProxyRequest::Roster { queue, roster: Roster::default() };
             return self.send_frame(from, Frame::Ask(epoch, ask));
         };
         // Otherwise acks that the leader has not seen may still wait here.

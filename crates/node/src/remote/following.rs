@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::proxy::{Ask, Done, Tell};
-use leveret_cluster::replication::{Changes, Epoch, Incarnation, NodeId, SessionId};
+use leveret_cluster::ids::{Epoch, Incarnation, NodeId, ProducerId};
+use leveret_cluster::metadata::MetadataChanges;
+use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, SettledRange};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{QueueId, Timestamp};
 
@@ -19,7 +20,7 @@ use crate::peers::Leads;
 impl Node {
     /// Records of queues have changed, and the copies here do not know yet: of a queue that is led elsewhere from now on
     /// the consumers are led away.
-    pub(crate) fn before_leader_change(&self, changes: &Changes, now: Timestamp) {
+    pub(crate) fn before_leader_change(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
             if self.leads(*queue) {
                 self.call_roll_if_elected(*queue, now);
@@ -50,7 +51,7 @@ impl Node {
 
     /// Records of queues have changed, and the copies here know: whoever works with them goes on with their present
     /// leaders.
-    pub(crate) fn after_leader_change(&self, changes: &Changes, now: Timestamp) {
+    pub(crate) fn after_leader_change(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
             self.follow_leader(*queue, now);
         }
@@ -85,7 +86,7 @@ impl Node {
     pub(super) fn notify_waiting(&self, queue: QueueId) {
         if self.leads(queue) {
             for node in self.remote.producers.call_back(queue) {
-                self.send_event(node, Tell::Leads { queue });
+                self.send_event(node, ProxyEvent::Leads { queue });
             }
         }
     }
@@ -106,11 +107,11 @@ impl Node {
         let Some(cell) = self.queues.get(queue) else { return };
         let _held = self.lock_consumers();
         let (name, active, specs, taken) = self.with_queue(&cell, turn, |queue, _| {
-            let mut taken = self.remote.locally_unacked(queue.id(), queue.taken());
+            let mut taken = self.remote.locally_unacked(queue.id(), queue.unacked_ranges());
             let left = cell.replica.lock().as_mut().map(|copy| copy.take_local_unacked());
             left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
             let active = queue.consumers().find(|view| view.active).map(|view| view.spec.id);
-            (Arc::clone(queue.name()), active, queue.dismiss(), taken)
+            (Arc::clone(queue.name()), active, queue.detach_consumers(), taken)
         });
         let own = specs.into_iter().filter(|spec| !self.is_foreign(spec.channel.connection.0));
         let moved: Vec<_> = own
@@ -222,17 +223,23 @@ impl Node {
         }
     }
 
-    fn settle_late(&self, queue: QueueId, leads: Leads, late: Vec<Done>, turn: &mut Turn<'_>) {
+    fn settle_late(
+        &self,
+        queue: QueueId,
+        leads: Leads,
+        late: Vec<SettledRange>,
+        turn: &mut Turn<'_>,
+    ) {
         if late.is_empty() {
             return;
         }
         match (leads, self.queues.get(queue)) {
             (Leads::There(leader), _) if self.remote.is_linked(leader) => {
-                self.send_request(leader, Ask::Settle { queue, settles: late });
+                self.send_request(leader, ProxyRequest::Settle { queue, settles: late });
             }
             (Leads::Here, Some(cell)) => {
                 self.with_queue(&cell, turn, |queue, fx| {
-                    if !queue.leads() {
+                    if !queue.is_leader() {
                         return self.settle_when_led(cell.id, late);
                     }
                     let late: Vec<_> = late.iter().map(settle_of).collect();
@@ -328,7 +335,7 @@ impl Node {
         }
         self.reset_peer(node);
         self.send_all_to(node, incarnation, now);
-        let earlier = |session: SessionId| {
+        let earlier = |session: ProducerId| {
             node_of_id(session.channel) == node && session.incarnation < incarnation
         };
         self.remote.producers.end_producers(earlier);
@@ -340,7 +347,7 @@ impl Node {
     /// A node does not come back: its sessions will not publish any more.
     pub(crate) fn forget_producers_of(&self, node: NodeId, now: Timestamp) {
         let mut turn = Turn::new(now);
-        let its = |session: SessionId| node_of_id(session.channel) == node;
+        let its = |session: ProducerId| node_of_id(session.channel) == node;
         self.remote.producers.end_producers(its);
         self.end_logged_producers(its, &mut turn);
         self.finish(&mut turn);

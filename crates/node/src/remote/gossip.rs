@@ -6,11 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::routing::{
-    Body, Delta, FullSet, LogPosition, Routing, VersionVector,
-};
-use leveret_cluster::replication::{FeatureLevel, Incarnation, NodeId};
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::routing::{Body, Delta, FullSet, LogPosition, Routing, VersionVector};
 use leveret_engine::Timestamp;
 
 use super::transient::Transients;

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_cluster::replication::NodeId;
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::proxy::Tell;
-use leveret_cluster::{Done, Proposed};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::ProxyEvent;
+use leveret_cluster::{ProposalCallback, ProposalResult};
 use leveret_engine::{ChannelKey, Command, QueueDeclare, Timestamp};
 use leveret_frontend::{Answer, Declared, Event};
 use parking_lot::Mutex;
@@ -66,10 +66,10 @@ enum Reply {
     /// For a client of another node, which has asked this one.
     Node {
         node: NodeId,
-        tell: Tell,
+        tell: ProxyEvent,
     },
     /// For a caller of [`Node::propose_acked`].
-    Outcome(Done, Proposed),
+    Outcome(ProposalCallback, ProposalResult),
 }
 
 impl Remote {
@@ -167,7 +167,7 @@ impl Node {
     }
 
     /// Tells a node something once all nodes know what they were told after `before`.
-    pub(super) fn send_once_acked(&self, before: u64, node: NodeId, tell: Tell) {
+    pub(super) fn send_once_acked(&self, before: u64, node: NodeId, tell: ProxyEvent) {
         let mut known = self.remote.acks.inner.lock();
         if let Some(upto) = self.remote.unacked_since(&known, before) {
             return known.held.push(Waiter { upto, answer: Reply::Node { node, tell } });
@@ -178,7 +178,7 @@ impl Node {
 
     /// Like [`Node::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
     /// `done` is called exactly once, possibly before this returns.
-    pub fn propose_acked(&self, command: Command, now: Timestamp, done: Done) {
+    pub fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
         let (node, before) = (self.weak(), self.remote.last_sent());
         let waits = !self.topology.read().is_durable_change(&command);
         let then = move |outcome| match node.upgrade().filter(|_| waits) {
@@ -188,7 +188,7 @@ impl Node {
         self.propose_then(command, now, Box::new(then));
     }
 
-    fn report_once_acked(&self, before: u64, done: Done, outcome: Proposed) {
+    fn report_once_acked(&self, before: u64, done: ProposalCallback, outcome: ProposalResult) {
         let mut known = self.remote.acks.inner.lock();
         if let Some(upto) = self.remote.unacked_since(&known, before) {
             return known.held.push(Waiter { upto, answer: Reply::Outcome(done, outcome) });

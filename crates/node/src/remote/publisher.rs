@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use leveret_cluster::replication::Incarnation;
-use leveret_cluster::replication::SessionId;
-use leveret_engine::queue::effects::{answers, n_unconfirmed};
+use leveret_cluster::ids::Incarnation;
+use leveret_cluster::ids::ProducerId;
+use leveret_engine::queue::effects::{confirms_for, n_unconfirmed};
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{
-    Block, ChannelKey, ConfirmRun, ConnectionId, Incoming, QueueId, SettleOutcome, Settled,
+    Block, ChannelKey, Confirm, ConfirmOutcome, ConfirmRun, ConnectionId, PublishBatch, QueueId,
 };
 use smallvec::SmallVec;
 
@@ -23,7 +23,7 @@ pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 16 * 1024 * 1024;
 const ENTRY_BYTES: usize = 128;
 
 /// How a queue names the publisher of a session when it answers. No channel of a client has the number 0.
-pub(crate) fn producer_channel(session: SessionId) -> ChannelKey {
+pub(crate) fn producer_channel(session: ProducerId) -> ChannelKey {
     ChannelKey {
         connection: ConnectionId(session.channel),
         number: 0,
@@ -32,8 +32,8 @@ pub(crate) fn producer_channel(session: SessionId) -> ChannelKey {
 }
 
 /// The session that a queue has named, if it is one.
-pub(crate) fn producer_of(channel: ChannelKey) -> Option<SessionId> {
-    (channel.number == 0 && channel.incarnation > 0).then(|| SessionId {
+pub(crate) fn producer_of(channel: ChannelKey) -> Option<ProducerId> {
+    (channel.number == 0 && channel.incarnation > 0).then(|| ProducerId {
         incarnation: Incarnation(u64::from(channel.incarnation)),
         channel: channel.connection.0,
     })
@@ -41,7 +41,7 @@ pub(crate) fn producer_of(channel: ChannelKey) -> Option<SessionId> {
 
 /// The publishes of one session to one queue.
 pub(crate) struct Producer {
-    pub(crate) id: SessionId,
+    pub(crate) id: ProducerId,
     /// The connection; `None` is the node itself.
     handle: Option<Arc<ConnectionHandle>>,
     /// The number of the next.
@@ -75,7 +75,7 @@ impl PendingBlock {
 /// Messages for the leader.
 #[derive(Clone)]
 pub(crate) struct PublishRun {
-    pub(crate) session: SessionId,
+    pub(crate) session: ProducerId,
     /// All behind this one and before `first` are settled.
     pub(crate) after: u64,
     /// The number of the first.
@@ -86,7 +86,7 @@ pub(crate) struct PublishRun {
 }
 
 impl Producer {
-    pub(crate) fn new(session: SessionId, handle: Option<Arc<ConnectionHandle>>) -> Self {
+    pub(crate) fn new(session: ProducerId, handle: Option<Arc<ConnectionHandle>>) -> Self {
         Self {
             id: session,
             handle,
@@ -101,7 +101,7 @@ impl Producer {
     }
 
     /// Takes messages. It never refuses: each sender stops at a limit of its own.
-    pub(crate) fn push(&mut self, incoming: Incoming) {
+    pub(crate) fn push(&mut self, incoming: PublishBatch) {
         let n = incoming.block.len();
         let bytes = incoming.block.memory() + ENTRY_BYTES;
         let first = self.next;
@@ -111,7 +111,7 @@ impl Producer {
         if let Some(handle) = &self.handle {
             handle.unconfirmed.add(bytes);
         }
-        let Incoming { block, confirms } = incoming;
+        let PublishBatch { block, confirms } = incoming;
         self.sent.push_back(PendingBlock { first, block: Arc::new(block), confirms, bytes });
     }
 
@@ -128,7 +128,7 @@ impl Producer {
             self.n_sent += 1;
             let mut at = sent.first;
             while at < sent.end() {
-                let (end, open) = self.open.stretch(at..sent.end());
+                let (end, open) = self.open.leading_run(at..sent.end());
                 if open {
                     let record = |number: u64| (number - sent.first) as u32;
                     runs.push(PublishRun {
@@ -167,13 +167,13 @@ impl Producer {
         &mut self,
         first: u64,
         n: u32,
-        outcome: SettleOutcome,
-        told: &mut Vec<Settled>,
+        outcome: ConfirmOutcome,
+        told: &mut Vec<Confirm>,
     ) {
         let end = first.saturating_add(u64::from(n)).min(self.next);
         let mut at = first;
         while at < end {
-            let (stop, open) = self.open.stretch(at..end);
+            let (stop, open) = self.open.leading_run(at..end);
             if open {
                 self.open.remove(at..stop);
                 self.report(at..stop, outcome, told);
@@ -186,17 +186,17 @@ impl Producer {
     fn report(
         &mut self,
         numbers: std::ops::Range<u64>,
-        outcome: SettleOutcome,
-        told: &mut Vec<Settled>,
+        outcome: ConfirmOutcome,
+        told: &mut Vec<Confirm>,
     ) {
         let from = self.sent.partition_point(|sent| sent.end() <= numbers.start);
         for sent in self.sent.range(from..).take_while(|sent| sent.first < numbers.end) {
             let record = |number: u64| (number.clamp(sent.first, sent.end()) - sent.first) as u32;
             let records = record(numbers.start)..record(numbers.end);
-            if outcome == SettleOutcome::Rejected {
+            if outcome == ConfirmOutcome::Rejected {
                 self.n_dropped += n_unconfirmed(&sent.confirms, records.clone());
             }
-            told.extend(answers(&sent.confirms, records, outcome));
+            told.extend(confirms_for(&sent.confirms, records, outcome));
         }
     }
 
@@ -241,22 +241,22 @@ impl Producer {
     }
 
     /// Nobody takes what a client has published. What the node itself has under way is limited, and waits.
-    pub(crate) fn nack_all(&mut self, told: &mut Vec<Settled>) {
+    pub(crate) fn nack_all(&mut self, told: &mut Vec<Confirm>) {
         if self.handle.is_some() {
-            self.answer_all(SettleOutcome::Rejected, told);
+            self.answer_all(ConfirmOutcome::Rejected, told);
         }
     }
 
     /// The queue is gone: that is how its deletion answers what was outstanding.
     // rabbitmq: publisher confirms
-    pub(crate) fn confirm_all(&mut self, queue: QueueId, told: &mut Vec<Settled>) {
+    pub(crate) fn confirm_all(&mut self, queue: QueueId, told: &mut Vec<Confirm>) {
         if let Some(handle) = &self.handle {
             handle.forget_proxied(queue);
         }
-        self.answer_all(SettleOutcome::Accepted, told);
+        self.answer_all(ConfirmOutcome::Accepted, told);
     }
 
-    fn answer_all(&mut self, outcome: SettleOutcome, told: &mut Vec<Settled>) {
+    fn answer_all(&mut self, outcome: ConfirmOutcome, told: &mut Vec<Confirm>) {
         while let Some(range) = self.open.first() {
             self.open.remove(range.clone());
             self.report(range, outcome, told);
@@ -271,11 +271,11 @@ mod tests {
 
     use super::*;
 
-    const SESSION: SessionId = SessionId { incarnation: Incarnation(3), channel: 9 };
+    const SESSION: ProducerId = ProducerId { incarnation: Incarnation(3), channel: 9 };
     const CHANNEL: ChannelKey =
         ChannelKey { connection: ConnectionId(9), number: 1, incarnation: 1 };
 
-    fn incoming(n: u32, first_tag: u64) -> Incoming {
+    fn incoming(n: u32, first_tag: u64) -> PublishBatch {
         let mut block = Block::new();
         for _ in 0..n {
             block.push(&NewRecord {
@@ -288,7 +288,7 @@ mod tests {
             });
         }
         let run = ConfirmRun { first_record: 0, n, channel: CHANNEL, first_tag };
-        Incoming { block, confirms: SmallVec::from_iter([run]) }
+        PublishBatch { block, confirms: SmallVec::from_iter([run]) }
     }
 
     fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
@@ -314,15 +314,15 @@ mod tests {
         assert_eq!(handed(&mut publisher), [(0, 1, 3), (3, 4, 4)]);
         assert!(!publisher.has_more());
         let mut told = Vec::new();
-        publisher.confirm(2, 4, SettleOutcome::Accepted, &mut told);
-        publisher.confirm(3, 1, SettleOutcome::Accepted, &mut told);
+        publisher.confirm(2, 4, ConfirmOutcome::Accepted, &mut told);
+        publisher.confirm(3, 1, ConfirmOutcome::Accepted, &mut told);
         let tags =
-            |told: &[Settled]| told.iter().map(|told| (told.first_tag, told.n)).collect::<Vec<_>>();
+            |told: &[Confirm]| told.iter().map(|told| (told.first_tag, told.n)).collect::<Vec<_>>();
         assert_eq!(tags(&told), [(12, 2), (14, 2)]);
         publisher.rewind();
         assert_eq!(handed(&mut publisher), [(0, 1, 1), (1, 6, 2)]);
         told.clear();
-        publisher.confirm(1, 7, SettleOutcome::Accepted, &mut told);
+        publisher.confirm(1, 7, ConfirmOutcome::Accepted, &mut told);
         assert_eq!(tags(&told), [(11, 1), (16, 2)]);
         assert!(publisher.is_done() && publisher.bytes == 0);
     }
@@ -332,7 +332,7 @@ mod tests {
         let mut publisher = Producer::new(SESSION, None);
         push(&mut publisher, 2, 1);
         assert_eq!(handed(&mut publisher).len(), 1);
-        publisher.confirm(1, 2, SettleOutcome::Rejected, &mut Vec::new());
+        publisher.confirm(1, 2, ConfirmOutcome::Rejected, &mut Vec::new());
         push(&mut publisher, 1, 3);
         publisher.rewind();
         assert_eq!(handed(&mut publisher), [(0, 3, 1)]);

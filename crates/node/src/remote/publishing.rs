@@ -3,14 +3,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::proxy::{Ask, Tell};
-use leveret_cluster::replication::{NodeId, Origin, SessionId};
+use leveret_cluster::ids::{NodeId, ProducerId};
+use leveret_cluster::replication::PublishRange;
+use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest};
 use leveret_engine::drops::DropCause;
-use leveret_engine::queue::ops::Op;
+use leveret_engine::queue::storage::ops::Op;
 use leveret_engine::settings::QueueSettings;
 use leveret_engine::{
-    Block, ConfirmRun, ConnectionId, Effects, Incoming, Queue, QueueId, QueueMeta, SettleOutcome,
-    Settled, Timestamp,
+    Block, Confirm, ConfirmOutcome, ConfirmRun, ConnectionId, Effects, PublishBatch, Queue,
+    QueueId, QueueMeta, Timestamp,
 };
 use smallvec::SmallVec;
 
@@ -41,7 +42,7 @@ enum NextSend {
 /// What became of publishes that reached this node.
 enum Receipt {
     /// Its queue has them. What became of those that it knows: the first, how many, and what.
-    In(Vec<(u64, u32, SettleOutcome)>),
+    In(Vec<(u64, u32, ConfirmOutcome)>),
     /// Some before them were lost on the way.
     Missing,
     /// Its copy of the queue does not lead, or not yet: they come again when that is settled.
@@ -50,7 +51,7 @@ enum Receipt {
 
 impl ProxyState {
     /// A session has ended, and the leader cannot be told now.
-    pub(super) fn note_ended(&mut self, session: SessionId) {
+    pub(super) fn note_ended(&mut self, session: ProducerId) {
         if self.ended.len() < ENDED_MAX {
             self.ended.push(session);
         }
@@ -63,7 +64,7 @@ impl Node {
         &self,
         cell: &Arc<QueueCell>,
         publisher: Option<&Arc<ConnectionHandle>>,
-        incoming: Incoming,
+        incoming: PublishBatch,
         turn: &mut Turn<'_>,
     ) {
         if self.uses_proxy(cell, publisher) {
@@ -78,7 +79,7 @@ impl Node {
         &self,
         queue: QueueId,
         publisher: Option<&Arc<ConnectionHandle>>,
-        incoming: Incoming,
+        incoming: PublishBatch,
         turn: &mut Turn<'_>,
     ) {
         let Some(me) = self.membership() else { return };
@@ -87,7 +88,7 @@ impl Node {
         {
             let mut state = proxy.state.lock();
             let state = &mut *state;
-            let session = SessionId { incarnation: me.incarnation, channel: connection.0 };
+            let session = ProducerId { incarnation: me.incarnation, channel: connection.0 };
             let known = state.producers.entry(connection).or_insert_with(|| {
                 if let Some(handle) = publisher {
                     handle.note_proxied(queue);
@@ -169,7 +170,10 @@ impl Node {
     fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {
         for PublishRun { session, after, first, block, records } in runs {
             let block = block.pack(records).into();
-            self.send_request(leader, Ask::Publish { queue, session, after, first, block });
+            self.send_request(
+                leader,
+                ProxyRequest::Publish { queue, session, after, first, block },
+            );
         }
     }
 
@@ -199,19 +203,19 @@ impl Node {
         &self,
         from: Option<NodeId>,
         queue: QueueId,
-        session: SessionId,
+        session: ProducerId,
         (after, first): (u64, u64),
         mut block: Block,
         turn: &mut Turn<'_>,
     ) {
         let (n, now) = (block.len(), turn.now);
         let Some(cell) = self.queues.get(queue) else {
-            let outcome = SettleOutcome::Accepted;
+            let outcome = ConfirmOutcome::Accepted;
             return self.send_confirm((queue, session), (first, n), outcome, turn);
         };
         let key = (queue, session);
         let taken = self.with_queue(&cell, turn, |queue, fx| {
-            if !queue.leads() {
+            if !queue.is_leader() {
                 // Under the queue's lock: it cannot begin to lead before this is noted.
                 self.note_not_leader(from, queue.id());
                 return Receipt::NotLeader;
@@ -236,7 +240,7 @@ impl Node {
                 }
             }
             (Receipt::Missing, Some(node)) => {
-                self.send_event(node, Tell::Missing { queue, session })
+                self.send_event(node, ProxyEvent::Missing { queue, session })
             }
             (Receipt::NotLeader, _) | (Receipt::Missing, None) => {}
         }
@@ -255,11 +259,11 @@ impl Node {
     pub(crate) fn queue_confirmed(
         &self,
         queue: QueueId,
-        session: SessionId,
-        settled: &Settled,
+        session: ProducerId,
+        settled: &Confirm,
         turn: &mut Turn<'_>,
     ) {
-        let Settled { first_tag, n, outcome, .. } = *settled;
+        let Confirm { first_tag, n, outcome, .. } = *settled;
         let key = (queue, session);
         let fresh = self.remote.producers.confirm(key, (first_tag, n), outcome);
         if !self.leads(queue) {
@@ -274,26 +278,26 @@ impl Node {
     /// Tells the node of a session what became of its publishes.
     fn send_confirm(
         &self,
-        (queue, session): (QueueId, SessionId),
+        (queue, session): (QueueId, ProducerId),
         (first, n): (u64, u32),
-        outcome: SettleOutcome,
+        outcome: ConfirmOutcome,
         turn: &mut Turn<'_>,
     ) {
         let home = node_of_id(session.channel);
         if self.membership().is_some_and(|me| me.node == home) {
             return self.receive_confirm(queue, session, (first, n), outcome, turn);
         }
-        let taken = outcome == SettleOutcome::Accepted;
-        self.send_event(home, Tell::Settled { queue, session, first, n, taken });
+        let taken = outcome == ConfirmOutcome::Accepted;
+        self.send_event(home, ProxyEvent::Settled { queue, session, first, n, taken });
     }
 
     /// The leader has answered publishes of a client of this node.
     pub(super) fn receive_confirm(
         &self,
         queue: QueueId,
-        session: SessionId,
+        session: ProducerId,
         (first, n): (u64, u32),
-        outcome: SettleOutcome,
+        outcome: ConfirmOutcome,
         turn: &mut Turn<'_>,
     ) {
         let Some(proxy) = self.remote.proxy(queue) else { return };
@@ -334,13 +338,13 @@ impl Node {
     pub(crate) fn end_producer_at_leader(
         &self,
         queue: QueueId,
-        session: SessionId,
+        session: ProducerId,
         turn: &mut Turn<'_>,
     ) {
         match self.leader_of(queue) {
             Leads::Here => self.end_producer(queue, session, turn),
             Leads::There(leader) if self.remote.is_linked(leader) => {
-                self.send_request(leader, Ask::EndSession { queue, session });
+                self.send_request(leader, ProxyRequest::EndSession { queue, session });
             }
             _ => {
                 self.remote.proxy_or_new(queue).state.lock().note_ended(session);
@@ -352,7 +356,7 @@ impl Node {
     pub(super) fn end_producers_late(
         &self,
         queue: QueueId,
-        ended: Vec<SessionId>,
+        ended: Vec<ProducerId>,
         turn: &mut Turn<'_>,
     ) {
         for session in ended {
@@ -361,7 +365,7 @@ impl Node {
     }
 
     /// A session will not publish to a queue any more that this node leads: nothing of it is remembered.
-    pub(super) fn end_producer(&self, queue: QueueId, session: SessionId, turn: &mut Turn<'_>) {
+    pub(super) fn end_producer(&self, queue: QueueId, session: ProducerId, turn: &mut Turn<'_>) {
         self.forget_position(queue, session);
         if let Some(cell) = self.queues.get(queue) {
             self.end_logged_producer(&cell, session, turn);
@@ -369,7 +373,7 @@ impl Node {
     }
 
     /// Tells clients of this node, and letters, what became of their publishes.
-    pub(super) fn confirm_publishers(&self, told: Vec<Settled>, turn: &mut Turn<'_>) {
+    pub(super) fn confirm_publishers(&self, told: Vec<Confirm>, turn: &mut Turn<'_>) {
         for settled in told {
             self.confirm_publisher(settled, turn);
         }
@@ -417,7 +421,7 @@ fn part_of(block: &mut Block, first: u64, numbers: &Range<u64>) -> Block {
 fn publish_numbered(
     queue: &mut Queue,
     cell: &QueueCell,
-    (session, first): (SessionId, u64),
+    (session, first): (ProducerId, u64),
     block: Block,
     now: Timestamp,
     fx: &mut Effects,
@@ -452,14 +456,14 @@ fn together(settings: &QueueSettings, block: &Block, at: u32) -> u32 {
 fn publish_run(
     queue: &mut Queue,
     cell: &QueueCell,
-    (session, first): (SessionId, u64),
+    (session, first): (ProducerId, u64),
     block: Block,
     now: Timestamp,
     fx: &mut Effects,
 ) {
     let (n, channel) = (block.len(), producer_channel(session));
     let confirm = ConfirmRun { first_record: 0, n, channel, first_tag: first };
-    let incoming = Incoming { block, confirms: SmallVec::from_iter([confirm]) };
+    let incoming = PublishBatch { block, confirms: SmallVec::from_iter([confirm]) };
     let (ops, settled) = (fx.ops.len(), fx.settled.len());
     queue.publish(incoming, now, fx);
     let mut copy = cell.replica.lock();
@@ -468,7 +472,7 @@ fn publish_run(
         let mut answers = fx.settled[settled..].iter();
         answers.any(|it| {
             it.channel == channel
-                && it.outcome == SettleOutcome::Rejected
+                && it.outcome == ConfirmOutcome::Rejected
                 && (it.first_tag..it.first_tag + u64::from(it.n)).contains(&number)
         })
     };
@@ -478,7 +482,7 @@ fn publish_run(
             while refused(number) {
                 number += 1;
             }
-            copy.note_origin(logged.index, Origin { session, first: number, n: block.len() });
+            copy.note_origin(logged.index, PublishRange { session, first: number, n: block.len() });
             number += u64::from(block.len());
         }
     }

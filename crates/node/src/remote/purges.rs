@@ -3,7 +3,7 @@
 //! A node repeats its open requests after a link reset. A second purge would remove messages
 //! that were confirmed after the first one was answered.
 
-use leveret_cluster::replication::NodeId;
+use leveret_cluster::ids::NodeId;
 use leveret_engine::QueueId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::NodeId;
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::proxy::Tell;
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::ProxyEvent;
 use leveret_engine::{Block, ChannelKey};
 use leveret_frontend::Event;
 
@@ -35,7 +35,7 @@ impl Node {
     ) -> bool {
         let Some(node) = self.remote_reply_node(token) else { return false };
         let block = block.pack(0..block.len()).into();
-        let reply = Frame::Tell(Tell::Reply { token: Arc::from(token), block });
+        let reply = Frame::Tell(ProxyEvent::Reply { token: Arc::from(token), block });
         self.peers.links.send_reply(node, reply, publisher);
         true
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_cluster::Proposed;
-use leveret_cluster::replication::NodeId;
-use leveret_cluster::replication::wire::proxy::{Ask, Done, How, Told};
-use leveret_engine::view::DeleteOnly;
+use leveret_cluster::ProposalResult;
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::proxy::{ProxyRequest, ProxyResponse, SettleAction, SettledRange};
+use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, ChannelKey, Command, ConnectionId, ConsumerId, HandOver, Outcome, QueueDeclare,
     QueueId, QueueMeta, ResourceName, Seq, SeqRange, Timestamp,
@@ -51,7 +51,7 @@ pub(crate) struct PendingRequest {
 
 /// What a client is answered, given what a proposal came to; `None` if somebody else answers.
 pub(crate) type ReplyBuilder =
-    Arc<dyn Fn(&Node, Proposed, Timestamp) -> Option<Answer> + Send + Sync>;
+    Arc<dyn Fn(&Node, ProposalResult, Timestamp) -> Option<Answer> + Send + Sync>;
 
 /// What is wanted.
 pub(crate) enum RequestKind {
@@ -119,7 +119,12 @@ impl RequestTable {
     }
 
     /// Notes who is asked; the asking connection and the request, if the question is open.
-    fn prepare(&self, number: u64, node: NodeId, is_v1: bool) -> Option<(ConnectionId, Ask)> {
+    fn prepare(
+        &self,
+        number: u64,
+        node: NodeId,
+        is_v1: bool,
+    ) -> Option<(ConnectionId, ProxyRequest)> {
         let mut inner = self.inner.lock();
         let open = inner.open.get_mut(&number)?;
         open.sent_to = Some(node);
@@ -131,26 +136,28 @@ impl RequestTable {
                 let resumes = is_v1 && consumer.is_announced();
                 let consumer = Box::new(consumer.subscriber());
                 match resumes {
-                    true => Ask::Resume { request: number, queue, consumer, held, was_active },
-                    false => Ask::Consume { request: number, queue, consumer },
+                    true => {
+                        ProxyRequest::Resume { request: number, queue, consumer, held, was_active }
+                    }
+                    false => ProxyRequest::Consume { request: number, queue, consumer },
                 }
             }
             RequestKind::Finish { consumer } => {
-                Ask::Finish { request: number, queue, consumer: consumer.spec.id }
+                ProxyRequest::Finish { request: number, queue, consumer: consumer.spec.id }
             }
-            RequestKind::Get { .. } => Ask::Get { request: number, queue },
-            RequestKind::Purge { .. } => Ask::Purge { request: number, queue },
+            RequestKind::Get { .. } => ProxyRequest::Get { request: number, queue },
+            RequestKind::Purge { .. } => ProxyRequest::Purge { request: number, queue },
             RequestKind::Apply { command, .. } => {
-                Ask::Apply { request: number, queue, command: command.clone() }
+                ProxyRequest::Apply { request: number, queue, command: command.clone() }
             }
             &RequestKind::Delete { if_unused, if_empty, .. }
                 if is_v1 && (if_unused || if_empty) =>
             {
-                Ask::DeleteIf { request: number, queue, if_unused, if_empty }
+                ProxyRequest::DeleteIf { request: number, queue, if_unused, if_empty }
             }
             RequestKind::Counts { .. }
             | RequestKind::Declare { .. }
-            | RequestKind::Delete { .. } => Ask::Counts { request: number, queue },
+            | RequestKind::Delete { .. } => ProxyRequest::Counts { request: number, queue },
         };
         Some((open.request.handle.id, ask))
     }
@@ -245,8 +252,10 @@ impl Node {
                     if let Some((connection, ask)) =
                         self.remote.requests.prepare(number, node, is_v1)
                     {
-                        let follows_publishes =
-                            !matches!(ask, Ask::Consume { .. } | Ask::Resume { .. });
+                        let follows_publishes = !matches!(
+                            ask,
+                            ProxyRequest::Consume { .. } | ProxyRequest::Resume { .. }
+                        );
                         if let Some(state) = state.as_mut().filter(|_| follows_publishes) {
                             self.flush_publishes((node, queue), state, connection);
                         }
@@ -332,7 +341,7 @@ impl Node {
             // What is not durable does not move to another node.
             RequestKind::Apply { .. } => self.answer_deleted(&question, turn),
             &RequestKind::Delete { ref queue, if_unused, if_empty, .. } => {
-                let counts = self.decide_delete_if(queue, DeleteOnly { if_unused, if_empty });
+                let counts = self.decide_delete_if(queue, DeleteConditions { if_unused, if_empty });
                 self.complete_counts(question, Some(counts), turn);
             }
             RequestKind::Counts { .. } | RequestKind::Declare { .. } => {
@@ -348,7 +357,7 @@ impl Node {
     /// The queue of a question was deleted.
     fn answer_deleted(&self, question: &PendingRequest, turn: &mut Turn<'_>) {
         if let RequestKind::Apply { reply, command, .. } = &question.kind {
-            let outcome = match command.deed() {
+            let outcome = match command.inner() {
                 Command::Bind(it) => {
                     let name = Arc::clone(it.destination.name());
                     Err(BrokerError::NotFound(ResourceName::queue(&it.vhost, name)))
@@ -391,31 +400,33 @@ impl Node {
         &self,
         from: NodeId,
         (number, queue): (u64, QueueId),
-        told: Told,
+        told: ProxyResponse,
         turn: &mut Turn<'_>,
     ) {
         let Some(question) = self.remote.requests.take_answered(number, from) else {
             // Whoever asked is gone, or has been answered otherwise.
-            if let Told::Got(Some((messages, _))) = told {
+            if let ProxyResponse::Got(Some((messages, _))) = told {
                 self.give_back_got(from, queue, messages.first);
             }
             return;
         };
         match (&question.kind, told) {
-            (RequestKind::Consume { consumer, .. }, Told::Consuming(taken)) => {
+            (RequestKind::Consume { consumer, .. }, ProxyResponse::Consuming(taken)) => {
                 self.complete_consume(&question, consumer, taken, turn);
             }
-            (RequestKind::Finish { consumer }, Told::Finished) => finish_cancel(consumer),
-            (RequestKind::Get { channel, no_ack }, Told::Got(found)) => {
+            (RequestKind::Finish { consumer }, ProxyResponse::Finished) => finish_cancel(consumer),
+            (RequestKind::Get { channel, no_ack }, ProxyResponse::Got(found)) => {
                 self.complete_get(from, &question, (*channel, *no_ack), found);
             }
-            (RequestKind::Purge { .. }, Told::Purged(n)) => question.answer(Answer::Purged(Ok(n))),
-            (RequestKind::Apply { reply, .. }, Told::Applied(came)) => {
+            (RequestKind::Purge { .. }, ProxyResponse::Purged(n)) => {
+                question.answer(Answer::Purged(Ok(n)))
+            }
+            (RequestKind::Apply { reply, .. }, ProxyResponse::Applied(came)) => {
                 if let Some(answer) = reply(self, came, turn.now) {
                     question.answer(answer);
                 }
             }
-            (_, Told::Counts(counts)) => {
+            (_, ProxyResponse::Counts(counts)) => {
                 let counts = counts.map(|(ready, consumers)| Counts { ready, consumers });
                 self.complete_counts(question, counts, turn);
             }
@@ -449,7 +460,9 @@ impl Node {
         let ProxyConsumer { queue_name, spec, handle, .. } = consumer;
         match change {
             Some(ConsumerChange::Begun) => {
-                self.publish_client_event(handle, turn, |client| client.consumes(queue_name, spec));
+                self.publish_client_event(handle, turn, |client| {
+                    client.consumer_created(queue_name, spec)
+                });
                 if self.is_deleted(consumer.queue) {
                     self.cancel_with_queue(consumer, turn);
                 }
@@ -464,7 +477,7 @@ impl Node {
         from: NodeId,
         question: &PendingRequest,
         (channel, no_ack): (ChannelKey, bool),
-        found: Option<(leveret_cluster::replication::wire::proxy::Messages, u64)>,
+        found: Option<(leveret_cluster::wire::proxy::DeliveryBatch, u64)>,
     ) {
         let queue = question.queue;
         let found =
@@ -479,19 +492,19 @@ impl Node {
         if !question.handle.mailbox.try_post(Event::Answer { channel, answer }) {
             self.give_back_got(from, queue, position);
         } else if no_ack {
-            self.settle_got(from, queue, position, How::Ack);
+            self.settle_got(from, queue, position, SettleAction::Ack);
         } else {
             state.note_got(position);
         }
     }
 
     fn give_back_got(&self, leader: NodeId, queue: QueueId, position: Seq) {
-        self.settle_got(leader, queue, position, How::Requeue);
+        self.settle_got(leader, queue, position, SettleAction::Requeue);
     }
 
-    fn settle_got(&self, leader: NodeId, queue: QueueId, position: Seq, how: How) {
-        let done = Done { consumer: None, range: SeqRange { first: position, n: 1 }, how };
-        self.send_request(leader, Ask::Settle { queue, settles: vec![done] });
+    fn settle_got(&self, leader: NodeId, queue: QueueId, position: Seq, how: SettleAction) {
+        let done = SettledRange { consumer: None, range: SeqRange { first: position, n: 1 }, how };
+        self.send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
     }
 
     /// A connection is gone, and wants no answer any more.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::replication::{Epoch, Incarnation, NodeId};
+use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
 use leveret_engine::{ConsumerWait, QueueId, Timestamp};
 
 use super::stuck::WAIT_MS;

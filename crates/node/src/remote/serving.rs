@@ -6,9 +6,10 @@ mod positions;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use leveret_cluster::replication::{Epoch, Known, NodeId, Numbers, SessionId};
+use leveret_cluster::ids::{Epoch, NodeId, ProducerId};
+use leveret_cluster::replication::{ProducerState, PublishSet};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{QueueId, SettleOutcome};
+use leveret_engine::{ConfirmOutcome, QueueId};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -18,7 +19,7 @@ use crate::id_map::IdMap;
 /// What this node does for others.
 #[derive(Default)]
 pub(crate) struct ProducerTable {
-    progress: Mutex<BTreeMap<(QueueId, SessionId), ProducerProgress>>,
+    progress: Mutex<BTreeMap<(QueueId, ProducerId), ProducerProgress>>,
     /// Who is to be told when this node leads a queue.
     turned_away: Mutex<IdMap<QueueId, SmallVec<[NodeId; 2]>>>,
 }
@@ -47,7 +48,7 @@ pub(crate) struct Admitted {
     pub(crate) fresh: SmallVec<[Range<u64>; 1]>,
     /// What became of the others: the first, how many, and what. Those that the queue has not answered yet are not
     /// among them.
-    pub(crate) answers: Vec<(u64, u32, SettleOutcome)>,
+    pub(crate) answers: Vec<(u64, u32, ConfirmOutcome)>,
 }
 
 /// What is known of a publish.
@@ -64,8 +65,8 @@ enum PublishState {
 
 impl ProducerProgress {
     /// This node has begun to lead once more, or leads a queue with several copies from now on: what the log has counts.
-    fn follow(&mut self, log: Option<(Epoch, Known)>) {
-        let Some((reign, Known { logged, committed })) = log else { return };
+    fn follow(&mut self, log: Option<(Epoch, ProducerState)>) {
+        let Some((reign, ProducerState { logged, committed })) = log else { return };
         let before = std::mem::replace(&mut self.epoch, reign);
         if before == reign || (before == Epoch::default() && self.last > 0) {
             return;
@@ -73,8 +74,8 @@ impl ProducerProgress {
         let mut open = RangeSet::new();
         let mut at = 1;
         while at <= logged.last() {
-            let (end, here) = logged.stretch(at..logged.last() + 1);
-            let (final_until, is_final) = committed.stretch(at..end);
+            let (end, here) = logged.leading_run(at..logged.last() + 1);
+            let (final_until, is_final) = committed.leading_run(at..end);
             if here && !is_final {
                 open.insert(at..final_until);
             }
@@ -90,9 +91,9 @@ impl ProducerProgress {
             return (range.end, PublishState::Fresh);
         }
         let within = range.start..range.end.min(self.last + 1);
-        let (missing_until, missing) = self.missing.stretch(within.clone());
-        let (open_until, open) = self.open.stretch(within.clone());
-        let (refused_until, refused) = self.refused.stretch(within);
+        let (missing_until, missing) = self.missing.leading_run(within.clone());
+        let (open_until, open) = self.open.leading_run(within.clone());
+        let (refused_until, refused) = self.refused.leading_run(within);
         let state = match (missing, open, refused) {
             (true, ..) => PublishState::Fresh,
             (_, true, _) => PublishState::Open,
@@ -113,9 +114,9 @@ impl ProducerTable {
     /// caller holds the queue's lock.
     pub(crate) fn admit(
         &self,
-        (queue, session): (QueueId, SessionId),
+        (queue, session): (QueueId, ProducerId),
         (after, first, n): (u64, u64, u32),
-        log: Option<(Epoch, Known)>,
+        log: Option<(Epoch, ProducerState)>,
     ) -> Result<Admitted, Gap> {
         let mut sessions = self.progress.lock();
         let known = sessions.entry((queue, session)).or_default();
@@ -134,10 +135,10 @@ impl ProducerTable {
                 PublishState::Fresh => admitted.fresh.push(at..until),
                 PublishState::Open => {}
                 PublishState::Taken => {
-                    admitted.answers.push((at, (until - at) as u32, SettleOutcome::Accepted));
+                    admitted.answers.push((at, (until - at) as u32, ConfirmOutcome::Accepted));
                 }
                 PublishState::Refused => {
-                    admitted.answers.push((at, (until - at) as u32, SettleOutcome::Rejected));
+                    admitted.answers.push((at, (until - at) as u32, ConfirmOutcome::Rejected));
                 }
             }
             at = until;
@@ -151,20 +152,25 @@ impl ProducerTable {
     }
 
     /// What is known of the publishes to a queue, as a log that begins has to know it.
-    pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(SessionId, u64)> {
+    pub(crate) fn written_producers(&self, queue: QueueId) -> Vec<(ProducerId, u64)> {
         let sessions = self.progress.lock();
         let mut all: Vec<_> = sessions.iter().filter(|((of, _), _)| *of == queue).collect();
         all.sort_by_key(|(key, _)| **key);
         let written = all.into_iter().flat_map(|((_, session), known)| {
             let mut missing = known.missing.clone();
             known.refused.iter().for_each(|range| missing.insert(range));
-            Numbers::new(known.last, missing).written(*session).collect::<Vec<_>>()
+            PublishSet::new(known.last, missing).flatten(*session).collect::<Vec<_>>()
         });
         written.collect()
     }
 
     /// A queue has no other copies any more, and so no log: what that has of publishes is known here from now on.
-    pub(crate) fn take_log_over(&self, queue: QueueId, reign: Epoch, log: Vec<(SessionId, Known)>) {
+    pub(crate) fn take_log_over(
+        &self,
+        queue: QueueId,
+        reign: Epoch,
+        log: Vec<(ProducerId, ProducerState)>,
+    ) {
         let mut sessions = self.progress.lock();
         for (session, known) in log {
             sessions.entry((queue, session)).or_default().follow(Some((reign, known)));
@@ -176,19 +182,19 @@ impl ProducerTable {
     /// The queue has answered. Gives back what it had not answered before: the first of each run, and how many.
     pub(crate) fn confirm(
         &self,
-        key: (QueueId, SessionId),
+        key: (QueueId, ProducerId),
         (first, n): (u64, u32),
-        outcome: SettleOutcome,
+        outcome: ConfirmOutcome,
     ) -> SmallVec<[(u64, u32); 1]> {
         let mut fresh = SmallVec::new();
         let mut sessions = self.progress.lock();
         let Some(known) = sessions.get_mut(&key) else { return fresh };
         let (mut at, end) = (first, first + u64::from(n));
         while at < end {
-            let (until, open) = known.open.stretch(at..end);
+            let (until, open) = known.open.leading_run(at..end);
             if open {
                 known.open.remove(at..until);
-                if outcome == SettleOutcome::Rejected {
+                if outcome == ConfirmOutcome::Rejected {
                     known.refused.insert(at..until);
                 }
                 fresh.push((at, (until - at) as u32));
@@ -221,7 +227,7 @@ impl ProducerTable {
     }
 
     /// The sessions of a node's earlier starts will not publish any more.
-    pub(crate) fn end_producers(&self, ended: impl Fn(SessionId) -> bool) {
+    pub(crate) fn end_producers(&self, ended: impl Fn(ProducerId) -> bool) {
         self.progress.lock().retain(|(_, session), _| !ended(*session));
     }
 
@@ -242,12 +248,12 @@ impl ProducerTable {
 
 #[cfg(test)]
 mod tests {
-    use leveret_cluster::replication::Incarnation;
+    use leveret_cluster::ids::Incarnation;
 
     use super::*;
 
-    const KEY: (QueueId, SessionId) =
-        (QueueId(1), SessionId { incarnation: Incarnation(1), channel: 7 });
+    const KEY: (QueueId, ProducerId) =
+        (QueueId(1), ProducerId { incarnation: Incarnation(1), channel: 7 });
 
     fn fresh(range: Range<u64>) -> Admitted {
         Admitted { fresh: std::iter::once(range).collect(), answers: Vec::new() }
@@ -259,11 +265,11 @@ mod tests {
         let admit = |after, first, n| serving.admit(KEY, (after, first, n), None);
         assert_eq!(admit(0, 1, 5), Ok(fresh(1..6)));
         let settled = |first, n, outcome| serving.confirm(KEY, (first, n), outcome).to_vec();
-        assert_eq!(settled(1, 2, SettleOutcome::Accepted), [(1, 2)]);
-        assert_eq!(settled(2, 2, SettleOutcome::Rejected), [(3, 1)]);
+        assert_eq!(settled(1, 2, ConfirmOutcome::Accepted), [(1, 2)]);
+        assert_eq!(settled(2, 2, ConfirmOutcome::Rejected), [(3, 1)]);
         let again = admit(0, 1, 6).unwrap();
         assert_eq!(again.fresh, fresh(6..7).fresh);
-        let (taken, refused) = (SettleOutcome::Accepted, SettleOutcome::Rejected);
+        let (taken, refused) = (ConfirmOutcome::Accepted, ConfirmOutcome::Rejected);
         assert_eq!(again.answers, [(1, 2, taken), (3, 1, refused)]);
         assert_eq!(admit(7, 8, 1), Err(Gap));
         assert_eq!(admit(4, 9, 1), Ok(fresh(9..10)), "5 to 8 are settled");
@@ -271,21 +277,24 @@ mod tests {
     }
 
     /// The publishes of a log: all up to the last but those that are missing.
-    fn numbers(last: u64, missing: Range<u64>) -> Numbers {
+    fn numbers(last: u64, missing: Range<u64>) -> PublishSet {
         let mut set = RangeSet::new();
         set.insert(missing);
-        Numbers::new(last, set)
+        PublishSet::new(last, set)
     }
 
     #[test]
     fn a_new_leader_begins_with_what_the_log_knows() {
         let serving = ProducerTable::default();
         let log = |reign| {
-            Some((Epoch(reign), Known { logged: numbers(6, 2..3), committed: numbers(4, 2..3) }))
+            Some((
+                Epoch(reign),
+                ProducerState { logged: numbers(6, 2..3), committed: numbers(4, 2..3) },
+            ))
         };
         let again = serving.admit(KEY, (0, 1, 8), log(1)).unwrap();
         assert_eq!(again.fresh.to_vec(), vec![2..3, 7..9]);
-        let taken = SettleOutcome::Accepted;
+        let taken = ConfirmOutcome::Accepted;
         assert_eq!(again.answers, [(1, 1, taken), (3, 2, taken)]);
         assert_eq!(serving.confirm(KEY, (5, 2), taken).to_vec(), [(5, 2)], "they were open");
         // What was taken in and lost in the meantime is new.
@@ -297,28 +306,34 @@ mod tests {
     fn a_queue_that_gets_other_copies_knows_what_it_took_before() {
         let serving = ProducerTable::default();
         serving.admit(KEY, (0, 1, 3), None).unwrap();
-        serving.confirm(KEY, (2, 1), SettleOutcome::Rejected);
+        serving.confirm(KEY, (2, 1), ConfirmOutcome::Rejected);
         let session = KEY.1;
         let written = serving.written_producers(KEY.0);
         assert_eq!(written, [(session, 2), (session, 3), (session, 3)]);
-        let log = Some((Epoch(1), Known { logged: numbers(3, 2..3), committed: numbers(3, 2..3) }));
+        let log = Some((
+            Epoch(1),
+            ProducerState { logged: numbers(3, 2..3), committed: numbers(3, 2..3) },
+        ));
         let again = serving.admit(KEY, (0, 1, 4), log).unwrap();
         assert_eq!(
             again,
-            Admitted { fresh: fresh(4..5).fresh, answers: vec![(2, 1, SettleOutcome::Rejected)] }
+            Admitted { fresh: fresh(4..5).fresh, answers: vec![(2, 1, ConfirmOutcome::Rejected)] }
         );
     }
 
     #[test]
     fn what_a_log_knew_is_known_when_it_ends_and_when_another_begins() {
-        let (serving, taken) = (ProducerTable::default(), SettleOutcome::Accepted);
-        let known = Known { logged: numbers(3, 2..3), committed: numbers(3, 2..3) };
+        let (serving, taken) = (ProducerTable::default(), ConfirmOutcome::Accepted);
+        let known = ProducerState { logged: numbers(3, 2..3), committed: numbers(3, 2..3) };
         serving.take_log_over(KEY.0, Epoch(4), vec![(KEY.1, known)]);
         let again = serving.admit(KEY, (0, 1, 4), None).unwrap();
         assert_eq!(again.fresh.to_vec(), vec![2..3, 4..5]);
         assert_eq!(again.answers, [(1, 1, taken), (3, 1, taken)]);
         // What is not durable yet is not taken for that, whatever the next log began with.
-        let log = Some((Epoch(5), Known { logged: numbers(4, 0..0), committed: numbers(4, 0..0) }));
+        let log = Some((
+            Epoch(5),
+            ProducerState { logged: numbers(4, 0..0), committed: numbers(4, 0..0) },
+        ));
         assert_eq!(serving.admit(KEY, (3, 4, 1), log), Ok(Admitted::default()));
     }
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::NodeId;
-use leveret_cluster::replication::wire::proxy::{Ask, Done, How};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::proxy::{ProxyRequest, SettleAction, SettledRange};
 use leveret_engine::{
     ConsumerId, Effects, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp,
 };
@@ -22,31 +22,31 @@ const LATE_MAX: usize = 4096;
 /// Messages of one queue that its next leader is told to be acknowledged although the last one was: what may be on its way.
 const ACKED_MAX: u64 = 4096;
 
-pub(super) fn how(settlement: Settlement) -> How {
+pub(super) fn how(settlement: Settlement) -> SettleAction {
     match settlement {
-        Settlement::Ack => How::Ack,
-        Settlement::Requeue => How::Requeue,
-        Settlement::RequeueFailed => How::RequeueFailed,
-        Settlement::Reject => How::Reject,
-        Settlement::RejectFailed => How::RejectFailed,
+        Settlement::Ack => SettleAction::Ack,
+        Settlement::Requeue => SettleAction::Requeue,
+        Settlement::RequeueFailed => SettleAction::RequeueFailed,
+        Settlement::Reject => SettleAction::Reject,
+        Settlement::RejectFailed => SettleAction::RejectFailed,
     }
 }
 
-pub(super) fn settle_of(done: &Done) -> Settle {
+pub(super) fn settle_of(done: &SettledRange) -> Settle {
     let how = match done.how {
-        How::Ack => Settlement::Ack,
-        How::Requeue => Settlement::Requeue,
-        How::RequeueFailed => Settlement::RequeueFailed,
-        How::Reject => Settlement::Reject,
-        How::RejectFailed => Settlement::RejectFailed,
+        SettleAction::Ack => Settlement::Ack,
+        SettleAction::Requeue => Settlement::Requeue,
+        SettleAction::RequeueFailed => Settlement::RequeueFailed,
+        SettleAction::Reject => Settlement::Reject,
+        SettleAction::RejectFailed => Settlement::RejectFailed,
     };
     Settle { consumer: done.consumer, range: done.range, how }
 }
 
 /// What a node says of messages that never reached a consumer's client.
-pub(super) fn requeued(consumer: ConsumerId, untaken: &[SeqRange]) -> Vec<Done> {
-    let (consumer, how) = (Some(consumer), How::Requeue);
-    untaken.iter().map(|range| Done { consumer, range: *range, how }).collect()
+pub(super) fn requeued(consumer: ConsumerId, untaken: &[SeqRange]) -> Vec<SettledRange> {
+    let (consumer, how) = (Some(consumer), SettleAction::Requeue);
+    untaken.iter().map(|range| SettledRange { consumer, range: *range, how }).collect()
 }
 
 impl ProxyState {
@@ -70,17 +70,17 @@ impl ProxyState {
     }
 
     /// Keeps what clients have settled until somebody can be told.
-    pub(super) fn buffer_settles(&mut self, settles: impl IntoIterator<Item = Done>) {
+    pub(super) fn buffer_settles(&mut self, settles: impl IntoIterator<Item = SettledRange>) {
         let room = LATE_MAX.saturating_sub(self.late.len());
         self.late.extend(settles.into_iter().take(room));
     }
 
     /// What the next leader is to hear first.
-    pub(super) fn take_late(&mut self) -> Vec<Done> {
+    pub(super) fn take_late(&mut self) -> Vec<SettledRange> {
         let (mut late, acked) = (std::mem::take(&mut self.late), std::mem::take(&mut self.acked));
         // No consumer that it knows: it may have delivered them again.
         let consumer = Some(ConsumerId::GET);
-        let done = |row| Done { consumer, range: range_of(&row), how: How::Ack };
+        let done = |row| SettledRange { consumer, range: range_of(&row), how: SettleAction::Ack };
         late.extend(acked.iter().map(done));
         late
     }
@@ -92,7 +92,7 @@ impl ProxyState {
             let all = row(settle.range);
             let mut at = all.start;
             while at < all.end {
-                let (end, is_earlier) = self.earlier.stretch(at..all.end);
+                let (end, is_earlier) = self.earlier.leading_run(at..all.end);
                 let part = Settle { range: range_of(&(at..end)), ..*settle };
                 if is_earlier {
                     self.earlier.remove(at..end);
@@ -140,7 +140,7 @@ impl Node {
     fn settle_at(&self, leads: Leads, proxy: &QueueProxy, settles: &[Settle]) {
         let done = |settle: &Settle| {
             let Settle { consumer, range, how: settlement } = *settle;
-            Done { consumer, range, how: how(settlement) }
+            SettledRange { consumer, range, how: how(settlement) }
         };
         let mut state = proxy.state.lock();
         for settle in settles {
@@ -152,7 +152,7 @@ impl Node {
                 let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
                 state.note_acked(acks.map(|settle| settle.range));
                 let settles = settles.iter().map(done).collect();
-                self.send_request(leader, Ask::Settle { queue: proxy.id, settles });
+                self.send_request(leader, ProxyRequest::Settle { queue: proxy.id, settles });
             }
             _ => state.buffer_settles(settles.iter().map(done)),
         }
@@ -172,8 +172,8 @@ impl Node {
         let now = turn.now;
         let present = self.with_queue(&cell, turn, |queue, fx| {
             // The same message may have been delivered again to another client of this node.
-            earlier.iter().for_each(|settle| queue.settle_either(settle, now, fx));
-            if queue.leads() {
+            earlier.iter().for_each(|settle| queue.settle_from_any_leader(settle, now, fx));
+            if queue.is_leader() {
                 note_accounted(&cell, earlier.iter().map(|settle| settle.range));
             }
             settle_led(queue, &cell, &present, now, fx)
@@ -199,11 +199,16 @@ impl Node {
     }
 
     /// A node has settled messages with this one, which does not lead their queue any more, or not yet.
-    pub(super) fn settle_elsewhere(&self, from: NodeId, queue: QueueId, settles: Vec<Done>) {
+    pub(super) fn settle_elsewhere(
+        &self,
+        from: NodeId,
+        queue: QueueId,
+        settles: Vec<SettledRange>,
+    ) {
         match self.leader_of(queue) {
             // Not back to where it may have come from.
             Leads::There(leader) if leader != from && self.remote.is_linked(leader) => {
-                self.send_request(leader, Ask::Settle { queue, settles });
+                self.send_request(leader, ProxyRequest::Settle { queue, settles });
             }
             _ => self.remote.proxy_or_new(queue).state.lock().buffer_settles(settles),
         }
@@ -211,7 +216,7 @@ impl Node {
 
     /// The queue here is about to lead: it hears of this when it does. Under the queue's lock, so that it cannot begin before
     /// this is noted.
-    pub(super) fn settle_when_led(&self, queue: QueueId, settles: Vec<Done>) {
+    pub(super) fn settle_when_led(&self, queue: QueueId, settles: Vec<SettledRange>) {
         let proxy = self.remote.proxy_or_new(queue);
         let mut state = proxy.state.lock();
         state.awaits_leader = true;
@@ -236,8 +241,8 @@ pub(super) fn settle_earlier(
     settles: &[Settle],
     fx: &mut Effects,
 ) {
-    settles.iter().for_each(|settle| queue.settle_earlier(settle, fx));
-    if queue.leads() {
+    settles.iter().for_each(|settle| queue.settle_from_earlier_leader(settle, fx));
+    if queue.is_leader() {
         note_accounted(cell, settles.iter().map(|settle| settle.range));
     }
 }
@@ -258,7 +263,7 @@ fn settle_led(
     now: Timestamp,
     fx: &mut Effects,
 ) -> bool {
-    let leads = queue.leads();
+    let leads = queue.is_leader();
     if leads {
         queue.settle(settles, now, fx);
     } else if let Some(copy) = cell.replica.lock().as_mut() {

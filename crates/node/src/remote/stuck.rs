@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use leveret_engine::drops::DropCause;
-use leveret_engine::{Settled, Timestamp};
+use leveret_engine::{Confirm, Timestamp};
 
 use super::publisher::Producer;
 use super::{ProxyConsumer, ProxyState};
@@ -70,7 +70,7 @@ impl ProxyState {
     }
 
     /// Returns the nacks, and the number of messages that have no confirm to carry one.
-    fn refuse_publishes(&mut self) -> (Vec<Settled>, u64) {
+    fn refuse_publishes(&mut self) -> (Vec<Confirm>, u64) {
         let mut told = Vec::new();
         self.producers.values_mut().for_each(|publisher| publisher.nack_all(&mut told));
         let n_dropped = self.producers.values_mut().map(Producer::take_dropped).sum();

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::proxy::Done;
-use leveret_cluster::replication::{Epoch, NodeId};
+use leveret_cluster::ids::{Epoch, NodeId};
+use leveret_cluster::wire::proxy::SettledRange;
 use leveret_engine::seq::RangeSet;
 use leveret_engine::{ConsumerId, QueueId, SeqRange};
 use parking_lot::Mutex;
@@ -61,8 +61,8 @@ struct Gets {
 /// Settlements of a node, split by whether this leader sent the messages.
 #[derive(Default)]
 pub(crate) struct Sorted {
-    pub(crate) present: Vec<Done>,
-    pub(crate) earlier: Vec<Done>,
+    pub(crate) present: Vec<SettledRange>,
+    pub(crate) earlier: Vec<SettledRange>,
 }
 
 /// Messages to requeue, by the consumer that took them; `None` is `basic.get`.
@@ -80,20 +80,20 @@ fn take_all_but(out: &mut RangeSet, held: &[SeqRange]) -> Vec<SeqRange> {
 fn claim(
     out: &mut RangeSet,
     owner: Option<ConsumerId>,
-    rest: &mut Vec<Done>,
-    present: &mut Vec<Done>,
+    rest: &mut Vec<SettledRange>,
+    present: &mut Vec<SettledRange>,
 ) {
     for done in std::mem::take(rest) {
         let all = row(done.range);
         let mut at = all.start;
         while at < all.end {
-            let (end, is_out) = out.stretch(at..all.end);
+            let (end, is_out) = out.leading_run(at..all.end);
             let range = range_of(&(at..end));
             if is_out {
                 out.remove(at..end);
-                present.push(Done { consumer: owner, range, ..done });
+                present.push(SettledRange { consumer: owner, range, ..done });
             } else {
-                rest.push(Done { range, ..done });
+                rest.push(SettledRange { range, ..done });
             }
             at = end;
         }
@@ -257,7 +257,12 @@ impl RemoteConsumers {
     }
 
     /// Splits the settlements of a node and forgets the messages that they settle.
-    pub(crate) fn split_settles(&self, node: NodeId, queue: QueueId, settles: &[Done]) -> Sorted {
+    pub(crate) fn split_settles(
+        &self,
+        node: NodeId,
+        queue: QueueId,
+        settles: &[SettledRange],
+    ) -> Sorted {
         let mut sorted = Sorted::default();
         let mut inner = self.inner.lock();
         let (mut rest, mut suspended) = (Vec::new(), None);
@@ -350,7 +355,7 @@ impl RemoteConsumers {
 
 #[cfg(test)]
 mod tests {
-    use leveret_cluster::replication::wire::proxy::How;
+    use leveret_cluster::wire::proxy::SettleAction;
     use leveret_engine::Seq;
 
     use super::*;
@@ -366,10 +371,10 @@ mod tests {
     fn messages_delivered_by_another_leader_are_told_apart() {
         let subscribers = RemoteConsumers::default();
         subscribers.note_get(NODE, QUEUE, range(3, 2));
-        let done = Done { consumer: None, range: range(2, 3), how: How::Ack };
+        let done = SettledRange { consumer: None, range: range(2, 3), how: SettleAction::Ack };
         let sorted = subscribers.split_settles(NODE, QUEUE, &[done]);
-        assert_eq!(sorted.present, [Done { range: range(3, 2), ..done }]);
-        assert_eq!(sorted.earlier, [Done { range: range(2, 1), ..done }]);
+        assert_eq!(sorted.present, [SettledRange { range: range(3, 2), ..done }]);
+        assert_eq!(sorted.earlier, [SettledRange { range: range(2, 1), ..done }]);
         let again = subscribers.split_settles(NODE, QUEUE, &[done]);
         assert_eq!(again.earlier, [done]);
     }

@@ -7,8 +7,10 @@ mod seeds;
 mod support;
 mod transient;
 
-use leveret_cluster::replication::{ClusterCommand, Incarnation, LEASE_MS, NodeId};
-use leveret_cluster::{Agreed, Answer as Applied, StateMachine as _};
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::liveness::LEASE_MS;
+use leveret_cluster::metadata::ClusterCommand;
+use leveret_cluster::{ApplyResult as Applied, MetadataEntry, StateMachine as _};
 use leveret_engine::{BrokerError, Command, Outcome, Settlement};
 use leveret_frontend::{Answer, Call, Counts};
 use support::{Client, Cluster, bodies, durable};
@@ -181,7 +183,7 @@ fn declaring_a_queue_of_another_node_again_tells_what_is_in_it() {
 #[test]
 fn a_leader_that_does_not_know_its_queue_yet_is_asked_again_when_it_does() {
     let cluster = Cluster::new(2);
-    let declare = Agreed::Topology(Command::DeclareQueue(durable("q")));
+    let declare = MetadataEntry::Topology(Command::DeclareQueue(durable("q")));
     let applies = |n| cluster.node(n).apply(&declare, NodeId(1), support::NOW);
     let Applied::Topology(settled) = applies(2) else { panic!("something else was applied") };
     let Ok(Outcome::QueueDeclared { queue, .. }) = settled.outcome else { panic!("not declared") };

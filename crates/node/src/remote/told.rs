@@ -1,8 +1,8 @@
 //! What the leader of a queue tells this node.
 
-use leveret_cluster::replication::NodeId;
-use leveret_cluster::replication::wire::proxy::Tell;
-use leveret_engine::{ConnectionId, ConsumerId, QueueId, SettleOutcome, Timestamp};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::proxy::ProxyEvent;
+use leveret_engine::{ConfirmOutcome, ConnectionId, ConsumerId, QueueId, Timestamp};
 
 use super::consumer::delivery;
 use crate::effects::Turn;
@@ -10,32 +10,35 @@ use crate::node::Node;
 
 impl Node {
     /// Takes what a node tells as the leader of a queue.
-    pub(crate) fn handle_event(&self, from: NodeId, tell: Tell, now: Timestamp) {
+    pub(crate) fn handle_event(&self, from: NodeId, tell: ProxyEvent, now: Timestamp) {
         let mut turn = Turn::new(now);
         match tell {
-            Tell::Settled { queue, session, first, n, taken } => {
-                let outcome = if taken { SettleOutcome::Accepted } else { SettleOutcome::Rejected };
+            ProxyEvent::Settled { queue, session, first, n, taken } => {
+                let outcome =
+                    if taken { ConfirmOutcome::Accepted } else { ConfirmOutcome::Rejected };
                 self.receive_confirm(queue, session, (first, n), outcome, &mut turn);
             }
-            Tell::Missing { queue, session } => {
+            ProxyEvent::Missing { queue, session } => {
                 self.resend_publishes(queue, ConnectionId(session.channel), &mut turn);
             }
-            Tell::Leads { queue } => {
+            ProxyEvent::Leads { queue } => {
                 if let Some(proxy) = self.remote.proxy(queue) {
                     self.resync(&proxy, &mut turn);
                 }
             }
-            Tell::Deliver { queue, consumer, messages } => match delivery(consumer, &messages) {
-                Some(delivery) => self.receive_delivery(from, queue, consumer, delivery),
-                None => tracing::error!(node = %from, "a delivery with damaged messages"),
-            },
-            Tell::Cancelled { queue, consumer } => {
+            ProxyEvent::Deliver { queue, consumer, messages } => {
+                match delivery(consumer, &messages) {
+                    Some(delivery) => self.receive_delivery(from, queue, consumer, delivery),
+                    None => tracing::error!(node = %from, "a delivery with damaged messages"),
+                }
+            }
+            ProxyEvent::Cancelled { queue, consumer } => {
                 self.cancelled_by_leader(from, queue, consumer, &mut turn)
             }
-            Tell::Recall { queue, consumer } => self.handle_recall(from, queue, consumer),
-            Tell::RollCall { queue, epoch } => self.answer_roll_call(from, queue, epoch),
-            Tell::Reply { token, block } => self.receive_reply(from, &token, &block),
-            Tell::Answer { request, queue, told } => {
+            ProxyEvent::Recall { queue, consumer } => self.handle_recall(from, queue, consumer),
+            ProxyEvent::RollCall { queue, epoch } => self.answer_roll_call(from, queue, epoch),
+            ProxyEvent::Reply { token, block } => self.receive_reply(from, &token, &block),
+            ProxyEvent::Answer { request, queue, told } => {
                 self.receive_response(from, (request, queue), told, &mut turn);
             }
         }

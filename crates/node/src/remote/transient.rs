@@ -6,12 +6,11 @@
 //!
 //! Lock order: the topology, then [`Transients`], then the acknowledgements of [`super::known`].
 
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::proxy::Transient;
-use leveret_cluster::replication::wire::routing::LogPosition;
-use leveret_cluster::replication::{
-    ClusterCommand, FeatureLevel, Incarnation, Metadata, NodeId, NodeState,
-};
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeState};
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::TransientUpdate;
+use leveret_cluster::wire::routing::LogPosition;
 use leveret_engine::{
     Applied, Change, Command, Destination, QueueId, QueueMeta, Timestamp, Topology,
 };
@@ -62,15 +61,15 @@ impl RegistryUpdate<'_> {
     pub(crate) fn local(&mut self, command: &Command, applied: &Applied) {
         self.state.registry.record_local(self.topology, command, applied);
         if !self.state.registry.is_replicated() {
-            let mut commands = applied.to_tell(command, |queue| self.owns(queue));
-            if let (Command::Bind(spec), true) = (command.deed(), commands.is_empty())
+            let mut commands = applied.peer_commands(command, |queue| self.owns(queue));
+            if let (Command::Bind(spec), true) = (command.inner(), commands.is_empty())
                 && !self.topology.has_durable_ends(spec)
             {
                 // A repeated bind waits for the peers as well.
-                commands.push(command.deed().clone());
+                commands.push(command.inner().clone());
             }
             if let Some(Command::Bind(spec)) = commands.last() {
-                commands.splice(..0, self.topology.before_binding(spec));
+                commands.splice(..0, self.topology.binding_prerequisite(spec));
             }
             self.node.send_legacy_commands(&commands);
         }
@@ -169,7 +168,8 @@ impl RegistryUpdate<'_> {
     fn send_all(&self, node: NodeId) {
         let commands = self.topology.transient_commands(|queue| self.owns(queue));
         let number = self.node.remote.last_sent();
-        self.node.send_frame(node, Frame::Transient(Transient { all: true, number, commands }));
+        self.node
+            .send_frame(node, Frame::Transient(TransientUpdate { all: true, number, commands }));
     }
 
     /// At feature level 0, tells the peers of queues of this node that came or went without a command of a client.
@@ -205,7 +205,7 @@ fn is_fenced(metadata: &Metadata, node: NodeId) -> bool {
 
 /// Vhost and name of the queue that a command deletes, binds or unbinds.
 fn changed_queue(command: &Command) -> Option<(&str, &str)> {
-    match command.deed() {
+    match command.inner() {
         Command::DeleteQueue { vhost, name, .. } => Some((vhost, name)),
         Command::Bind(spec) | Command::Unbind(spec) => match &spec.destination {
             Destination::Queue(name) => Some((&spec.vhost, name)),
@@ -329,13 +329,21 @@ impl Node {
         let number = self.remote.next_number();
         for node in self.remote.linked.read().keys() {
             let commands = commands.to_vec();
-            self.send_frame(*node, Frame::Transient(Transient { all: false, number, commands }));
+            self.send_frame(
+                *node,
+                Frame::Transient(TransientUpdate { all: false, number, commands }),
+            );
         }
     }
 
     /// Takes the commands of a peer at feature level 0.
-    pub(crate) fn receive_legacy_commands(&self, from: NodeId, told: Transient, now: Timestamp) {
-        let Transient { all, number, commands } = told;
+    pub(crate) fn receive_legacy_commands(
+        &self,
+        from: NodeId,
+        told: TransientUpdate,
+        now: Timestamp,
+    ) {
+        let TransientUpdate { all, number, commands } = told;
         let mut is_adopted = false;
         self.change_transients(now, |update| {
             // Otherwise the peer is about to apply the feature level too, and sends its full set then.

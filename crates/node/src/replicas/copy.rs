@@ -5,16 +5,21 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use leveret_cluster::replication::stored::{FoundCopy, Head, Kept, Life};
+use leveret_cluster::bugs::Bug;
+use leveret_cluster::ids::{Epoch, Position, ProducerId};
+use leveret_cluster::metadata::{QueueAssignment, ReplicaRole, SyncMode};
+use leveret_cluster::replication::stored::{
+    CheckpointHead, LogWrite, ReplicaIdentity, ReplicaRecovery,
+};
 use leveret_cluster::replication::{
-    self, Bug, Epoch, Happened, Known, OpBytes, Origin, Part, Position, QueueRecord, Replica,
-    ReplicaRole, SessionId, SyncMode, Ticket, Write, WriteWhat,
+    self, OpBytes, ProducerState, PublishRange, Replica, ReplicaEvent, SnapshotPart, Write,
+    WriteKind, WriteTicket,
 };
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::ops::encode::{WholeBlock, encode_op};
-use leveret_engine::queue::ops::{LoggedOp, OpIndex};
+use leveret_engine::queue::storage::ops::encode::{LoggedChunk, encode_op};
+use leveret_engine::queue::storage::ops::{LoggedOp, OpIndex};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{Effects, SeqRange, SettleOutcome, Settled, Timestamp};
+use leveret_engine::{Confirm, ConfirmOutcome, Effects, SeqRange, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::decode_entry_ops;
@@ -64,9 +69,9 @@ pub(crate) struct ReplicaDriver {
     /// When that was last looked at.
     polled_at: Timestamp,
     /// What the disk has been told of its life.
-    identity: Life,
+    identity: ReplicaIdentity,
     /// The last ticket that was given out.
-    ticket: Ticket,
+    ticket: WriteTicket,
     /// The ops up to here are committed, though the leader may not have said so: a checkpoint has them.
     found_upto: OpIndex,
     /// `None` while no copy is on its way here.
@@ -76,9 +81,9 @@ pub(crate) struct ReplicaDriver {
     /// The oldest op that has a message in the queue, as it was after another.
     oldest: Option<Box<(OpIndex, OpIndex)>>,
     /// Blocks of entries that the queue has not done yet, which group commits have written whole.
-    logged: VecDeque<(Position, WholeBlock, u64)>,
+    logged: VecDeque<(Position, LoggedChunk, u64)>,
     /// Whose publishes are in ops that the queue has just emitted.
-    origins: VecDeque<(OpIndex, Origin)>,
+    origins: VecDeque<(OpIndex, PublishRange)>,
 }
 
 // The allocator's next size is 640.
@@ -116,7 +121,7 @@ impl PreviousLeader {
 #[expect(clippy::large_enum_variant, reason = "all are live soon after a start")]
 enum Log {
     /// As it was found on disk, before anything is known of the others.
-    Found(Option<Box<FoundCopy>>),
+    Found(Option<Box<ReplicaRecovery>>),
     Live(Replica),
 }
 
@@ -167,15 +172,15 @@ impl QueueCell {
         }
         let _queue = self.queue.lock();
         if let Some(replica) = self.replica.lock().as_mut().and_then(|copy| copy.replica_mut()) {
-            replica.retire(self.journal.retired(), bytes_max);
+            replica.compact(self.journal.retired(), bytes_max);
         }
     }
 }
 
 impl ReplicaDriver {
     /// A copy as it was found on disk, whose queue has done the ops up to `applied`.
-    pub(super) fn found(found: FoundCopy, applied: OpIndex) -> Self {
-        let life = found.life();
+    pub(super) fn found(found: ReplicaRecovery, applied: OpIndex) -> Self {
+        let life = found.identity();
         Self::with(Log::Found(Some(Box::new(found))), life, applied)
     }
 
@@ -185,7 +190,7 @@ impl ReplicaDriver {
         Self::with(Log::Live(replica), life, applied)
     }
 
-    fn with(log: Log, life: Life, applied: OpIndex) -> Self {
+    fn with(log: Log, life: ReplicaIdentity, applied: OpIndex) -> Self {
         Self {
             log,
             applied: Some(applied),
@@ -200,7 +205,7 @@ impl ReplicaDriver {
             lease_until: Timestamp(0),
             polled_at: Timestamp(0),
             identity: life,
-            ticket: Ticket::default(),
+            ticket: WriteTicket::default(),
             found_upto: applied,
             incoming: None,
             outgoing: None,
@@ -211,10 +216,10 @@ impl ReplicaDriver {
     }
 
     /// Makes the log that was found live.
-    pub(super) fn open(&mut self, open: impl FnOnce(replication::Recovered) -> Replica) {
+    pub(super) fn open(&mut self, open: impl FnOnce(replication::RecoveredReplica) -> Replica) {
         if let Log::Found(found) = &mut self.log {
             let found = found.take().unwrap_or_default();
-            self.log = Log::Live(open(found.recovered()));
+            self.log = Log::Live(open(found.finish()));
         }
     }
 
@@ -237,18 +242,18 @@ impl ReplicaDriver {
             return false;
         };
         let less = sending.count_in_flight(replica);
-        if !replica.is_copying() {
+        if !replica.is_sending_snapshot() {
             self.outgoing = None;
         }
         less
     }
 
     pub(super) fn leads(&self) -> Option<Epoch> {
-        self.replica().and_then(Replica::leads)
+        self.replica().and_then(Replica::leader_epoch)
     }
 
     /// Its life.
-    pub(crate) fn identity(&self) -> Life {
+    pub(crate) fn identity(&self) -> ReplicaIdentity {
         self.identity
     }
 
@@ -267,30 +272,34 @@ impl ReplicaDriver {
     }
 
     /// What stands before the state of a checkpoint that needs no op up to `retires`; `None` if it cannot be written now.
-    pub(crate) fn head(&self, retires: OpIndex) -> Option<Head> {
+    pub(crate) fn head(&self, retires: OpIndex) -> Option<CheckpointHead> {
         let replica = self.replica()?;
         let log = replica.log();
         // The sessions are those of what the leader has said to be committed.
         let index = retires.min(replica.commit()).max(log.base().index);
         let base = Position { epoch: log.epoch_at(index)?, index };
-        Some(Head { life: identity_of(replica), base, sessions: replica.sessions() })
+        Some(CheckpointHead {
+            life: identity_of(replica),
+            base,
+            sessions: replica.producer_positions(),
+        })
     }
 
     /// What of a log's writes is to be kept, and what came of a copy on its way. `stored` is whether something is on disk.
     pub(super) fn journal_writes(
         &mut self,
         writes: Vec<Write>,
-        happened: &[Happened],
+        happened: &[ReplicaEvent],
         stored: bool,
     ) -> Vec<ReplicaWrite> {
         let mut kept = Vec::new();
         for happened in happened {
-            if let Happened::Received(part) = happened {
+            if let ReplicaEvent::Received(part) = happened {
                 if part.part == 0 {
                     let is_part = stored && self.is_prefix_of(part);
                     self.incoming.get_or_insert_default().begin(is_part);
                     // So that there is a group behind which the queue can be made again.
-                    kept.push(ReplicaWrite::Log(Kept::Life(self.identity)));
+                    kept.push(ReplicaWrite::Log(LogWrite::Life(self.identity)));
                 }
                 kept.extend(self.incoming.get_or_insert_default().receive(part));
             }
@@ -299,23 +308,25 @@ impl ReplicaDriver {
         let life = identity_of(replica);
         if life != self.identity {
             self.identity = life;
-            kept.push(ReplicaWrite::Log(Kept::Life(life)));
+            kept.push(ReplicaWrite::Log(LogWrite::Life(life)));
         }
         for Write { ticket, what } in writes {
             self.ticket = ticket;
             kept.push(match what {
-                WriteWhat::Append { first, entries } => {
-                    ReplicaWrite::Log(Kept::Append { first, entries })
+                WriteKind::Append { first, entries } => {
+                    ReplicaWrite::Log(LogWrite::Append { first, entries })
                 }
-                WriteWhat::Truncate { first } => ReplicaWrite::Log(Kept::Truncate { first }),
-                WriteWhat::Replace { base } => {
-                    let head = Head { life, base, sessions: replica.sessions() };
+                WriteKind::Truncate { first } => ReplicaWrite::Log(LogWrite::Truncate { first }),
+                WriteKind::Replace { base } => {
+                    let head =
+                        CheckpointHead { life, base, sessions: replica.producer_positions() };
                     let (state, from) = self.incoming.take().unwrap_or_default().complete();
                     ReplicaWrite::Replace { head, state, from }
                 }
             });
         }
-        if let Some(incoming) = self.incoming.as_mut().filter(|_| !replica.is_receiving()) {
+        if let Some(incoming) = self.incoming.as_mut().filter(|_| !replica.is_receiving_snapshot())
+        {
             kept.extend(incoming.abandon());
         }
         kept
@@ -323,7 +334,7 @@ impl ReplicaDriver {
 
     /// Whether what this copy has is a part of the one that begins to come: nothing older is missing, and all that is not
     /// committed comes before the state that is copied.
-    fn is_prefix_of(&self, part: &Part) -> bool {
+    fn is_prefix_of(&self, part: &SnapshotPart) -> bool {
         let whole = |replica: &Replica| {
             replica.lacks_upto() == OpIndex(0) && replica.log().end().index <= part.at.index
         };
@@ -335,7 +346,7 @@ impl ReplicaDriver {
         let has_strays = self.incoming.as_deref().is_some_and(IncomingSnapshot::has_strays);
         let strays = has_strays && goes_on(kept);
         let undone = kept.iter().any(|write| match write {
-            ReplicaWrite::Log(Kept::Truncate { first }) => {
+            ReplicaWrite::Log(LogWrite::Truncate { first }) => {
                 self.applied.is_some_and(|applied| *first <= applied)
             }
             ReplicaWrite::Replace { .. } => true,
@@ -362,7 +373,7 @@ impl ReplicaDriver {
     }
 
     /// The last entry of the log, and the ticket of the last write.
-    pub(crate) fn written_upto(&self) -> (OpIndex, Ticket) {
+    pub(crate) fn written_upto(&self) -> (OpIndex, WriteTicket) {
         let end = self.replica().map(|replica| replica.log().end().index);
         (end.unwrap_or_default(), self.ticket)
     }
@@ -415,20 +426,20 @@ impl ReplicaDriver {
     }
 
     /// In which reign this copy leads, and what its log has of a session.
-    pub(crate) fn producer_state(&self, session: SessionId) -> (Epoch, Known) {
-        let known = self.replica().map(|replica| replica.known_of(session));
+    pub(crate) fn producer_state(&self, session: ProducerId) -> (Epoch, ProducerState) {
+        let known = self.replica().map(|replica| replica.producer_state(session));
         (self.leads().unwrap_or_default(), known.unwrap_or_default())
     }
 
     /// In which reign this copy leads, and what its log has of every session.
-    pub(super) fn producer_states(&self) -> (Epoch, Vec<(SessionId, Known)>) {
-        let open = self.replica().into_iter().flat_map(Replica::open_sessions);
+    pub(super) fn producer_states(&self) -> (Epoch, Vec<(ProducerId, ProducerState)>) {
+        let open = self.replica().into_iter().flat_map(Replica::open_producers);
         let known = open.map(|session| (session, self.producer_state(session).1));
         (self.leads().unwrap_or_default(), known.collect())
     }
 
     /// An op that the queue has just emitted has publishes of a session.
-    pub(crate) fn note_origin(&mut self, op: OpIndex, origin: Origin) {
+    pub(crate) fn note_origin(&mut self, op: OpIndex, origin: PublishRange) {
         self.origins.push_back((op, origin));
     }
 
@@ -443,7 +454,7 @@ impl ReplicaDriver {
         // A mirror that was promoted right after it had been sent a copy lacks entries that its queue has done. Others that say
         // nothing take their places.
         for _ in replica.log().end().index.0 + 1..logged.index.0 {
-            _ = replica.end_session(SessionId::default(), now, effects);
+            _ = replica.end_producer(ProducerId::default(), now, effects);
         }
         // At once: growing step by step copies it several times.
         let mut bytes = Vec::with_capacity(journal::size(logged));
@@ -460,15 +471,15 @@ impl ReplicaDriver {
     pub(super) fn end_producer(
         &mut self,
         queue: &mut Queue,
-        session: SessionId,
+        session: ProducerId,
         now: Timestamp,
         effects: &mut replication::Effects,
     ) {
         let Log::Live(replica) = &mut self.log else { return };
-        let known = replica.open_sessions().any(|open| open == session);
+        let known = replica.open_producers().any(|open| open == session);
         if known
-            && queue.leads()
-            && let Ok(index) = replica.end_session(session, now, effects)
+            && queue.is_leader()
+            && let Ok(index) = replica.end_producer(session, now, effects)
         {
             queue.skip_op(index);
             self.applied = Some(index);
@@ -476,9 +487,9 @@ impl ReplicaDriver {
     }
 
     /// The sessions in the log of which something is said, if this copy leads.
-    pub(super) fn led_producers(&self, of: impl Fn(SessionId) -> bool) -> Vec<SessionId> {
-        let leading = self.replica().filter(|replica| replica.leads().is_some());
-        let open = leading.into_iter().flat_map(Replica::open_sessions);
+    pub(super) fn led_producers(&self, of: impl Fn(ProducerId) -> bool) -> Vec<ProducerId> {
+        let leading = self.replica().filter(|replica| replica.leader_epoch().is_some());
+        let open = leading.into_iter().flat_map(Replica::open_producers);
         open.filter(|session| of(*session)).collect()
     }
 
@@ -486,43 +497,43 @@ impl ReplicaDriver {
     pub(super) fn apply_event(
         &mut self,
         queue: &mut Queue,
-        happened: Happened,
+        happened: ReplicaEvent,
         now: Timestamp,
         fx: &mut Effects,
     ) {
         match happened {
-            Happened::Leads { next, epoch } => {
+            ReplicaEvent::Leads { next, epoch } => {
                 self.epoch = epoch;
                 if let Some(last) = &mut self.previous_leader {
                     last.accounted = RangeSet::new();
                 }
-                self.deliver_from = self.replica().map(Replica::settled_at).unwrap_or_default();
+                self.deliver_from = self.replica().map(Replica::deliver_from).unwrap_or_default();
                 self.to_lead = Some(next);
                 self.lead_if_built(queue, now, fx);
             }
-            Happened::Deposed => {
+            ReplicaEvent::Deposed => {
                 self.to_lead = None;
                 (self.outgoing, self.oldest) = (None, None);
                 let before = fx.settled.len();
-                queue.stand_down(fx);
+                queue.step_down(fx);
                 // Whoever published in a session does so again, to the next leader.
                 let told = fx.settled.split_off(before);
                 fx.settled.extend(told.into_iter().filter(|it| producer_of(it.channel).is_none()));
                 (self.delivers, self.delivery_changed) = (false, true);
             }
-            Happened::Visible(upto) => {
+            ReplicaEvent::Visible(upto) => {
                 // A stream shows what is committed.
                 if self.to_lead.is_none() && !queue.is_stream() {
-                    queue.visible(upto, now, fx);
+                    queue.mark_visible(upto, now, fx);
                     self.delivery_changed = true;
                 }
             }
-            Happened::Committed(_) => self.committed(queue, now, fx),
-            Happened::Confirmed { session, first, n } => {
-                let (channel, outcome) = (producer_channel(session), SettleOutcome::Accepted);
-                fx.settled.push(Settled { channel, first_tag: first, n, outcome });
+            ReplicaEvent::Committed(_) => self.committed(queue, now, fx),
+            ReplicaEvent::Confirmed { session, first, n } => {
+                let (channel, outcome) = (producer_channel(session), ConfirmOutcome::Accepted);
+                fx.settled.push(Confirm { channel, first_tag: first, n, outcome });
             }
-            Happened::Final | Happened::Received(_) | Happened::Quarantined { .. } => {}
+            ReplicaEvent::Final | ReplicaEvent::Received(_) | ReplicaEvent::Quarantined { .. } => {}
         }
     }
 
@@ -548,9 +559,9 @@ impl ReplicaDriver {
         if self.has_unreadable_entry {
             return;
         }
-        queue.lead(last, now, fx);
+        queue.become_leader(last, now, fx);
         // Even a copy in sync may lack what was delivered: it had received that, and crashed before it was on its disk.
-        queue.leads_after(self.epoch.before());
+        queue.skip_earlier_epochs(self.epoch.before());
     }
 
     /// What is committed is done; by a leader it has been.
@@ -561,16 +572,16 @@ impl ReplicaDriver {
         let commit = self.commit();
         if self.leads().is_none() {
             self.apply_upto(queue, commit);
-            queue.visible(commit, now, fx);
+            queue.mark_visible(commit, now, fx);
         }
-        queue.durable(commit, now, fx);
+        queue.mark_durable(commit, now, fx);
     }
 
     /// Group commit `gcn` has written blocks of these entries whole: a checkpoint need not write them again.
     pub(crate) fn logged(
         &mut self,
         queue: &mut Queue,
-        whole: Vec<(Position, WholeBlock)>,
+        whole: Vec<(Position, LoggedChunk)>,
         gcn: u64,
     ) {
         let (Log::Live(replica), Some(applied)) = (&self.log, self.applied) else { return };
@@ -578,7 +589,7 @@ impl ReplicaDriver {
             if position.index > applied {
                 self.logged.push_back((position, block, gcn));
             } else if replica.log().has(position) {
-                queue.logged(&block, gcn);
+                queue.note_logged_chunk(&block, gcn);
             }
         }
     }
@@ -586,7 +597,7 @@ impl ReplicaDriver {
     /// Forgets which records hold blocks of the log whole, because those records are about to be retired.
     pub(crate) fn forget_records(&mut self, queue: &mut Queue) {
         self.logged.clear();
-        queue.forget_records();
+        queue.forget_commit_records();
     }
 
     fn apply_upto(&mut self, queue: &mut Queue, upto: OpIndex) {
@@ -608,7 +619,7 @@ impl ReplicaDriver {
             {
                 // Another one may have been in its place.
                 if position == (Position { epoch: entry.epoch, index }) {
-                    queue.logged(&block, gcn);
+                    queue.note_logged_chunk(&block, gcn);
                 }
             }
         }
@@ -621,11 +632,11 @@ impl ReplicaDriver {
         queue: &Queue,
         now: Timestamp,
     ) -> Option<replication::Effects> {
-        let natural = |record: &Arc<QueueRecord>| {
+        let natural = |record: &Arc<QueueAssignment>| {
             let natural = ReplicaRole::Learner(SyncMode::Natural);
             record.replicas.iter().any(|replica| replica.role == natural)
         };
-        if !queue.leads() || !self.record().is_some_and(natural) {
+        if !queue.is_leader() || !self.record().is_some_and(natural) {
             return None;
         }
         let (commit, last) = (self.commit(), queue.last_op().unwrap_or_default());
@@ -667,8 +678,8 @@ impl ReplicaDriver {
             self.deliver_from = self.deliver_from.min(now);
         }
         // The queue does not go on hiding what earlier leaders have left it once it has published behind that.
-        let is_followed = self.delivers || self.replica().is_some_and(Replica::is_followed);
-        let may = queue.leads()
+        let is_followed = self.delivers || self.replica().is_some_and(Replica::is_epoch_visible);
+        let may = queue.is_leader()
             && self.leads().is_some()
             && is_followed
             && now >= self.deliver_from
@@ -677,9 +688,9 @@ impl ReplicaDriver {
         if may != self.delivers {
             (self.delivers, self.delivery_changed) = (may, true);
             self.previous_leader = None;
-            queue.may_deliver(may, now, fx);
+            queue.set_delivery_enabled(may, now, fx);
             if !may {
-                queue.take_all_back();
+                queue.unassign_all();
             }
         }
         (self.lease_until, self.polled_at) = (lease_until, now);
@@ -691,13 +702,14 @@ impl ReplicaDriver {
         self
     }
 
-    fn record(&self) -> Option<&Arc<QueueRecord>> {
-        self.replica()?.record()
+    fn record(&self) -> Option<&Arc<QueueAssignment>> {
+        self.replica()?.assignment()
     }
 
     /// Whether there is no other copy any more, and nothing that a log is needed for.
     pub(super) fn is_log_unneeded(&self) -> bool {
-        let Some(replica) = self.replica().filter(|replica| replica.leads().is_some()) else {
+        let Some(replica) = self.replica().filter(|replica| replica.leader_epoch().is_some())
+        else {
             return false;
         };
         let alone = self.record().is_some_and(|record| record.replicas.len() == 1);
@@ -711,13 +723,17 @@ impl ReplicaDriver {
         let replica = self.replica()?;
         let at = if self.delivers { self.lease_until } else { self.deliver_from };
         // What else it waits for is told.
-        let delivery = replica.leads().map(|_| at).filter(|at| *at > self.polled_at);
+        let delivery = replica.leader_epoch().map(|_| at).filter(|at| *at > self.polled_at);
         let next = replica.next_deadline().into_iter().chain(delivery).min();
         // What cannot be helped now is not looked at without a pause.
         next.map(|at| at.max(self.polled_at.plus(POLL_MIN_MS)))
     }
 }
 
-fn identity_of(replica: &Replica) -> Life {
-    Life { rid: replica.rid(), lineage: replica.lineage(), lacks_upto: replica.lacks_upto() }
+fn identity_of(replica: &Replica) -> ReplicaIdentity {
+    ReplicaIdentity {
+        rid: replica.replica_id(),
+        lineage: replica.lineage(),
+        lacks_upto: replica.lacks_upto(),
+    }
 }

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::DecidedDone;
-use leveret_cluster::replication::ClusterCommand;
+use leveret_cluster::ClusterCallback;
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::{QueueId, Timestamp};
 
 use crate::journal::ChunkLoad;
@@ -16,7 +16,7 @@ impl Node {
     pub fn repair_replica(&self, load: ChunkLoad, now: Timestamp) -> Option<ChunkLoad> {
         let Some(command) = self.repair_command(load.queue()) else { return Some(load) };
         let journal = Arc::clone(&self.journal);
-        let done: DecidedDone = Box::new(move |decided| {
+        let done: ClusterCallback = Box::new(move |decided| {
             if decided.is_err() {
                 journal.loads.postpone(load);
             }

@@ -12,8 +12,9 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::stored::{Kept, PartState};
-use leveret_cluster::replication::{Has, Message, NodeId, Part, PartAck};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::replication::stored::{LogWrite, SnapshotPayload};
+use leveret_cluster::replication::{ReplicaMessage, RetainedPositions, SnapshotAck, SnapshotPart};
 
 use crate::journal::{ChunkDestination, ReplicaWrite};
 
@@ -27,7 +28,7 @@ pub(super) struct IncomingSnapshot {
     strays: bool,
     /// Whether a chunk is being written, and the answer that waits for that: a leader sends no more than this disk takes.
     writing: bool,
-    delayed_ack: Option<Box<(NodeId, PartAck)>>,
+    delayed_ack: Option<Box<(NodeId, SnapshotAck)>>,
 }
 
 /// Where its chunks go.
@@ -36,9 +37,12 @@ enum ChunkTarget {
     /// To a place of their own; whether none has come yet.
     NewSlot { bare: bool },
     /// Beside those of the queue, once a checkpoint has all that it holds. Until then the first part is not answered.
-    AwaitingCheckpoint { checkpoint: Option<(u64, Has)>, answer: Option<Box<(NodeId, PartAck)>> },
+    AwaitingCheckpoint {
+        checkpoint: Option<(u64, RetainedPositions)>,
+        answer: Option<Box<(NodeId, SnapshotAck)>>,
+    },
     /// Beside those of the queue, which has this.
-    SameSlot { has: Has },
+    SameSlot { has: RetainedPositions },
 }
 
 impl Default for ChunkTarget {
@@ -68,9 +72,9 @@ impl IncomingSnapshot {
     }
 
     /// Takes a part in; what is to be written.
-    pub(super) fn receive(&mut self, part: &Part) -> Option<ReplicaWrite> {
-        match PartState::read(&part.state) {
-            Ok(PartState::Chunk(chunk)) => {
+    pub(super) fn receive(&mut self, part: &SnapshotPart) -> Option<ReplicaWrite> {
+        match SnapshotPayload::read(&part.state) {
+            Ok(SnapshotPayload::Chunk(chunk)) => {
                 let to = match &mut self.target {
                     ChunkTarget::NewSlot { bare } => {
                         ChunkDestination::NewSlot { first: std::mem::take(bare) }
@@ -83,12 +87,12 @@ impl IncomingSnapshot {
                 self.writing = true;
                 Some(ReplicaWrite::Chunk { chunk, to })
             }
-            Ok(PartState::State(state)) => {
+            Ok(SnapshotPayload::State(state)) => {
                 self.state = Some(state);
                 None
             }
             // All of it is done, or the mirror begins without what is older.
-            Ok(PartState::Gone | PartState::Begins) => None,
+            Ok(SnapshotPayload::Gone | SnapshotPayload::Begins) => None,
             Err(_) => {
                 debug_assert!(part.natural, "unreadable parts are refused on arrival");
                 None
@@ -120,7 +124,7 @@ impl IncomingSnapshot {
     }
 
     /// It has been made, and has this.
-    pub(super) fn checkpoint_made(&mut self, number: u64, has: Has) {
+    pub(super) fn checkpoint_made(&mut self, number: u64, has: RetainedPositions) {
         if let ChunkTarget::AwaitingCheckpoint { checkpoint: checkpoint @ None, .. } =
             &mut self.target
         {
@@ -129,31 +133,31 @@ impl IncomingSnapshot {
     }
 
     /// A checkpoint has been written. If it was that one, the leader is answered.
-    pub(super) fn checkpoint_stored(&mut self, number: u64) -> Option<(NodeId, Message)> {
+    pub(super) fn checkpoint_stored(&mut self, number: u64) -> Option<(NodeId, ReplicaMessage)> {
         let ChunkTarget::AwaitingCheckpoint { checkpoint, answer } = &mut self.target else {
             return None;
         };
         let (_, has) = checkpoint.take_if(|(made, _)| *made == number)?;
         let answer = answer.take().map(|answer| {
             let (leader, ack) = *answer;
-            (leader, Message::PartAck(PartAck { has: has.clone(), ..ack }))
+            (leader, ReplicaMessage::PartAck(SnapshotAck { has: has.clone(), ..ack }))
         });
         self.target = ChunkTarget::SameSlot { has };
         answer
     }
 
     /// What had come is on disk: the answer that waited for it.
-    pub(super) fn written(&mut self) -> Option<(NodeId, Message)> {
+    pub(super) fn written(&mut self) -> Option<(NodeId, ReplicaMessage)> {
         self.writing = false;
         let (leader, ack) = *self.delayed_ack.take()?;
-        Some((leader, Message::PartAck(ack)))
+        Some((leader, ReplicaMessage::PartAck(ack)))
     }
 
     /// Puts what the queue has into the answer to the first part, or keeps the answer until that is known. Keeps those to later
     /// parts until they are written.
-    pub(super) fn answer(&mut self, sends: &mut Vec<(NodeId, Message)>) {
+    pub(super) fn answer(&mut self, sends: &mut Vec<(NodeId, ReplicaMessage)>) {
         sends.retain_mut(|(leader, message)| {
-            let Message::PartAck(ack) = message else { return true };
+            let ReplicaMessage::PartAck(ack) = message else { return true };
             match &mut self.target {
                 ChunkTarget::AwaitingCheckpoint { answer, .. } if ack.next == 1 => {
                     *answer = Some(Box::new((*leader, ack.clone())));
@@ -177,7 +181,7 @@ impl IncomingSnapshot {
 /// Whether something is written of a queue that has to stand behind what its checkpoint speaks of.
 pub(super) fn goes_on(kept: &[ReplicaWrite]) -> bool {
     let entries = |write: &ReplicaWrite| {
-        matches!(write, ReplicaWrite::Log(Kept::Append { .. } | Kept::Truncate { .. }))
+        matches!(write, ReplicaWrite::Log(LogWrite::Append { .. } | LogWrite::Truncate { .. }))
     };
     kept.iter().any(entries)
 }

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use leveret_cluster::replication::stored::{PartChunk, PartState};
-use leveret_cluster::replication::{
-    Fatal, Follows, Message, NodeId, Position, Replica, Supply, sync_batch_size,
-};
-use leveret_engine::queue::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
-use leveret_engine::queue::ops::OpIndex;
-use leveret_engine::{Damaged, Queue, Timestamp};
+use leveret_cluster::ids::{NodeId, Position};
+use leveret_cluster::metadata::sync_batch_size;
+use leveret_cluster::replication::stored::{SnapshotChunk, SnapshotPayload};
+use leveret_cluster::replication::{FatalError, NextPart, Replica, ReplicaMessage, SnapshotRead};
+use leveret_engine::queue::storage::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::{Corrupt, Queue, Timestamp};
 use leveret_store::{Batch, ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError};
 
 use super::copy::ReplicaDriver;
@@ -39,7 +39,7 @@ pub(super) const IN_FLIGHT_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 6
 #[derive(Debug, Default)]
 pub(super) struct OutgoingSnapshots {
     outgoing: Vec<OutgoingSnapshot>,
-    reads: Vec<Supply>,
+    reads: Vec<SnapshotRead>,
 }
 
 /// A copy on its way to a mirror.
@@ -90,13 +90,13 @@ enum SnapshotStage {
 
 impl OutgoingSnapshot {
     /// Counts a part with `n` messages.
-    fn follows(&mut self, n: u32, batch_size: Option<u64>) -> Follows {
+    fn follows(&mut self, n: u32, batch_size: Option<u64>) -> NextPart {
         self.in_batch += u64::from(n);
         if batch_size.is_none_or(|size| self.in_batch < size) {
-            return Follows::AtOnce;
+            return NextPart::AtOnce;
         }
         self.in_batch = 0;
-        Follows::OnArrival
+        NextPart::OnArrival
     }
 
     fn restart(&mut self) {
@@ -114,7 +114,7 @@ pub enum ReplicaError {
     Store(#[from] RecoveryError),
     /// Going on would lose what was confirmed.
     #[error(transparent)]
-    Fatal(#[from] Fatal),
+    Fatal(#[from] FatalError),
 }
 
 impl From<StoreError> for ReplicaError {
@@ -125,7 +125,7 @@ impl From<StoreError> for ReplicaError {
 
 impl OutgoingSnapshots {
     /// Mirrors want parts. Only the last one counts that each has asked for: what it said that it has may be gone since.
-    pub(super) fn request(&mut self, supplies: Vec<Supply>) {
+    pub(super) fn request(&mut self, supplies: Vec<SnapshotRead>) {
         for supply in supplies {
             self.reads.retain(|earlier| earlier.node != supply.node);
             self.reads.push(supply);
@@ -136,7 +136,7 @@ impl OutgoingSnapshots {
     pub(super) fn count_in_flight(&mut self, replica: &Replica) -> bool {
         let mut less = false;
         for it in &mut self.outgoing {
-            less |= it.in_flight.set(replica.copying_bytes(it.node));
+            less |= it.in_flight.set(replica.snapshot_bytes_in_flight(it.node));
         }
         less
     }
@@ -152,7 +152,7 @@ impl OutgoingSnapshots {
     fn begin_outgoing(&mut self, under_way: &Arc<AtomicUsize>) -> bool {
         let Self { outgoing, reads: supplies } = self;
         let mut any = false;
-        for Supply { node, at, part, .. } in supplies {
+        for SnapshotRead { node, at, part, .. } in supplies {
             match outgoing.iter_mut().find(|it| it.node == *node && it.at == *at) {
                 None => {
                     outgoing.retain(|it| it.node != *node);
@@ -190,12 +190,12 @@ impl ReplicaDriver {
     /// The checkpoint has been made.
     fn snapshot_made(&mut self, number: u64, queue: &Queue) {
         if let Some(incoming) = &mut self.incoming {
-            incoming.checkpoint_made(number, queue.ends());
+            incoming.checkpoint_made(number, queue.next_positions());
         }
         let mut effects =
             self.outgoing_snapshots().filter(|it| matches!(it.stage, SnapshotStage::Wanted));
         if let Some(first) = effects.next() {
-            let state: Arc<[u8]> = queue.state_for_copy().into();
+            let state: Arc<[u8]> = queue.snapshot_state().into();
             for it in std::iter::once(first).chain(effects) {
                 it.stage = SnapshotStage::Made { number, state: Arc::clone(&state) };
             }
@@ -203,7 +203,7 @@ impl ReplicaDriver {
     }
 
     /// A checkpoint has been written. What a leader is to be answered that waits for it.
-    fn snapshot_stored(&mut self, written: u64) -> Option<(NodeId, Message)> {
+    fn snapshot_stored(&mut self, written: u64) -> Option<(NodeId, ReplicaMessage)> {
         for it in self.outgoing_snapshots() {
             if let SnapshotStage::Made { number, state } = &it.stage
                 && *number == written
@@ -290,17 +290,17 @@ impl Node {
                 // It may have changed once more.
                 let again = self.replicas.rebuilds.lock().contains_key(&cell.id);
                 let Some(driver) = place.as_mut().filter(|_| !again) else { return false };
-                queue.begin_again(kept(cell.keep, OpIndex(1)), now, fx);
+                queue.reset(kept(cell.keep, OpIndex(1)), now, fx);
                 refill(&cell, queue, recovery, applied, now, fx);
                 driver.rebuilt(queue, applied, now, fx);
                 if driver.has_unreadable_entry {
-                    self.stop_for(Fatal::UnreadableEntry { queue: cell.id });
+                    self.stop_for(FatalError::UnreadableEntry { queue: cell.id });
                 }
                 if driver.wants_snapshot() {
                     self.request_snapshot(&cell);
                 }
                 driver.update_delivery(queue, self.replicas.lease_until(), now, fx);
-                queue.leads()
+                queue.is_leader()
             });
             self.finish(&mut turn);
             if leads {
@@ -377,7 +377,7 @@ impl Node {
         &self,
         store: &dyn MessageStore,
         cell: &Arc<QueueCell>,
-        supply: &Supply,
+        supply: &SnapshotRead,
         room: &mut isize,
         now: Timestamp,
     ) -> Result<bool, ReplicaError> {
@@ -387,7 +387,7 @@ impl Node {
         }
         let Some(slot) = cell.journal.slot() else { return Ok(false) };
         let Some(number) = supply.part.checked_sub(1) else {
-            self.send_part(cell, supply, &PartState::Begins, Follows::OnArrival, now);
+            self.send_part(cell, supply, &SnapshotPayload::Begins, NextPart::OnArrival, now);
             return Ok(true);
         };
         let batch_size = self.queue_meta(cell.id).as_deref().and_then(sync_batch_size);
@@ -409,7 +409,7 @@ impl Node {
             let SnapshotStage::Listed { state, chunks } = &outgoing.stage else { return Ok(false) };
             match chunks.get(number as usize).copied() {
                 Some((key, index)) => (Ok((key, index)), outgoing.follows(index.n, batch_size)),
-                None => (Err(Arc::clone(state)), Follows::Nothing),
+                None => (Err(Arc::clone(state)), NextPart::Nothing),
             }
         };
         let state = match found {
@@ -422,9 +422,9 @@ impl Node {
                     return Ok(true);
                 }
                 // What is damaged is lost here too, and the queue says so when it comes to it.
-                Err(_) => PartState::Gone,
+                Err(_) => SnapshotPayload::Gone,
             },
-            Err(state) => PartState::State(state),
+            Err(state) => SnapshotPayload::State(state),
         };
         *room -= self.send_part(cell, supply, &state, follows, now).max(PART_BYTES_MIN) as isize;
         Ok(true)
@@ -434,16 +434,16 @@ impl Node {
     fn send_part(
         &self,
         cell: &Arc<QueueCell>,
-        supply: &Supply,
-        state: &PartState,
-        follows: Follows,
+        supply: &SnapshotRead,
+        state: &SnapshotPayload,
+        follows: NextPart,
         now: Timestamp,
     ) -> usize {
         let bytes = state.to_bytes();
         let n = bytes.len();
         let mut turn = Turn::new(now);
         self.with_replica(cell, &mut turn, |replica, now, fx| {
-            replica.supply(supply, bytes, follows, now, fx);
+            replica.send_snapshot_part(supply, bytes, follows, now, fx);
         });
         self.finish(&mut turn);
         n
@@ -451,7 +451,7 @@ impl Node {
 }
 
 /// Up to which position of a priority a mirror has all that is left.
-fn has(supply: &Supply, priority: u8) -> u64 {
+fn has(supply: &SnapshotRead, priority: u8) -> u64 {
     supply.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
 }
 
@@ -461,10 +461,10 @@ fn read_part(
     key: &ChunkKey,
     index: ChunkIndex,
     from: u64,
-) -> Result<Result<PartState, String>, StoreError> {
+) -> Result<Result<SnapshotPayload, String>, StoreError> {
     Ok(match store.read_chunk(key) {
         Ok(data) => part_from(&data, key, index, from).map_err(|error| format!("{key}: {error}")),
-        Err(ReadError::Missing { .. }) => Ok(PartState::Gone),
+        Err(ReadError::Missing { .. }) => Ok(SnapshotPayload::Gone),
         Err(damage @ ReadError::Damaged { .. }) => Err(damage.to_string()),
         Err(ReadError::Store(error)) => return Err(error),
     })
@@ -476,7 +476,7 @@ fn part_from(
     key: &ChunkKey,
     index: ChunkIndex,
     from: u64,
-) -> Result<PartState, Damaged> {
+) -> Result<SnapshotPayload, Corrupt> {
     let ChunkIndex { n, end_seq: end, bytes, min_expiry, first_at, flags } = index;
     let meta = ChunkMeta { n, end, bytes, min_expiry, first_at, flags };
     if key.first_seq >= from {
@@ -484,15 +484,15 @@ fn part_from(
         return Ok(part(key.priority, key.first_seq, meta, data));
     }
     let rest = cut_chunk(data, &meta, from)?;
-    Ok(rest.map_or(PartState::Gone, |(meta, rest)| part(key.priority, from, meta, &rest)))
+    Ok(rest.map_or(SnapshotPayload::Gone, |(meta, rest)| part(key.priority, from, meta, &rest)))
 }
 
-fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> PartState {
+fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> SnapshotPayload {
     let ChunkMeta { n, end, bytes, min_expiry, first_at, flags } = meta;
     // All messages of a copy last.
     let flags = flags & !ChunkMeta::TRANSIENT;
     let data = Arc::from(data);
-    PartState::Chunk(PartChunk {
+    SnapshotPayload::Chunk(SnapshotChunk {
         priority,
         first,
         end,

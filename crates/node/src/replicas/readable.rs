@@ -3,9 +3,10 @@
 //! Entries and snapshot parts are decoded on arrival. An unreadable one is neither stored nor acknowledged, so the leader sees a
 //! follower that makes no progress and removes it from the in-sync set. The follower rejoins only through data that it can read.
 
-use leveret_cluster::replication::stored::PartState;
-use leveret_cluster::replication::{Message, NodeId, Part};
-use leveret_engine::queue::checkpoint::{check_chunk, check_state};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::replication::stored::SnapshotPayload;
+use leveret_cluster::replication::{ReplicaMessage, SnapshotPart};
+use leveret_engine::queue::storage::checkpoint::{check_chunk, check_state};
 use leveret_engine::{QueueId, Timestamp};
 use parking_lot::Mutex;
 
@@ -27,10 +28,10 @@ impl SuspendedFollowers {
         &self,
         cell: &QueueCell,
         from: NodeId,
-        message: &Message,
+        message: &ReplicaMessage,
         now: Timestamp,
     ) -> bool {
-        if !matches!(message, Message::Append(_) | Message::Part(_)) {
+        if !matches!(message, ReplicaMessage::Append(_) | ReplicaMessage::Part(_)) {
             return true;
         }
         if self.0.lock().get(&cell.id).is_some_and(|until| now < *until) {
@@ -51,20 +52,23 @@ impl SuspendedFollowers {
     }
 }
 
-fn check(message: &Message) -> Result<(), Box<dyn std::error::Error>> {
+fn check(message: &ReplicaMessage) -> Result<(), Box<dyn std::error::Error>> {
     match message {
-        Message::Append(append) => {
+        ReplicaMessage::Append(append) => {
             append.entries.iter().try_for_each(|entry| decode_entry_ops(entry).map(drop))?;
         }
         // The only part of a manual sync has no content.
-        Message::Part(Part { natural: true, state, .. }) if state.is_empty() => {}
-        Message::Part(part) => match (PartState::read(&part.state)?, part.last) {
-            (PartState::State(state), true) => check_state(&state)?,
-            (PartState::Chunk(chunk), false) => check_chunk(&chunk.data)?,
-            (PartState::Begins | PartState::Gone, false) => {}
+        ReplicaMessage::Part(SnapshotPart { natural: true, state, .. }) if state.is_empty() => {}
+        ReplicaMessage::Part(part) => match (SnapshotPayload::read(&part.state)?, part.last) {
+            (SnapshotPayload::State(state), true) => check_state(&state)?,
+            (SnapshotPayload::Chunk(chunk), false) => check_chunk(&chunk.data)?,
+            (SnapshotPayload::Begins | SnapshotPayload::Gone, false) => {}
             _ => return Err("a snapshot must end with the queue's state".into()),
         },
-        Message::Ack(_) | Message::Conflict(_) | Message::Stale(_) | Message::PartAck(_) => {}
+        ReplicaMessage::Ack(_)
+        | ReplicaMessage::Conflict(_)
+        | ReplicaMessage::Stale(_)
+        | ReplicaMessage::PartAck(_) => {}
     }
     Ok(())
 }

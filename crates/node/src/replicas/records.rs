@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::replication::stored::{FoundCopy, Kept};
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::wire::proxy::Ask;
-use leveret_cluster::replication::{
-    self, Changes, Epoch, Incarnation, Position, QueueRecord, Recovered, Replica, ReplicaRecord,
-    Ticket,
-};
+use leveret_cluster::ids::{Epoch, Incarnation, Position};
+use leveret_cluster::metadata::{MetadataChanges, QueueAssignment, ReplicaAssignment};
+use leveret_cluster::replication::stored::{LogWrite, ReplicaRecovery};
+use leveret_cluster::replication::{self, RecoveredReplica, Replica, WriteTicket};
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::ProxyRequest;
 use leveret_engine::queue::Queue;
-use leveret_engine::queue::ops::OpIndex;
-use leveret_engine::queue::recovery::Recovery;
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::queue::storage::recovery::Recovery;
 use leveret_engine::{Effects, QueueId, Timestamp};
 use parking_lot::MutexGuard;
 
@@ -26,8 +25,8 @@ use crate::queues::{QueueCell, kept};
 /// What is agreed on of one queue, as this node sees it.
 struct Assignment {
     me: Membership,
-    record: Arc<QueueRecord>,
-    mine: Option<ReplicaRecord>,
+    record: Arc<QueueAssignment>,
+    mine: Option<ReplicaAssignment>,
     /// The start of this node that is agreed on.
     registered: Incarnation,
 }
@@ -46,7 +45,7 @@ impl Assignment {
 
 impl Node {
     /// Records of queues have changed.
-    pub(crate) fn follow_changes(&self, changes: &Changes, now: Timestamp) {
+    pub(crate) fn follow_changes(&self, changes: &MetadataChanges, now: Timestamp) {
         for queue in &changes.touched {
             self.follow_queue(*queue, now);
         }
@@ -111,8 +110,8 @@ impl Node {
                     lead_unreplicated(queue, assignment.record.epoch, now, fx)
                 }
                 // Its consumers have been led away.
-                true => queue.rest(),
-                false => queue.stand_down(fx),
+                true => queue.pause(),
+                false => queue.step_down(fx),
             }
             return;
         }
@@ -124,13 +123,13 @@ impl Node {
         driver.open(|found| self.new_replica(cell.id, assignment.me, found));
         let Some(replica) = driver.replica_mut() else { return };
         let mut effects = replication::Effects::default();
-        replica.learn(&assignment.record, assignment.registered, now, &mut effects);
+        replica.apply_assignment(&assignment.record, assignment.registered, now, &mut effects);
         self.apply_replica_effects(cell, driver, queue, effects, now, fx);
         let (leader, reign) = (assignment.record.leader, assignment.record.epoch);
         if let Some(leader) = leader.filter(|leader| leader.node != assignment.me.node)
             && let Some(had) = driver.take_stood_down(reign)
         {
-            let told = Ask::StoodDown { queue: cell.id, reign, had };
+            let told = ProxyRequest::StoodDown { queue: cell.id, reign, had };
             self.send_frame(leader.node, Frame::Ask(reign, told));
         }
         if fx.ops.is_empty() && driver.is_log_unneeded() {
@@ -138,9 +137,9 @@ impl Node {
         }
     }
 
-    fn new_replica(&self, queue: QueueId, me: Membership, recovered: Recovered) -> Replica {
-        let last = Ticket(self.replicas.last_ticket.load(Ordering::Relaxed));
-        Replica::new(queue, me.node, me.incarnation, recovered).writing_after(last)
+    fn new_replica(&self, queue: QueueId, me: Membership, recovered: RecoveredReplica) -> Replica {
+        let last = WriteTicket(self.replicas.last_ticket.load(Ordering::Relaxed));
+        Replica::new(queue, me.node, me.incarnation, recovered).with_tickets_after(last)
     }
 
     /// Takes the copy of a queue away, if there is one.
@@ -151,7 +150,7 @@ impl Node {
     ) -> Option<Box<ReplicaDriver>> {
         let driver = place.take()?;
         cell.replica.set_present(false);
-        let (_, Ticket(last)) = driver.written_upto();
+        let (_, WriteTicket(last)) = driver.written_upto();
         self.replicas.last_ticket.fetch_max(last, Ordering::Relaxed);
         Some(driver)
     }
@@ -163,7 +162,7 @@ impl Node {
         cell: &Arc<QueueCell>,
         queue: &mut Queue,
         assignment: &Assignment,
-        mine: ReplicaRecord,
+        mine: ReplicaAssignment,
         now: Timestamp,
         fx: &mut Effects,
     ) -> ReplicaDriver {
@@ -171,17 +170,18 @@ impl Node {
         let base = Position { index: last, ..Position::default() };
         let (rid, lineage) = (mine.rid, assignment.record.lineage);
         let sessions = self.remote.written_producers(cell.id);
-        let recovered = Recovered { rid, lineage, base, sessions, ..Recovered::default() };
+        let recovered =
+            RecoveredReplica { rid, lineage, base, sessions, ..RecoveredReplica::default() };
         let driver =
             ReplicaDriver::beginning(self.new_replica(cell.id, assignment.me, recovered), last);
-        let begins = Kept::Begins { life: driver.identity(), base };
+        let begins = LogWrite::Begins { life: driver.identity(), base };
         self.journal.append_replica(cell, vec![ReplicaWrite::Log(begins)], driver.written_upto());
-        queue.set_copied(true, now, fx);
-        if assignment.record.is_led_by(assignment.me.node) && queue.leads() {
+        queue.set_replicated(true, now, fx);
+        if assignment.record.is_led_by(assignment.me.node) && queue.is_leader() {
             // If it has rested until now, it goes on behind the start of its epoch.
-            return if queue.delivers() { driver.delivers_already() } else { driver };
+            return if queue.is_delivery_enabled() { driver.delivers_already() } else { driver };
         }
-        queue.stand_down(fx);
+        queue.step_down(fx);
         driver
     }
 
@@ -200,14 +200,14 @@ impl Node {
         self.store_all_positions(cell);
         self.journal.append_replica(
             cell,
-            vec![ReplicaWrite::Log(Kept::Ends)],
+            vec![ReplicaWrite::Log(LogWrite::Ends)],
             driver.written_upto(),
         );
-        queue.set_copied(false, now, fx);
+        queue.set_replicated(false, now, fx);
         match self.leads(cell.id) {
-            true => queue.may_deliver(true, now, fx),
+            true => queue.set_delivery_enabled(true, now, fx),
             // Nobody does, while its node is not heard of.
-            false => queue.rest(),
+            false => queue.pause(),
         }
     }
 
@@ -221,11 +221,11 @@ impl Node {
         fx: &mut Effects,
     ) {
         let had = self.take_driver(cell, place).is_some() || queue.last_op() > Some(OpIndex(0));
-        queue.stand_down(fx);
+        queue.step_down(fx);
         if had {
             cell.replica.count_rebuild();
             self.journal.discard_replica(cell);
-            queue.begin_again(kept(cell.keep, OpIndex(1)), now, fx);
+            queue.reset(kept(cell.keep, OpIndex(1)), now, fx);
         }
     }
 
@@ -234,14 +234,14 @@ impl Node {
         &self,
         cell: &Arc<QueueCell>,
         recovery: Recovery,
-        (found, applied): (FoundCopy, OpIndex),
+        (found, applied): (ReplicaRecovery, OpIndex),
         turn: &mut Turn<'_>,
     ) -> u64 {
         let now = turn.now;
         self.with_queue(cell, turn, |queue, fx| {
             *cell.replica.lock() = Some(Box::new(ReplicaDriver::found(found, applied)));
             cell.replica.set_present(true);
-            queue.stand_down(fx);
+            queue.step_down(fx);
             refill(cell, queue, recovery, applied, now, fx);
             queue.counts().ready
         })
@@ -258,14 +258,14 @@ pub(super) fn refill(
     fx: &mut Effects,
 ) {
     queue.recover(recovery, kept(cell.keep, OpIndex(applied.0 + 1)), now, fx);
-    queue.set_copied(true, now, fx);
+    queue.set_replicated(true, now, fx);
 }
 
 fn lead_unreplicated(queue: &mut Queue, reign: Epoch, now: Timestamp, fx: &mut Effects) {
-    queue.leads_after(reign.before());
-    if !queue.leads() {
+    queue.skip_earlier_epochs(reign.before());
+    if !queue.is_leader() {
         let last = queue.last_op().unwrap_or_default();
-        queue.lead(last, now, fx);
+        queue.become_leader(last, now, fx);
     }
-    queue.may_deliver(true, now, fx);
+    queue.set_delivery_enabled(true, now, fx);
 }

@@ -12,9 +12,9 @@ mod unreadable;
 
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::replication::{
-    Cfg, ClusterCommand, Epoch, Message, NodeId, Part, Position, ReplicaId, SyncMode,
-};
+use leveret_cluster::ids::{ConfigVersion, Epoch, NodeId, Position, ReplicaId};
+use leveret_cluster::metadata::{ClusterCommand, SyncMode};
+use leveret_cluster::replication::{ReplicaMessage, SnapshotPart};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Settlement, Table, Value};
 use leveret_frontend::{Answer, Call};
@@ -70,8 +70,8 @@ fn publish(world: &mut World, queue: QueueId, numbers: std::ops::Range<u32>) -> 
 fn what_a_mirror_lacks_comes_in_several_frames_if_it_is_much() {
     let part = |part, bytes: usize| {
         let state = vec![0; bytes].into();
-        Message::Part(Part {
-            cfg: Cfg(1),
+        ReplicaMessage::Part(SnapshotPart {
+            cfg: ConfigVersion(1),
             queue: QueueId(1),
             rid: ReplicaId(1),
             epoch: Epoch(1),
@@ -86,8 +86,10 @@ fn what_a_mirror_lacks_comes_in_several_frames_if_it_is_much() {
     };
     let sends = [(2, 1), (3, 1), (2, FRAME_BYTES_MAX), (2, 1), (3, 1), (2, 1)];
     let sends = (0..).zip(sends).map(|(n, (to, bytes))| (NodeId(to), part(n, bytes)));
-    let parts = |messages: Vec<Message>| -> Vec<u32> {
-        let number = |message: &Message| if let Message::Part(it) = message { it.part } else { 99 };
+    let parts = |messages: Vec<ReplicaMessage>| -> Vec<u32> {
+        let number = |message: &ReplicaMessage| {
+            if let ReplicaMessage::Part(it) = message { it.part } else { 99 }
+        };
         messages.iter().map(number).collect()
     };
     let frames = frames_of(sends.collect()).into_iter();

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_cluster::replication::{ClusterCommand, Metadata, NodeId, Refusal, Reply};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::{ClusterCommand, ClusterReply, Metadata, MetadataError};
 use leveret_cluster::{
-    Agreed, AgreedState, Answer, DecidedDone, Done, MetaConsensus, NotDecided, Proposed,
-    StateMachine,
+    ApplyResult, ClusterCallback, ClusterCommandError, MetaConsensus, MetadataEntry,
+    ProposalCallback, ProposalResult, RaftState, StateMachine,
 };
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::limits::TopologyLimits;
@@ -16,13 +17,13 @@ use parking_lot::Mutex;
 
 /// Who is told of the outcome.
 pub(super) enum Waiting {
-    Topology(Done),
-    Cluster(DecidedDone),
+    Topology(ProposalCallback),
+    Cluster(ClusterCallback),
 }
 
 /// A change that somebody wants agreed on.
 pub(super) struct Proposal {
-    pub(super) agreed: Agreed,
+    pub(super) agreed: MetadataEntry,
     pub(super) from: NodeId,
     pub(super) at: Timestamp,
     pub(super) waiting: Option<Waiting>,
@@ -31,7 +32,7 @@ pub(super) struct Proposal {
 /// One agreed change.
 #[derive(Clone)]
 pub(super) struct Item {
-    pub(super) agreed: Agreed,
+    pub(super) agreed: MetadataEntry,
     pub(super) from: NodeId,
     pub(super) at: Timestamp,
 }
@@ -39,7 +40,7 @@ pub(super) struct Item {
 /// The list, and the state after all of it.
 pub(super) struct List {
     pub(super) items: Vec<Item>,
-    pub(super) state: AgreedState,
+    pub(super) state: RaftState,
 }
 
 pub(super) fn topology() -> Topology {
@@ -49,11 +50,11 @@ pub(super) fn topology() -> Topology {
 
 impl List {
     pub(super) fn new() -> Self {
-        let state = AgreedState { topology: topology(), metadata: Metadata::default() };
+        let state = RaftState { topology: topology(), metadata: Metadata::default() };
         let mut list = Self { items: Vec::new(), state };
         let password = PasswordHash::new(HashAlgorithm::default(), b"guest", [0; 4]);
         for command in default_commands(&"/".into(), &"guest".into(), password, Vec::new()) {
-            list.add(Agreed::Topology(command), NodeId(0), Timestamp(0));
+            list.add(MetadataEntry::Topology(command), NodeId(0), Timestamp(0));
         }
         list
     }
@@ -63,14 +64,19 @@ impl List {
         &mut self,
         command: ClusterCommand,
         at: Timestamp,
-    ) -> Result<Reply, Refusal> {
-        match self.add(Agreed::Cluster(command), NodeId(0), at) {
-            Answer::Cluster(reply) => reply,
-            Answer::Topology(_) => unreachable!("it was another change"),
+    ) -> Result<ClusterReply, MetadataError> {
+        match self.add(MetadataEntry::Cluster(command), NodeId(0), at) {
+            ApplyResult::Cluster(reply) => reply,
+            ApplyResult::Topology(_) => unreachable!("it was another change"),
         }
     }
 
-    pub(super) fn add(&mut self, agreed: Agreed, from: NodeId, at: Timestamp) -> Answer {
+    pub(super) fn add(
+        &mut self,
+        agreed: MetadataEntry,
+        from: NodeId,
+        at: Timestamp,
+    ) -> ApplyResult {
         let answer = self.state.apply(&agreed, from, at);
         self.items.push(Item { agreed, from, at });
         answer
@@ -81,7 +87,7 @@ impl List {
         let state = self.state.snapshot();
         let mut topology = topology();
         for command in &state.commands {
-            let _ = topology.apply_agreed(command, Timestamp(0));
+            let _ = topology.apply_committed(command, Timestamp(0));
         }
         (topology, state.metadata)
     }
@@ -102,7 +108,7 @@ impl Door {
         Arc::new(Self { node, machine, proposals, waiting })
     }
 
-    fn want(&self, agreed: Agreed, at: Timestamp, waiting: Option<Waiting>) {
+    fn want(&self, agreed: MetadataEntry, at: Timestamp, waiting: Option<Waiting>) {
         self.proposals.lock().push(Proposal { agreed, from: self.node, at, waiting });
     }
 
@@ -113,20 +119,20 @@ impl Door {
         machine.entry_applied(number as u64, item.at);
         let waiting = self.waiting.lock().remove(&number);
         match (answer, waiting) {
-            (Answer::Topology(settled), waiting) => {
+            (ApplyResult::Topology(settled), waiting) => {
                 if item.from == self.node {
                     for command in settled.next {
-                        self.want(Agreed::Topology(command), item.at, None);
+                        self.want(MetadataEntry::Topology(command), item.at, None);
                     }
                 }
                 if let Some(Waiting::Topology(done)) = waiting {
                     done(settled.outcome);
                 }
             }
-            (Answer::Cluster(reply), Some(Waiting::Cluster(done))) => {
-                done(reply.map_err(NotDecided::from));
+            (ApplyResult::Cluster(reply), Some(Waiting::Cluster(done))) => {
+                done(reply.map_err(ClusterCommandError::from));
             }
-            (Answer::Cluster(_), _) => {}
+            (ApplyResult::Cluster(_), _) => {}
         }
     }
 }
@@ -136,12 +142,17 @@ impl MetaConsensus for Door {
         let _ = self.machine.set(machine);
     }
 
-    fn propose(&self, command: Command, now: Timestamp, done: Done) -> Option<Proposed> {
+    fn propose(
+        &self,
+        command: Command,
+        now: Timestamp,
+        done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let Some(machine) = self.machine.get().and_then(Weak::upgrade) else {
             return Some(Err(BrokerError::ShuttingDown));
         };
         let Some(settled) = machine.offer(&command, now) else {
-            self.want(Agreed::Topology(command), now, Some(Waiting::Topology(done)));
+            self.want(MetadataEntry::Topology(command), now, Some(Waiting::Topology(done)));
             return None;
         };
         for command in settled.next {
@@ -150,7 +161,7 @@ impl MetaConsensus for Door {
         Some(settled.outcome)
     }
 
-    fn decide(&self, command: ClusterCommand, now: Timestamp, done: DecidedDone) {
-        self.want(Agreed::Cluster(command), now, Some(Waiting::Cluster(done)));
+    fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
+        self.want(MetadataEntry::Cluster(command), now, Some(Waiting::Cluster(done)));
     }
 }

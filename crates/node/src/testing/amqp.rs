@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_cluster::LocalConsensus;
-use leveret_cluster::replication::Metadata;
+use leveret_cluster::metadata::Metadata;
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::topology::default_commands;
 use leveret_engine::{

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_engine::{
-    Body, Budget, ChannelCredit, ChannelKey, ConsumerId, ConsumerSpec, Delivery, HandOver,
-    NewRecord, QueueId, SeqRange, Settle, SettleOutcome, Settlement, Table, Timestamp,
+    Body, Budget, ChannelCredit, ChannelKey, ConfirmOutcome, ConsumerId, ConsumerSpec, Delivery,
+    HandOver, NewRecord, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
 };
 use leveret_frontend::{Answer, Broker, Call, Event};
 
@@ -35,7 +35,7 @@ pub(crate) struct Client {
     pub(crate) channel: ChannelKey,
     next_tag: u64,
     /// What was settled, and how.
-    pub(crate) settled: Vec<(u64, SettleOutcome)>,
+    pub(crate) settled: Vec<(u64, ConfirmOutcome)>,
     pub(crate) cancelled: Vec<ConsumerId>,
     /// Why the node has closed the connection, if it has.
     pub(crate) closed: Option<String>,
@@ -241,7 +241,7 @@ impl Client {
     }
 
     pub(crate) fn accepted(&self) -> Vec<u64> {
-        assert!(self.settled.iter().all(|(_, how)| *how == SettleOutcome::Accepted));
+        assert!(self.settled.iter().all(|(_, how)| *how == ConfirmOutcome::Accepted));
         self.settled.iter().map(|(tag, _)| *tag).collect()
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use leveret_engine::{
-    Block, Body, ChannelKey, ConfirmRun, Incoming, NewRecord, QueueId, SeqRange, Settle,
-    SettleOutcome, Settlement,
+    Block, Body, ChannelKey, ConfirmOutcome, ConfirmRun, NewRecord, PublishBatch, QueueId,
+    SeqRange, Settle, Settlement,
 };
 use leveret_frontend::{Event, Peer};
 use leveret_protocol::Connection;
@@ -87,7 +87,7 @@ impl Publisher {
             });
         }
         let run = ConfirmRun { first_record: 0, n: block.len(), channel: self.channel, first_tag };
-        let incoming = Incoming { block, confirms: [run].into_iter().collect() };
+        let incoming = PublishBatch { block, confirms: [run].into_iter().collect() };
         let Some(cell) = self.node.queues.get(self.queue) else { return };
         let mut turn = Turn::new(now);
         self.node.publish(&cell, Some(&self.handle), incoming, &mut turn);
@@ -102,7 +102,7 @@ impl Publisher {
         let mut answers = Vec::new();
         for event in mail.events {
             let Event::Settled(settled) = event else { continue };
-            let taken = settled.outcome == SettleOutcome::Accepted;
+            let taken = settled.outcome == ConfirmOutcome::Accepted;
             for tag in settled.first_tag..settled.first_tag + u64::from(settled.n) {
                 let number = self.waiting.remove(&tag).expect("answered once");
                 answers.push((number, taken));

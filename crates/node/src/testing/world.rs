@@ -9,12 +9,12 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_cluster::Agreed;
-use leveret_cluster::replication::wire::Frame;
-use leveret_cluster::replication::{
-    ClusterCommand, Controller, FeatureLevel, Incarnation, LEASE_MS, Message, Metadata, NodeId,
-    NodeRole, Reply, StoreMark,
-};
+use leveret_cluster::MetadataEntry;
+use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
+use leveret_cluster::liveness::{Controller, LEASE_MS};
+use leveret_cluster::metadata::{ClusterCommand, ClusterReply, FeatureLevel, Metadata, NodeRole};
+use leveret_cluster::replication::ReplicaMessage;
+use leveret_cluster::wire::Frame;
 use leveret_engine::command::{ApplyTo, PolicySpec, QueueDeclare};
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{Command, QueueId, Table, Timestamp};
@@ -35,7 +35,7 @@ const BEAT_MS: u64 = 500;
 pub(crate) const CONNECT_MS: u64 = 300;
 
 /// Changes a replication message in transit.
-pub(crate) type Rewrite = fn(&mut Message);
+pub(crate) type Rewrite = fn(&mut ReplicaMessage);
 
 /// A world of nodes. They are numbered from 0.
 pub(crate) struct World {
@@ -66,7 +66,7 @@ pub(crate) struct World {
 struct Machine {
     id: NodeId,
     store: MemoryStore,
-    mark: StoreMark,
+    mark: DataDirId,
     /// Counts the processes it has had.
     life: u32,
     process: Option<Process>,
@@ -168,8 +168,8 @@ fn policy(prefix: &str, definition: &[(&str, ParameterValue)]) -> Command {
 
 fn copied_bytes(frame: &Frame) -> usize {
     let Frame::Copies(messages) = frame else { return 0 };
-    let part = |message: &Message| match message {
-        Message::Part(part) => part.state.len(),
+    let part = |message: &ReplicaMessage| match message {
+        ReplicaMessage::Part(part) => part.state.len(),
         _ => 0,
     };
     messages.iter().map(part).sum()
@@ -241,13 +241,13 @@ impl World {
         for (at, &role) in roles.iter().enumerate() {
             let name = format!("rabbit@{at}").into();
             let add = ClusterCommand::AddNode { name, addresses: Vec::new(), role };
-            let Ok(Reply::Added(id)) = world.list.decide(add, world.time()) else {
+            let Ok(ClusterReply::Added(id)) = world.list.decide(add, world.time()) else {
                 panic!("not added")
             };
             world.machines.push(Machine {
                 id,
                 store: MemoryStore::new(StoreId(at as u128)),
-                mark: StoreMark(at as u128 + 1),
+                mark: DataDirId(at as u128 + 1),
                 life: 0,
                 process: None,
                 away: false,
@@ -351,7 +351,7 @@ impl World {
     pub(crate) fn change_policy(&mut self, prefix: &str, definition: &[(&str, ParameterValue)]) {
         self.note(format!("policy {definition:?}"));
         let (from, now) = (self.machines[0].id, self.time());
-        self.list.add(Agreed::Topology(policy(prefix, definition)), from, now);
+        self.list.add(MetadataEntry::Topology(policy(prefix, definition)), from, now);
         self.spread();
     }
 
@@ -382,7 +382,7 @@ impl World {
     pub(crate) fn agree(&mut self, on: usize, command: Command) {
         let before = self.list.items.len();
         let now = self.time();
-        let done = Box::new(|outcome: leveret_cluster::Proposed| {
+        let done = Box::new(|outcome: leveret_cluster::ProposalResult| {
             outcome.expect("a change that is possible");
         });
         let node = Arc::clone(self.node(on).unwrap());
@@ -403,7 +403,7 @@ impl World {
         let durable = self.machines[of].store.figures().durable.0;
         let register = ClusterCommand::Register { node: id, store: mark, durable };
         let now = self.time();
-        let Ok(Reply::Registered(incarnation)) = self.list.decide(register, now) else {
+        let Ok(ClusterReply::Registered(incarnation)) = self.list.decide(register, now) else {
             panic!("not registered")
         };
         self.spread();
@@ -576,7 +576,7 @@ impl World {
         if let (Some(waiting), Some(process)) = (waiting, &self.machines[of].process) {
             process.door.waiting.lock().insert(number, waiting);
         }
-        if let Agreed::Cluster(command) = &agreed {
+        if let MetadataEntry::Cluster(command) = &agreed {
             self.note(format!("{command:?}"));
         }
         self.list.add(agreed, from, at);

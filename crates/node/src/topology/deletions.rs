@@ -7,9 +7,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::replication::{Epoch, FeatureLevel};
-use leveret_cluster::{Done, Proposed};
-use leveret_engine::view::DeleteOnly;
+use leveret_cluster::ids::Epoch;
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::{ProposalCallback, ProposalResult};
+use leveret_engine::view::DeleteConditions;
 use leveret_engine::{
     BrokerError, Command, Queue, QueueId, QueueMeta, ResourceName, Timestamp, Topology,
 };
@@ -37,7 +38,7 @@ pub(crate) struct FailedDeletions(Mutex<Vec<Deletion>>);
 /// The constructor of the error for the first condition that `counts` violates.
 pub(crate) fn check_delete(
     counts: Counts,
-    only: DeleteOnly,
+    only: DeleteConditions,
 ) -> Result<(), fn(ResourceName) -> BrokerError> {
     if only.if_empty && counts.ready > 0 {
         Err(BrokerError::NotEmpty)
@@ -49,7 +50,7 @@ pub(crate) fn check_delete(
 }
 
 /// Whether a queue meets the conditions of a delete.
-pub(crate) fn may_delete(queue: &Queue, only: DeleteOnly) -> bool {
+pub(crate) fn may_delete(queue: &Queue, only: DeleteConditions) -> bool {
     let counts = queue.counts();
     check_delete(Counts { ready: counts.ready, consumers: counts.consumers }, only).is_ok()
 }
@@ -87,20 +88,20 @@ impl Node {
         let (bare, is_durable) = (Self::delete_command(meta), meta.durable);
         let guarded = Command::InEpoch { epoch: deletion.epoch.0, command: Box::new(bare.clone()) };
         if self.peers.metadata().supersedes(&guarded) {
-            topology.spare_queues(|queue, _| queue == deletion.queue);
+            topology.unmark_deleting_queues(|queue, _| queue == deletion.queue);
             self.clear_deleting(deletion.queue);
             return None;
         }
         let is_guarded = is_durable && self.feature_level() >= FeatureLevel::V1;
         let command = if is_guarded { guarded } else { bare };
-        topology.doom_queue(deletion.queue, command.clone()).then_some(command)
+        topology.mark_queue_deleting(deletion.queue, command.clone()).then_some(command)
     }
 
     /// Carries out a decision to delete.
     pub(crate) fn propose_deletion(&self, deletion: Deletion, now: Timestamp) {
         let Some(command) = self.mark_deleting(deletion) else { return };
         let node = self.weak();
-        let done = move |outcome: Proposed| {
+        let done = move |outcome: ProposalResult| {
             if let (Err(_), Some(node)) = (outcome, node.upgrade()) {
                 node.failed_deletions.0.lock().push(deletion);
             }
@@ -118,30 +119,30 @@ impl Node {
     pub(super) fn abort_superseded(&self, topology: &mut Topology) {
         let spared = {
             let metadata = self.peers.metadata();
-            topology.spare_queues(|_, deletion| metadata.supersedes(deletion))
+            topology.unmark_deleting_queues(|_, deletion| metadata.supersedes(deletion))
         };
         spared.into_iter().for_each(|queue| self.clear_deleting(queue));
     }
 
     /// Returns the counts of a queue that this node leads. If they meet the conditions of a delete, the queue takes no more
     /// messages or consumers; the caller then proposes the deletion, and calls [`Node::abort_deletion`] if that fails.
-    pub fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteOnly) -> Counts {
+    pub fn decide_delete_if(&self, meta: &QueueMeta, only: DeleteConditions) -> Counts {
         let Some(cell) = self.queues.get(meta.id) else { return Counts::default() };
         let (counts, is_decided) = {
             let queue = cell.queue.lock();
-            let is_decided = only != DeleteOnly::default() && may_delete(&queue, only);
+            let is_decided = only != DeleteConditions::default() && may_delete(&queue, only);
             cell.deleting.fetch_or(is_decided, Ordering::Relaxed);
             (queue.counts(), is_decided)
         };
         if is_decided {
-            self.topology.write().doom_queue(meta.id, Self::delete_command(meta));
+            self.topology.write().mark_queue_deleting(meta.id, Self::delete_command(meta));
         }
         Counts { ready: counts.ready, consumers: counts.consumers }
     }
 
     /// Returns a queue to service whose deletion by a client has failed.
     pub fn abort_deletion(&self, queue: QueueId, now: Timestamp) {
-        self.topology.write().spare_queues(|doomed, _| doomed == queue);
+        self.topology.write().unmark_deleting_queues(|doomed, _| doomed == queue);
         self.clear_deleting(queue);
         self.resume_queue(queue, now);
     }
@@ -158,10 +159,10 @@ impl Node {
         deletion: Command,
         declare: Command,
         now: Timestamp,
-        done: Done,
+        done: ProposalCallback,
     ) {
         let node = self.weak();
-        let then = move |deleted: Proposed| match (deleted, node.upgrade()) {
+        let then = move |deleted: ProposalResult| match (deleted, node.upgrade()) {
             (Ok(_), Some(node)) => node.propose_then(declare, now, done),
             (Ok(_), None) => done(Err(BrokerError::ShuttingDown)),
             (Err(error), _) => done(Err(error)),
@@ -170,7 +171,7 @@ impl Node {
     }
 
     /// Like [`Node::propose`], but calls `done` for an immediate outcome too.
-    pub(crate) fn propose_then(&self, command: Command, now: Timestamp, done: Done) {
+    pub(crate) fn propose_then(&self, command: Command, now: Timestamp, done: ProposalCallback) {
         let slot = Arc::new(Mutex::new(Some(done)));
         let call = move |outcome| {
             let done = slot.lock().take();

@@ -16,7 +16,9 @@ pub(super) fn install(
     let mut steps = Vec::new();
     let mut run = |topology: &mut Topology, commands: Vec<Command>| {
         for command in commands {
-            steps.extend(topology.follow(&command, now).ok().map(|applied| (command, applied)));
+            steps.extend(
+                topology.apply_from_peer(&command, now).ok().map(|applied| (command, applied)),
+            );
         }
     };
     run(topology, removals(&topology.snapshot_commands(), wanted));

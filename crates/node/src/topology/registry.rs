@@ -14,10 +14,10 @@ mod set;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::routing::{
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::wire::routing::{
     Delta, Entry, FullSet, Item, LogPosition, Tag, VersionVector,
 };
-use leveret_cluster::replication::{Incarnation, NodeId};
 use leveret_engine::{
     Applied, BindingSpec, Change, Command, Destination, Exchange, Outcome, QueueId, QueueMeta,
     Timestamp, Topology,
@@ -199,7 +199,7 @@ impl Registry {
 
     /// Records a command of a client of this node, which was applied to the routing table at once.
     pub(crate) fn record_local(&mut self, topology: &Topology, command: &Command, done: &Applied) {
-        let command = command.deed();
+        let command = command.inner();
         for change in &done.changes {
             match change {
                 Change::QueueAdded(queue) => {
@@ -242,7 +242,7 @@ impl Registry {
         (command, is_own): (&Command, bool),
         done: &Applied,
     ) {
-        let command = command.deed();
+        let command = command.inner();
         for change in &done.changes {
             match change {
                 Change::ExchangeRemoved(exchange) if ends_bindings(command, exchange) => {

@@ -9,8 +9,8 @@ mod snapshots;
 use std::collections::BTreeSet;
 
 use leveret_engine::{
-    BindingSpec, Command, ConsumerId, Destination, ExchangeDeclare, Passage, QueueDeclare, QueueId,
-    Routable, Routed, Table,
+    BindingSpec, Command, ConsumerId, Destination, ExchangeDeclare, QueueDeclare, QueueId,
+    Routable, RouteDecision, Routed, Table,
 };
 use leveret_frontend::{Answer, Call};
 
@@ -149,7 +149,7 @@ fn route(world: &World, on: usize, exchange: &str, key: &str) -> Vec<QueueId> {
     let topology = world.node(on).unwrap().topology.read();
     let (keys, mut routed) = ([key.as_bytes()], Routed::new(0));
     let vhost = topology.vhost("/").unwrap();
-    vhost.route(exchange, &Routable::by_keys(&keys), |_| Passage::Route, &mut routed);
+    vhost.route(exchange, &Routable::from_keys(&keys), |_| RouteDecision::Route, &mut routed);
     routed.queues().to_vec()
 }
 

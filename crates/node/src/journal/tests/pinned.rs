@@ -1,6 +1,6 @@
 //! A queue that writes nothing does not pin the commit log window.
 
-use leveret_engine::{Incoming, Settlement};
+use leveret_engine::{PublishBatch, Settlement};
 use leveret_store::MessageStore;
 
 use super::{Bench, NOW, numbers, record};
@@ -10,7 +10,7 @@ use crate::effects::Turn;
 fn a_queue_whose_messages_never_reach_the_disk_does_not_pin_the_window() {
     let bench = Bench::new();
     bench.node.set_window(64 << 10);
-    let mut incoming = Incoming::default();
+    let mut incoming = PublishBatch::default();
     incoming.block.push(&record(b"consumed at once", true));
     bench
         .node

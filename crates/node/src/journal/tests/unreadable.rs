@@ -1,9 +1,10 @@
 //! Stored data that this build cannot decode stops the start and is never deleted.
 
-use leveret_cluster::replication::stored::{Head, Kept, write_kept};
-use leveret_cluster::replication::{Entry, Epoch, OpBytes, Payload};
+use leveret_cluster::ids::Epoch;
+use leveret_cluster::replication::stored::{CheckpointHead, LogWrite, encode_writes};
+use leveret_cluster::replication::{Entry, OpBytes, Payload};
 use leveret_engine::QueueId;
-use leveret_engine::queue::ops::OpIndex;
+use leveret_engine::queue::storage::ops::OpIndex;
 use leveret_store::{Batch, MemoryStore, MessageStore, Slot};
 
 use super::{Bench, drained, numbers};
@@ -45,7 +46,7 @@ fn refusal(store: MemoryStore) -> String {
 fn an_unreadable_checkpoint_stops_the_start() {
     let (bench, slot) = stored();
     let plain = head(bench.main.id);
-    let replica = replica_head(bench.main.id, &Head::default());
+    let replica = replica_head(bench.main.id, &CheckpointHead::default());
     let cases = [
         ("unknown version 99", [&[99], &plain[1..]].concat()),
         ("cut short", plain[..5].to_vec()),
@@ -67,14 +68,14 @@ fn log_with_unknown_op() -> Vec<u8> {
     let op = OpBytes { origin: None, bytes: UNKNOWN_OP.into() };
     let entries = vec![Entry { epoch: Epoch(1), payload: Payload::Op(op) }];
     let mut log = vec![REPLICA_ENTRY];
-    write_kept(&[Kept::Append { first: OpIndex(1), entries }], &mut log);
+    encode_writes(&[LogWrite::Append { first: OpIndex(1), entries }], &mut log);
     log
 }
 
 #[test]
 fn an_unreadable_entry_that_is_not_committed_yet_stops_the_start() {
     let (bench, slot) = stored();
-    let head = checkpoint(slot, replica_head(bench.main.id, &Head::default()));
+    let head = checkpoint(slot, replica_head(bench.main.id, &CheckpointHead::default()));
     let store = with_batch(&bench, Batch { record: record(slot, &log_with_unknown_op()), ..head });
     let find = |_, id| bench.node.queues.get(id);
     let found = scan_store(&store, &find, &mut |_, _, _| {}).unwrap().queues.remove(&slot).unwrap();
@@ -84,7 +85,7 @@ fn an_unreadable_entry_that_is_not_committed_yet_stops_the_start() {
 #[test]
 fn an_unreadable_op_or_log_write_stops_the_start() {
     let (bench, slot) = stored();
-    let replica = replica_head(bench.main.id, &Head::default());
+    let replica = replica_head(bench.main.id, &CheckpointHead::default());
     for entry in [&UNKNOWN_OP[..], &[REPLICA_ENTRY, 1, 99], &log_with_unknown_op()] {
         let batch = Batch { record: record(slot, entry), ..checkpoint(slot, replica.clone()) };
         let text = refusal(with_batch(&bench, batch));

@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_cluster::ids::{Incarnation, ProducerId};
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::replication::PublishSet;
 use leveret_cluster::replication::stored::Producers;
-use leveret_cluster::replication::{FeatureLevel, Incarnation, Numbers, SessionId};
-use leveret_engine::queue::ops::{Op, Trace};
+use leveret_engine::queue::storage::ops::{DiskFootprint, Op};
 use leveret_engine::seq::RangeSet;
-use leveret_engine::{Effects, QueueId, SettleOutcome};
+use leveret_engine::{ConfirmOutcome, Effects, QueueId};
 
 use super::ProducerProgress;
 use crate::node::Node;
@@ -25,11 +27,11 @@ const PRODUCERS_MAX: usize = if cfg!(test) { 8 } else { 65_536 };
 /// that is resent after a restart is enqueued again. A refused one is never confirmed by mistake.
 const MISSING_RANGES_MAX: usize = 256;
 
-type ProgressMap = BTreeMap<(QueueId, SessionId), ProducerProgress>;
+type ProgressMap = BTreeMap<(QueueId, ProducerId), ProducerProgress>;
 
 impl ProducerProgress {
     /// The publishes that the queue has taken.
-    fn position(&self) -> Numbers {
+    fn position(&self) -> PublishSet {
         let mut missing = RangeSet::new();
         for set in [&self.missing, &self.refused] {
             let mut newest_first = set.iter().rev();
@@ -41,7 +43,7 @@ impl ProducerProgress {
                 missing.insert(oldest.start..newest_left.end);
             }
         }
-        Numbers::new(self.last, missing)
+        PublishSet::new(self.last, missing)
     }
 }
 
@@ -49,9 +51,9 @@ impl ProducerProgress {
 fn of_queue(
     sessions: &mut ProgressMap,
     queue: QueueId,
-) -> impl DoubleEndedIterator<Item = (SessionId, &mut ProducerProgress)> {
-    let last = SessionId { incarnation: Incarnation(u64::MAX), channel: u64::MAX };
-    let all = sessions.range_mut((queue, SessionId::default())..=(queue, last));
+) -> impl DoubleEndedIterator<Item = (ProducerId, &mut ProducerProgress)> {
+    let last = ProducerId { incarnation: Incarnation(u64::MAX), channel: u64::MAX };
+    let all = sessions.range_mut((queue, ProducerId::default())..=(queue, last));
     all.map(|((_, producer), session)| (*producer, session))
 }
 
@@ -61,7 +63,7 @@ impl Node {
     pub(in crate::remote) fn store_position(
         &self,
         cell: &QueueCell,
-        producer: SessionId,
+        producer: ProducerId,
         fx: &Effects,
     ) {
         if cell.replica.is_present() || cell.keep.is_none() {
@@ -71,11 +73,13 @@ impl Node {
         let Some(session) = sessions.get_mut(&(cell.id, producer)) else { return };
         // Noted before the queue is unlocked, or a checkpoint could store them as taken.
         let answers = fx.settled.iter().filter(|it| it.channel == producer_channel(producer));
-        for refused in answers.filter(|it| it.outcome == SettleOutcome::Rejected) {
+        for refused in answers.filter(|it| it.outcome == ConfirmOutcome::Rejected) {
             session.refused.insert(refused.first_tag..refused.first_tag + u64::from(refused.n));
         }
-        let is_persistent =
-            fx.ops.iter().any(|it| matches!(it.op, Op::Publish { .. }) && it.trace != Trace::None);
+        let is_persistent = fx
+            .ops
+            .iter()
+            .any(|it| matches!(it.op, Op::Publish { .. }) && it.trace != DiskFootprint::None);
         if is_persistent && self.stores_position_of(producer) {
             session.is_stored = true;
             let position = session.position();
@@ -84,7 +88,7 @@ impl Node {
         }
     }
 
-    fn stores_position_of(&self, producer: SessionId) -> bool {
+    fn stores_position_of(&self, producer: ProducerId) -> bool {
         self.feature_level() >= FeatureLevel::V1 && self.is_foreign(producer.channel)
     }
 
@@ -109,7 +113,7 @@ impl Node {
     }
 
     /// A producer has ended: its position is removed from memory and from the disk.
-    pub(in crate::remote) fn forget_position(&self, queue: QueueId, producer: SessionId) {
+    pub(in crate::remote) fn forget_position(&self, queue: QueueId, producer: ProducerId) {
         let session = self.remote.producers.progress.lock().remove(&(queue, producer));
         let Some(cell) = session.filter(|it| it.is_stored).and_then(|_| self.queues.get(queue))
         else {
@@ -117,7 +121,8 @@ impl Node {
         };
         let _queue = cell.queue.lock();
         if !cell.replica.is_present() {
-            self.journal.store_positions(&cell, Producers([(producer, Numbers::default())].into()));
+            self.journal
+                .store_positions(&cell, Producers([(producer, PublishSet::default())].into()));
         }
     }
 
@@ -125,7 +130,7 @@ impl Node {
     /// that is founded anew with this data directory uses the same producer ids again.
     pub(crate) fn restore_positions(&self, cell: &Arc<QueueCell>, found: Producers) {
         let Some(me) = self.membership() else { return };
-        let applies = |producer: SessionId| {
+        let applies = |producer: ProducerId| {
             self.with_metadata(|metadata| {
                 let home = metadata.node(node_of_id(producer.channel));
                 home.is_some_and(|home| home.incarnation == producer.incarnation)
@@ -145,7 +150,7 @@ impl Node {
                 };
                 self.remote.producers.progress.lock().insert((cell.id, producer), session);
             } else {
-                ended.0.insert(producer, Numbers::default());
+                ended.0.insert(producer, PublishSet::default());
             }
         }
         let _queue = cell.queue.lock();

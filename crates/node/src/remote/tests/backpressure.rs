@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use leveret_cluster::replication::NodeId;
+use leveret_cluster::ids::NodeId;
 use leveret_engine::limits::{DEAD_LETTER_RETRY_MS, DEAD_LETTERS_SENT_BYTES_MAX};
 use leveret_engine::{
     Block, Body, Command, NewRecord, Outcome, ParameterValue, QueueId, Settlement,

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::task::Waker;
 
-use leveret_cluster::replication::wire::{Frame, PAYLOAD_BYTES_MAX};
-use leveret_cluster::replication::{
-    Changes, ClusterCommand, Incarnation, Metadata, NodeId, NodeRole, StoreMark,
-};
+use leveret_cluster::ids::{DataDirId, Incarnation, NodeId};
+use leveret_cluster::metadata::{ClusterCommand, Metadata, MetadataChanges, NodeRole};
+use leveret_cluster::wire::{Frame, PAYLOAD_BYTES_MAX};
 use leveret_cluster::{
-    Agreed, Answer as Applied, DecidedDone, Done, MetaConsensus, NotDecided, Proposed, StateMachine,
+    ApplyResult as Applied, ClusterCallback, ClusterCommandError, MetaConsensus, MetadataEntry,
+    ProposalCallback, ProposalResult, StateMachine,
 };
 use leveret_engine::auth::{HashAlgorithm, PasswordHash};
 use leveret_engine::command::{ApplyTo, PolicySpec, QueueDeclare};
@@ -35,7 +35,7 @@ struct Seat {
 }
 
 impl Seat {
-    fn apply(&self, agreed: &Agreed, now: Timestamp) -> Option<Applied> {
+    fn apply(&self, agreed: &MetadataEntry, now: Timestamp) -> Option<Applied> {
         let machines = self.agreement.machines.lock().unwrap().clone();
         let mut own = None;
         for (node, machine) in machines {
@@ -54,11 +54,16 @@ impl MetaConsensus for Seat {
         self.agreement.machines.lock().unwrap().push((self.node, machine));
     }
 
-    fn propose(&self, command: Command, now: Timestamp, _done: Done) -> Option<Proposed> {
+    fn propose(
+        &self,
+        command: Command,
+        now: Timestamp,
+        _done: ProposalCallback,
+    ) -> Option<ProposalResult> {
         let machines = self.agreement.machines.lock().unwrap().clone();
         let own = machines.iter().find(|(node, _)| *node == self.node)?.1.upgrade()?;
         let settled = own.offer(&command, now).or_else(|| {
-            match self.apply(&Agreed::Topology(command), now)? {
+            match self.apply(&MetadataEntry::Topology(command), now)? {
                 Applied::Topology(settled) => Some(settled),
                 Applied::Cluster(_) => None,
             }
@@ -69,9 +74,9 @@ impl MetaConsensus for Seat {
         Some(settled.outcome)
     }
 
-    fn decide(&self, command: ClusterCommand, now: Timestamp, done: DecidedDone) {
-        if let Some(Applied::Cluster(decided)) = self.apply(&Agreed::Cluster(command), now) {
-            done(decided.map_err(NotDecided::from));
+    fn decide(&self, command: ClusterCommand, now: Timestamp, done: ClusterCallback) {
+        if let Some(Applied::Cluster(decided)) = self.apply(&MetadataEntry::Cluster(command), now) {
+            done(decided.map_err(ClusterCommandError::from));
         }
     }
 }
@@ -84,12 +89,12 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(n: u64) -> Self {
         let mut metadata = Metadata::default();
-        let mut changes = Changes::default();
+        let mut changes = MetadataChanges::default();
         for n in 1..=n {
             let (name, addresses) = (format!("rabbit@{n}").into(), Vec::new());
             let add = ClusterCommand::AddNode { name, addresses, role: NodeRole::Data };
             metadata.apply(&add, &mut changes).unwrap();
-            let (node, store) = (NodeId(n), StoreMark(n.into()));
+            let (node, store) = (NodeId(n), DataDirId(n.into()));
             let register = ClusterCommand::Register { node, store, durable: 0 };
             metadata.apply(&register, &mut changes).unwrap();
         }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
-use leveret_cluster::replication::{ClusterCommand, Incarnation, NodeId};
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::command::QueueDeclare;
 use leveret_engine::{
     BindingSpec, Body, Command, Destination, NewRecord, Outcome, QueueId, Settlement, Table,

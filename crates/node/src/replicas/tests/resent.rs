@@ -1,6 +1,6 @@
 //! Publishes that come again since their answer was lost: each is in the queue once, and answered once.
 
-use leveret_cluster::replication::Bug;
+use leveret_cluster::bugs::Bug;
 use std::collections::BTreeMap;
 
 use leveret_engine::parameter::ParameterValue;

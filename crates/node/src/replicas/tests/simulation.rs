@@ -13,7 +13,7 @@ mod user;
 use std::hash::Hasher;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use leveret_cluster::replication::Bug;
+use leveret_cluster::bugs::Bug;
 use leveret_engine::QueueId;
 use rand::Rng;
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use leveret_cluster::replication::stored::PartState;
-use leveret_cluster::replication::{Message, Payload};
+use leveret_cluster::replication::stored::SnapshotPayload;
+use leveret_cluster::replication::{Payload, ReplicaMessage};
 
 use super::{led_again, mirrored, publish, whole};
 use crate::testing::{World, drain};
 
-fn unknown_op(message: &mut Message) {
-    let Message::Append(append) = message else { return };
+fn unknown_op(message: &mut ReplicaMessage) {
+    let ReplicaMessage::Append(append) = message else { return };
     for entry in &mut append.entries {
         if let Payload::Op(op) = &mut entry.payload {
             op.bytes = [1, 200, 1].into();
@@ -19,29 +19,30 @@ fn unknown_op(message: &mut Message) {
     }
 }
 
-fn rewrite_part(message: &mut Message, rewrite: fn(PartState) -> Option<Arc<[u8]>>) {
-    if let Message::Part(part) = message
-        && let Some(state) = rewrite(PartState::read(&part.state).unwrap())
+fn rewrite_part(message: &mut ReplicaMessage, rewrite: fn(SnapshotPayload) -> Option<Arc<[u8]>>) {
+    if let ReplicaMessage::Part(part) = message
+        && let Some(state) = rewrite(SnapshotPayload::read(&part.state).unwrap())
     {
         part.state = state;
     }
 }
 
-fn unknown_part(message: &mut Message) {
-    rewrite_part(message, |state| matches!(state, PartState::Chunk(_)).then(|| [99].into()));
+fn unknown_part(message: &mut ReplicaMessage) {
+    rewrite_part(message, |state| matches!(state, SnapshotPayload::Chunk(_)).then(|| [99].into()));
 }
 
-fn unknown_chunk(message: &mut Message) {
+fn unknown_chunk(message: &mut ReplicaMessage) {
     rewrite_part(message, |state| {
-        let PartState::Chunk(mut chunk) = state else { return None };
+        let SnapshotPayload::Chunk(mut chunk) = state else { return None };
         chunk.data = [99].into();
-        Some(PartState::Chunk(chunk).to_bytes())
+        Some(SnapshotPayload::Chunk(chunk).to_bytes())
     });
 }
 
-fn unknown_state(message: &mut Message) {
+fn unknown_state(message: &mut ReplicaMessage) {
     rewrite_part(message, |state| {
-        matches!(state, PartState::State(_)).then(|| PartState::State([99].into()).to_bytes())
+        matches!(state, SnapshotPayload::State(_))
+            .then(|| SnapshotPayload::State([99].into()).to_bytes())
     });
 }
 

@@ -1,6 +1,7 @@
 //! What can happen to machines, their disks and the network between them, and what operators do.
 
-use leveret_cluster::replication::{ClusterCommand, StoreMark};
+use leveret_cluster::ids::DataDirId;
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::QueueId;
 use leveret_store::{MemoryStore, MessageStore, Place};
 
@@ -108,7 +109,7 @@ impl World {
         self.note(format!("wipe {of}"));
         let machine = &mut self.machines[of];
         machine.store = MemoryStore::new(machine.store.id());
-        (machine.mark, machine.backup) = (StoreMark(machine.mark.0 + 100), None);
+        (machine.mark, machine.backup) = (DataDirId(machine.mark.0 + 100), None);
         self.start(of);
     }
 
@@ -130,7 +131,7 @@ impl World {
         let slot = self.node(of).unwrap().queues.get(queue).unwrap().journal.slot().unwrap();
         let (store, mut keys) = (&self.machines[of].store, Vec::new());
         store.chunk_indexes(slot, &mut |key, _| keys.push(key)).unwrap();
-        keys.into_iter().filter(|key| store.damage(Place::Chunk(*key))).count()
+        keys.into_iter().filter(|key| store.corrupt(Place::Chunk(*key))).count()
     }
 
     /// Something is agreed on at once, if it is possible.

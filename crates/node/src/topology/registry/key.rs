@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::routing::Item;
+use leveret_cluster::wire::routing::Item;
 use leveret_engine::{BindingSpec, Destination};
 
 /// The order of the variants is the order of installation: an exchange may own a queue, and a binding needs both ends.

@@ -3,8 +3,9 @@
 //! An adopted entry is *provisional* until it fits the routing table of a node that holds a lease: until then the Raft entries
 //! that this node applies may be older than it, and must not remove it. An unbind that a node misses is not repaired at this level.
 
-use leveret_cluster::replication::wire::routing::{Entry, Item, LogPosition, Tag};
-use leveret_cluster::replication::{LEASE_OVER_MS, NodeId};
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::liveness::LEASE_OVER_MS;
+use leveret_cluster::wire::routing::{Entry, Item, LogPosition, Tag};
 use leveret_engine::{BindingSpec, Command, Destination, QueueId, Timestamp, Topology};
 
 use super::key::Key;

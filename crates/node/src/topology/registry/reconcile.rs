@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::wire::routing::{Entry, Item};
+use leveret_cluster::wire::routing::{Entry, Item};
 use leveret_engine::{
     BindingSpec, Change, Command, Destination, Exchange, ExchangeDeclare, QueueId, Timestamp,
     Topology,
@@ -30,7 +30,7 @@ impl Registry {
                 Key::Binding(binding) => self.binding_step(topology, &key, &binding.spec),
             };
             // A step is refused if, for example, the vhost is not here yet. Its key is dirty again when that changes.
-            if let Some(Ok(applied)) = step.map(|command| topology.follow(&command, now)) {
+            if let Some(Ok(applied)) = step.map(|command| topology.apply_from_peer(&command, now)) {
                 self.note_effects(&applied.changes);
                 changes.extend(applied.changes);
             }

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_cluster::replication::Incarnation;
-use leveret_cluster::replication::wire::routing::{
+use leveret_cluster::ids::Incarnation;
+use leveret_cluster::wire::routing::{
     Delta, Entry, FullSet, Item, LogPosition, Tag, VersionVector,
 };
 

@@ -1,6 +1,6 @@
 //! Non-durable changes that reach a node out of order, late, or not from their origin.
 
-use leveret_cluster::replication::ClusterCommand;
+use leveret_cluster::metadata::ClusterCommand;
 use leveret_engine::command::VhostSpec;
 
 use super::*;

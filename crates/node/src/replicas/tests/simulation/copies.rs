@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::replication::Position;
+use leveret_cluster::ids::Position;
 use leveret_engine::QueueId;
 
 use super::Run;
@@ -39,7 +39,7 @@ impl Run {
             let Some(cell) = self.cell(at, self.main) else { continue };
             let (queue, copy) = (cell.queue.lock(), cell.replica.lock());
             let Some(replica) = copy.as_ref().and_then(|copy| copy.replica()) else { continue };
-            delivering += usize::from(queue.delivers());
+            delivering += usize::from(queue.is_delivery_enabled());
             let (log, upto) = (replica.log(), &mut self.committed.upto);
             if replica.lineage() != lineage {
                 continue;
@@ -51,7 +51,7 @@ impl Run {
                 "D1: machine {at} is in sync without {upto:?} on its disk"
             );
             let index = replica.commit();
-            if let Some(epoch) = replica.leads()
+            if let Some(epoch) = replica.leader_epoch()
                 && index > upto.index
                 && log.epoch_at(index) == Some(epoch)
             {
@@ -66,7 +66,7 @@ impl Run {
         for queue in [self.main, self.dead] {
             let messages = |at| {
                 let cell = self.cell(at, queue).unwrap();
-                Vec::from_iter(cell.queue.lock().live().flat_map(|(_, ranges, _)| ranges))
+                Vec::from_iter(cell.queue.lock().live_ranges().flat_map(|(_, ranges, _)| ranges))
             };
             let of_leader = messages(self.world.leader(queue).expect("L1: nobody leads"));
             for at in self.world.in_sync(queue) {

@@ -1,6 +1,6 @@
 //! What goes wrong in a run, and how it is healed. No disk is lost that has the last copy of anything.
 
-use leveret_cluster::replication::{ClusterCommand, SyncMode};
+use leveret_cluster::metadata::{ClusterCommand, SyncMode};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 

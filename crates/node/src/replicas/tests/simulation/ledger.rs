@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_engine::{ChannelKey, Seq, SettleOutcome, Settlement};
+use leveret_engine::{ChannelKey, ConfirmOutcome, Seq, Settlement};
 
 use super::plan::{Extra, Kind, Plan};
 
@@ -27,7 +27,7 @@ pub(super) struct Ledger {
 struct Message {
     publisher: Who,
     lasts: bool,
-    answer: Option<SettleOutcome>,
+    answer: Option<ConfirmOutcome>,
     /// Whether a process ended before it was confirmed. It may have been delivered, lost and published again.
     is_in_doubt: bool,
     /// Whether it may therefore come from a second position.
@@ -73,10 +73,10 @@ impl Ledger {
     }
 
     /// A publish is answered, so long after the run has begun.
-    pub(super) fn answered(&mut self, number: usize, how: SettleOutcome, after_ms: u64) {
+    pub(super) fn answered(&mut self, number: usize, how: ConfirmOutcome, after_ms: u64) {
         let before = self.messages[number].answer.replace(how);
         assert!(before.is_none(), "O4: {number} is answered twice");
-        let may = how == SettleOutcome::Accepted
+        let may = how == ConfirmOutcome::Accepted
             || after_ms >= REFUSED_AFTER_MS
             || self.plan.extra == Extra::Refuses
             || self.is_unclean;
@@ -173,6 +173,6 @@ impl Ledger {
 impl Message {
     /// Whether it must survive.
     fn is_confirmed(&self) -> bool {
-        self.lasts && self.answer == Some(SettleOutcome::Accepted)
+        self.lasts && self.answer == Some(ConfirmOutcome::Accepted)
     }
 }

@@ -1,6 +1,6 @@
 //! What a seed decides before its run begins: the kind of cluster and of queue, and how hard life is.
 
-use leveret_cluster::replication::NodeRole;
+use leveret_cluster::metadata::NodeRole;
 use leveret_engine::parameter::ParameterValue;
 use leveret_engine::{QueueId, Table, Value};
 use rand::rngs::StdRng;
