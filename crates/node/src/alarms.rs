@@ -19,9 +19,8 @@ use leveret_engine::view::{Alarm, PeerAlarm};
 use leveret_frontend::Event;
 use parking_lot::Mutex;
 
-use crate::connections::ConnectionHandle;
 use crate::node::Node;
-use crate::timers::{Armed, Timer};
+use crate::state::{Armed, ConnectionHandle, Timer};
 
 /// How often a node repeats its alarm and reviews those of its peers, in milliseconds.
 const REPEAT_MS: u64 = 500;

@@ -20,20 +20,14 @@ use std::sync::Arc;
 
 use leveret_engine::drops::Dropped;
 use leveret_engine::exchange::deduplication::Candidate;
-use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, ConnectionId, RouteDecision, Timestamp};
+use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, Exchange, RouteDecision, Timestamp};
 use leveret_frontend::Screening;
 use parking_lot::Mutex;
 
 use self::sharing::Sharing;
 use self::tracker::{Finished, Tracker};
-use crate::effects::Turn;
-use crate::exchanges::ExchangeCell;
 use crate::node::Node;
-use crate::timers::Armed;
-
-/// The channel that tracked publishes are confirmed to. No client has connection 0.
-const DEDUP_CHANNEL: ChannelKey =
-    ChannelKey { connection: ConnectionId(0), number: 1, incarnation: 0 };
+use crate::state::{Armed, DEDUP_CHANNEL, ExchangeCell, Turn};
 
 /// The publishes through deduplication exchanges that are not confirmed yet.
 #[derive(Default)]
@@ -100,6 +94,15 @@ impl Node {
         retries.iter().for_each(|settled| self.letters.retry_if_refused(settled));
         for settled in self.share_keys(keys, acks, turn.now).into_iter().chain(nacks) {
             self.confirm_publisher(settled, turn);
+        }
+    }
+
+    /// Notes a new exchange. Peers that learned of it earlier may have keys for it already.
+    pub(crate) fn exchange_added(&self, exchange: &Exchange) {
+        self.exchanges.add(exchange);
+        let cell = self.exchanges.find(&exchange.vhost, &exchange.name);
+        if let Some(cell) = cell.filter(|cell| cell.deduplicates) {
+            self.fetch_keys(std::slice::from_ref(&cell.name));
         }
     }
 }

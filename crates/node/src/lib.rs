@@ -18,61 +18,40 @@
 //! time, and never while the topology is locked for writing by the same call.
 #![forbid(unsafe_code)]
 
-mod admission;
 mod alarms;
-mod answers;
-mod connections;
-mod counters;
-mod deaths;
+mod auth;
+mod client;
+mod commit;
 mod dedup;
-mod drops;
-mod effects;
-mod exchanges;
-mod firehose;
-mod id_map;
-mod journal;
-mod letters;
-mod links;
-mod logins;
-mod mailbox;
+mod dispatch;
+mod events;
+mod executor;
+mod metadata;
 mod node;
-mod notices;
-mod operators;
-mod passwords;
-mod peek;
-mod peers;
-mod pending;
-mod ports;
-mod published;
-mod queues;
+mod proposals;
+mod proxy;
 mod remote;
 mod renamed;
-mod replicas;
-mod replies;
-mod session;
-mod spans;
-mod stages;
+mod replication;
+mod routing;
+mod state;
+mod stats;
 #[cfg(test)]
 mod testing;
-mod timers;
-mod topology;
 mod views;
 
-pub use journal::{
-    ChunkLoad, Delivered, QuarantinedReplica, Recovered, RecoveryError, SealedGroup,
+pub use auth::BlockingRunner;
+pub use client::ClientSession;
+pub use commit::{
+    Delivered, QuarantinedReplica, Recovered, RecoveryError, ReplicaError, SealedGroup,
 };
+pub use events::{ClusterEventBatch, PendingClusterEvent};
 pub use node::{Node, NodeConfig};
-pub use operators::{ClusterEventBatch, PendingClusterEvent};
-pub use passwords::BlockingRunner;
-pub use peek::Peeked;
-pub use peers::{Leads, Membership};
 #[cfg(feature = "amqp")]
 #[expect(deprecated, reason = "the alias keeps its released path")]
 pub use renamed::Session;
 #[expect(deprecated, reason = "the aliases keep their released paths")]
 pub use renamed::{CopiesError, Load, OldCopy, Sealed, SlowWork, Taken, Untold};
-pub use replicas::ReplicaError;
-pub use session::ClientSession;
-pub use spans::{Span, Spans, Step};
-pub use stages::distribution;
-pub use views::Endpoints;
+pub use state::{ChunkLoad, Endpoints, Leads, Membership};
+pub use stats::{Span, Spans, Step, distribution};
+pub use views::Peeked;

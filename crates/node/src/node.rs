@@ -4,44 +4,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
+use leveret_cluster::ids::{Incarnation, NodeId};
 use leveret_cluster::metadata::{ClusterCommand, Metadata};
-use leveret_cluster::{
-    ClusterCallback, MetaConsensus, ProposalCallback, ProposalResult, StateMachine,
-};
+use leveret_cluster::wire::Frame;
+use leveret_cluster::{MetaConsensus, StateMachine};
 use leveret_engine::auth::User;
-use leveret_engine::{Command, ConnectionId, ConsumerId, QueueId, QueueMeta, Timestamp, Topology};
+use leveret_engine::{ConnectionId, QueueId, Timestamp, Topology};
 use leveret_frontend::{ConnectionConfig, Event, Mechanism, Peer, Protocol};
 use parking_lot::{Mutex, RwLock};
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
 
-use crate::admission::Admission;
 use crate::alarms::Alarms;
-use crate::connections::{ConnectionHandle, ConnectionTable};
-use crate::counters::ConnectionTotals;
-use crate::deaths::DeathCounters;
+use crate::auth::{Admission, Logins, Passwords};
+use crate::client::ClientSession;
 use crate::dedup::Dedup;
-use crate::drops::DropLog;
-use crate::effects::Turn;
-use crate::exchanges::ExchangeTable;
-use crate::journal::Journal;
-use crate::letters::LetterTracker;
-use crate::logins::Logins;
-use crate::notices::Watched;
-use crate::operators::Operators;
-use crate::passwords::Passwords;
-use crate::peers::{Membership, Peers};
-use crate::published::ExchangeStats;
-use crate::queues::QueueTable;
-use crate::remote::{Remote, first_id};
-use crate::replicas::Replicas;
-use crate::replies::Replies;
-use crate::session::ClientSession;
-use crate::spans::SpanTable;
-use crate::stages::StageTimes;
-use crate::timers::{Timer, Timers};
-use crate::topology::FailedDeletions;
-use crate::views::Endpoints;
+use crate::events::{Operators, Watched};
+use crate::proposals::FailedDeletions;
+use crate::proxy::Remote;
+use crate::replication::{LEASE_MARGIN_MS, Replicas};
+use crate::state::{
+    ConnectionTable, Endpoints, ExchangeTable, Ids, Journal, LetterTracker, Membership, Peers,
+    QueueTable, Replies, Sender, Timer, Timers, Turn,
+};
+use crate::stats::{
+    ConnectionTotals, DeathCounters, DropLog, ExchangeStats, SpanTable, StageTimes,
+};
 
 /// What a node is made with.
 pub struct NodeConfig {
@@ -74,7 +62,7 @@ pub struct Node {
     pub(crate) name: Arc<str>,
     pub(crate) topology: RwLock<Topology>,
     pub(crate) peers: Peers,
-    routing_version: Arc<AtomicU64>,
+    pub(crate) routing_version: Arc<AtomicU64>,
     pub(crate) queues: QueueTable,
     pub(crate) exchanges: ExchangeTable,
     pub(crate) dedup: Dedup,
@@ -97,39 +85,11 @@ pub struct Node {
     pub(crate) deaths: DeathCounters,
     pub(crate) drops: DropLog,
     pub(crate) ids: Ids,
-    connection_config: Mutex<Arc<ConnectionConfig>>,
+    pub(crate) connection_config: Mutex<Arc<ConnectionConfig>>,
     pub(crate) alarms: Alarms,
     pub(crate) failed_deletions: FailedDeletions,
-    random: Mutex<StdRng>,
-    meta: Arc<dyn MetaConsensus>,
-}
-
-/// Numbers that are never used twice, on any node.
-#[derive(Default)]
-pub(crate) struct Ids {
-    /// What the numbers of this node begin behind.
-    base: u64,
-    connections: AtomicU64,
-    consumers: AtomicU64,
-}
-
-impl Ids {
-    fn of(membership: Option<Membership>) -> Self {
-        let base = membership.map_or(0, |me| first_id(me.node));
-        Self { base, ..Self::default() }
-    }
-
-    pub(crate) fn connection(&self) -> ConnectionId {
-        ConnectionId(self.base + self.connections.fetch_add(1, Ordering::Relaxed) + 1)
-    }
-
-    pub(crate) fn connections_made(&self) -> u64 {
-        self.connections.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn consumer(&self) -> ConsumerId {
-        ConsumerId(self.base + self.consumers.fetch_add(1, Ordering::Relaxed) + 1)
-    }
+    pub(crate) random: Mutex<StdRng>,
+    pub(crate) meta: Arc<dyn MetaConsensus>,
 }
 
 impl Node {
@@ -215,32 +175,6 @@ impl Node {
         self.open_session_with(Arc::new(config), peer, endpoints, now)
     }
 
-    fn open_session_with<P: Protocol>(
-        self: &Arc<Self>,
-        config: Arc<ConnectionConfig>,
-        peer: Peer,
-        endpoints: Endpoints,
-        now: Timestamp,
-    ) -> ClientSession<P> {
-        let id = self.ids.connection();
-        let connection = P::new(id, config, peer, now);
-        let handle = Arc::new(ConnectionHandle::new(id, endpoints));
-        self.connections.add(&handle);
-        self.alarms.notify_client(&handle);
-        ClientSession::new(Arc::clone(self), connection, handle)
-    }
-
-    /// The socket of a connection is gone and its session has given back what it held.
-    pub(crate) fn disconnected(&self, handle: &ConnectionHandle, now: Timestamp) {
-        self.connections.remove(handle.id);
-        self.end_producers_of(handle, now);
-        self.admission.release(handle.id);
-        self.retired.add(handle);
-        let command = Command::DeleteOwned { connection: handle.id };
-        // Nobody waits for this any more.
-        let _ = self.propose(command, now, Box::new(|_| {}));
-    }
-
     /// When [`Node::tick`] is to be called; `waker` is woken when that moves earlier.
     pub fn next_deadline(&self, waker: &Waker) -> Option<Timestamp> {
         self.timers.next(waker)
@@ -276,11 +210,6 @@ impl Node {
         }
     }
 
-    /// How long a delivery may stay unacknowledged where neither queue nor policy says, in milliseconds.
-    pub(crate) fn consumer_timeout_ms(&self) -> Option<u64> {
-        self.connection_config.lock().consumer_timeout_ms
-    }
-
     /// How many clients are connected.
     pub fn connection_count(&self) -> usize {
         self.connections.len()
@@ -290,62 +219,106 @@ impl Node {
         Weak::clone(&self.me)
     }
 
-    #[inline]
-    pub(crate) fn routing_version(&self) -> u64 {
-        self.routing_version.load(Ordering::Acquire)
+    /// What is to be sent to other nodes, in order per node; `waker` is woken when there is more.
+    pub fn take_frames(&self, waker: &Waker) -> Vec<(NodeId, Frame)> {
+        self.take_frames_for(waker, &|_| true)
     }
 
-    pub(crate) fn random_bytes(&self) -> [u8; 16] {
-        let mut bytes = [0; 16];
-        self.random.lock().fill_bytes(&mut bytes);
-        bytes
-    }
-
-    /// A number to start a generator with.
-    pub(crate) fn random_seed(&self) -> u64 {
-        self.random.lock().next_u64()
-    }
-
-    /// Proposes a change of the topology. `Some` is the outcome; with `None` it is told to `done`, later.
-    pub fn propose(
+    /// Like [`Node::take_frames`], but frames for a node whose connection has no room stay here,
+    /// which makes their senders wait. [`Node::resume_senders`] is to be called afterwards.
+    pub fn take_frames_for(
         &self,
-        command: Command,
-        now: Timestamp,
-        done: ProposalCallback,
-    ) -> Option<ProposalResult> {
-        let pending = self.topology.read().pending_deletion(&command);
-        if let Some(deletion) = pending {
-            self.declare_after(deletion, command, now, done);
-            return None;
-        }
-        self.meta.propose(command, now, done)
+        waker: &Waker,
+        has_room: &dyn Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, Frame)> {
+        self.peers.links.take(waker, has_room)
     }
 
-    /// Proposes a change of nodes and copies; what came of it is told to `done`.
-    pub fn propose_cluster_command(
-        &self,
-        command: ClusterCommand,
-        now: Timestamp,
-        done: ClusterCallback,
-    ) {
-        self.meta.decide(command, now, done);
-    }
-
-    pub(crate) fn delete_command(queue: &QueueMeta) -> Command {
-        Command::DeleteQueue {
-            vhost: Arc::clone(&queue.vhost),
-            name: Arc::clone(&queue.name),
-            id: Some(queue.id),
+    /// Lets the senders go on that were waiting for room on a link, until it is full again.
+    pub fn resume_senders(&self, now: Timestamp) {
+        while let Some(sender) = self.peers.links.next_sender() {
+            let mut turn = Turn::new(now);
+            match sender {
+                Sender::Publishes(queue) => self.resume_publishes(queue, &mut turn),
+                Sender::Deliveries(consumer) => self.serve_consumer(consumer, &mut turn),
+            }
+            self.finish(&mut turn);
         }
     }
 
-    pub(crate) fn queue_meta(&self, id: QueueId) -> Option<Arc<QueueMeta>> {
-        self.topology.read().queue_by_id(id).cloned()
+    /// A frame from a node that has proved who it is, in the order in which it was sent. Frames that are not for a node but
+    /// for its agreement and its transport do not come here.
+    pub fn receive_frame(&self, from: NodeId, frame: Frame, now: Timestamp) {
+        match frame {
+            Frame::Copies(messages) => self.receive_messages(from, messages, now),
+            Frame::Alter(alteration) => {
+                // The leader of the queue sees in the record whether it was done.
+                self.propose_cluster_command(
+                    ClusterCommand::Alter(alteration),
+                    now,
+                    Box::new(|_| {}),
+                );
+            }
+            Frame::Ask(epoch, ask) => self.handle_request(from, epoch, ask, now),
+            Frame::Tell(tell) => self.handle_event(from, tell, now),
+            Frame::Transient(told) => self.receive_legacy_commands(from, told, now),
+            Frame::Routing(message) => self.routing_received(from, message, now),
+            Frame::Notified(told) => self.receive_sent_events(&told),
+            Frame::Alarm(reason) => self.receive_alarm(from, reason, now),
+            Frame::Dedup(message) => self.dedup_message(from, message, now),
+            Frame::Knows { upto } => self.receive_legacy_ack(from, upto),
+            _ => {}
+        }
     }
 
-    /// Whether a queue that was known here is gone. It is so before those are answered who wait for it: whoever asks this after
-    /// beginning to wait is either among them or hears it here.
-    pub(crate) fn is_deleted(&self, id: QueueId) -> bool {
-        self.queues.get(id).is_none()
+    /// A node is connected: frames reach it from now on.
+    pub fn peer_up(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
+        self.peers.links.open(node);
+        self.peer_reconnected(node, now);
+        self.link_up(node, incarnation, now);
+        self.send_sent_events(node);
+        self.send_alarm_to(node, incarnation, now);
+        self.dedup_peer_up(node, now);
+    }
+
+    /// The connection to a node has ended; frames that were sent may be lost.
+    pub fn peer_down(&self, node: NodeId, now: Timestamp) {
+        self.peers.links.close(node);
+        self.link_down(node, now);
+        self.dedup_peer_down(node, now);
+    }
+
+    /// The connection of a node to this one has ended.
+    pub fn peer_silent(&self, node: NodeId, now: Timestamp) {
+        self.receive_alarm(node, None, now);
+        self.link_silent(node, now);
+    }
+
+    /// This node may serve clients, and deliver from queues with other copies, until then: a heartbeat was answered.
+    pub fn set_lease(&self, until: Timestamp, now: Timestamp) {
+        self.renew_transients(until, now);
+        let before = self.replicas.lease_until.swap(until.0, Ordering::Relaxed);
+        self.publish_due_events(now);
+        self.apply_timeouts(now);
+        self.review_roll_calls(now);
+        self.resume_senders(now);
+        self.retry_deletions(now);
+        self.resend_held_up();
+        self.journal.loads.retry_postponed();
+        if before > now.plus(LEASE_MARGIN_MS).0 {
+            return;
+        }
+        self.resume_clients();
+        for cell in self.replicated_queues() {
+            let mut turn = Turn::new(now);
+            self.with_replica(&cell, &mut turn, |_, _, _| {});
+            self.finish(&mut turn);
+        }
+    }
+
+    /// Asks a client to go: 320 with `reason`. `false` if it is gone already.
+    pub fn close_connection(&self, id: ConnectionId, reason: &str) -> bool {
+        let event = Event::forced_close(reason);
+        self.connections.with(id, |handle| handle.mailbox.post(event)).is_some()
     }
 }

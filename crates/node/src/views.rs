@@ -1,5 +1,7 @@
 //! What management sees of this node: copies, made when somebody asks.
 
+mod admin;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -7,29 +9,18 @@ use leveret_engine::auth::LoginCounts;
 use leveret_engine::drops::DropTotal;
 use leveret_engine::view::{
     ChannelFlows, ChannelView, ConnectionView, ConsumerView, DelayedMessageView, Distribution,
-    ExchangeTotals, MessageStats, MessageSummary, QueueMetrics, Registry, RoutedTotals, TlsView,
-    Totals, VhostTotals,
+    ExchangeTotals, MessageStats, MessageSummary, QueueMetrics, Registry, RoutedTotals, Totals,
+    VhostTotals,
 };
-use leveret_engine::{
-    BrokerError, ConnectionId, DeathCount, QueueId, QueueKind, QueueMeta, QueueResidence,
-    ResourceName, Seq, Stage, Timestamp, Topology,
-};
-use leveret_frontend::{ChannelInfo, Event, FlowsInfo, MessageCounters};
+use leveret_engine::{DeathCount, QueueId, QueueResidence, Stage, Topology};
+use leveret_frontend::{ChannelInfo, FlowsInfo, MessageCounters};
 
-use crate::connections::ConnectionHandle;
-use crate::counters::Counters;
-use crate::effects::Turn;
 use crate::node::Node;
-use crate::queues::add_delivered;
+use crate::state::{ConnectionHandle, add_delivered};
+use crate::stats::Counters;
 
-/// The two ends of a connection, as management shows them.
-#[derive(Clone, Debug, Default)]
-pub struct Endpoints {
-    /// The broker's address and port.
-    pub local: Arc<str>,
-    /// What TLS has settled; `None` without TLS.
-    pub tls: Option<Arc<TlsView>>,
-}
+pub use self::admin::Peeked;
+pub(crate) use self::admin::admin_message;
 
 impl Registry for Node {
     fn with_topology(&self, f: &mut dyn FnMut(&Topology)) {
@@ -209,50 +200,6 @@ impl Registry for Node {
             messages: message_stats(&tally.messages),
         };
         tallies.map(|(vhost, tally)| (vhost, show(tally))).collect()
-    }
-}
-
-impl Node {
-    /// Removes what is ready in a queue, and says how much that was.
-    ///
-    /// # Errors
-    /// When there is no such queue, or it is a stream.
-    pub fn purge_queue(&self, vhost: &str, name: &str, now: Timestamp) -> Result<u64, BrokerError> {
-        let queue = self.find_queue(vhost, name)?;
-        if queue.kind == QueueKind::Stream {
-            let text = format!("queue.purge not supported by stream queues {}", queue.resource());
-            return Err(BrokerError::NotImplemented(text.into()));
-        }
-        let Some(cell) = self.queues.get(queue.id) else { return Ok(0) };
-        let mut turn = Turn::new(now);
-        let purged = self.with_queue(&cell, &mut turn, |queue, fx| queue.purge(fx));
-        self.finish(&mut turn);
-        Ok(purged)
-    }
-
-    /// Takes a delayed message out of its queue; `false` if it does not wait there any more.
-    pub fn cancel_delayed(&self, queue: QueueId, id: u64, now: Timestamp) -> bool {
-        let Some(cell) = self.queues.get(queue).filter(|_| self.leads(queue)) else { return false };
-        let mut turn = Turn::new(now);
-        let cancelled =
-            self.with_queue(&cell, &mut turn, |queue, fx| queue.cancel_delayed(Seq(id), fx));
-        self.finish(&mut turn);
-        cancelled
-    }
-
-    /// A queue by its name.
-    ///
-    /// # Errors
-    /// When there is none.
-    pub fn find_queue(&self, vhost: &str, name: &str) -> Result<Arc<QueueMeta>, BrokerError> {
-        let found = self.topology.read().queue(vhost, name).cloned();
-        found.ok_or_else(|| BrokerError::NotFound(ResourceName::queue(&Arc::from(vhost), name)))
-    }
-
-    /// Asks a client to go: 320 with `reason`. `false` if it is gone already.
-    pub fn close_connection(&self, id: ConnectionId, reason: &str) -> bool {
-        let event = Event::forced_close(reason);
-        self.connections.with(id, |handle| handle.mailbox.post(event)).is_some()
     }
 }
 

@@ -14,9 +14,8 @@ use leveret_engine::exchange::deduplication::{Stamp, StampedKey};
 use leveret_engine::{Confirm, Timestamp};
 use smallvec::SmallVec;
 
-use crate::effects::Turn;
 use crate::node::Node;
-use crate::timers::Timer;
+use crate::state::{Timer, Turn};
 
 /// How long a confirm waits for a peer to take its key, in milliseconds. Then it is sent anyway.
 pub(super) const PEER_WAIT_MS: u64 = 2_000;

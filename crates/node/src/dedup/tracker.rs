@@ -8,9 +8,7 @@ use leveret_engine::exchange::deduplication::{Candidate, Claim, KeyState, Stampe
 use leveret_engine::{ChannelKey, Confirm, ConfirmOutcome, RouteDecision, Timestamp};
 use smallvec::SmallVec;
 
-use crate::exchanges::ExchangeCell;
-use crate::id_map::IdMap;
-use crate::letters::LetterTracker;
+use crate::state::{ExchangeCell, IdMap, LetterTracker};
 
 /// How many publishes are tracked at once, about 60 MB. Beyond it, a message whose key is not safe
 /// is routed without a claim, which may let a duplicate through.

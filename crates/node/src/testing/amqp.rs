@@ -17,9 +17,9 @@ use leveret_protocol::Connection;
 use leveret_store::{MemoryStore, MessageStore, StoreId};
 
 use super::agreement::topology;
+use crate::client::ClientSession;
 use crate::node::{Node, NodeConfig};
-use crate::session::ClientSession;
-use crate::views::Endpoints;
+use crate::state::Endpoints;
 
 /// A standalone node with virtual time, whose disk syncs only when the test says so.
 pub(crate) struct Standalone {

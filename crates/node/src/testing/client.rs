@@ -9,13 +9,9 @@ use leveret_engine::{
 };
 use leveret_frontend::{Answer, Broker, Call, Event};
 
-use crate::connections::ConnectionHandle;
-use crate::effects::{LocalMail, Turn};
-use crate::mailbox::{Mail, Source};
+use crate::client::{Batches, NodeBroker};
 use crate::node::Node;
-use crate::pending::Batches;
-use crate::ports::NodeBroker;
-use crate::views::Endpoints;
+use crate::state::{ConnectionHandle, Endpoints, LocalMail, Mail, Source, Turn};
 
 /// A client on a node, past the protocol: what a channel asks of it.
 pub(crate) struct Client {

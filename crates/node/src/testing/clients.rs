@@ -12,12 +12,9 @@ use leveret_frontend::{Event, Peer};
 use leveret_protocol::Connection;
 
 use super::World;
-use crate::connections::ConnectionHandle;
-use crate::effects::Turn;
-use crate::mailbox::Mail;
+use crate::client::ClientSession;
 use crate::node::Node;
-use crate::session::ClientSession;
-use crate::views::Endpoints;
+use crate::state::{ConnectionHandle, Endpoints, Mail, Turn};
 
 /// A client that publishes numbers with confirms to a queue of the node it is connected to.
 pub(crate) struct Publisher {

@@ -24,9 +24,9 @@ use rand::{Rng, SeedableRng};
 
 use super::agreement::{Door, List, Proposal};
 use super::network::Network;
-use crate::journal::SealedGroup;
+use crate::commit::SealedGroup;
 use crate::node::{Node, NodeConfig};
-use crate::peers::Membership;
+use crate::state::Membership;
 
 /// How often nodes send heartbeats, in milliseconds.
 const BEAT_MS: u64 = 500;

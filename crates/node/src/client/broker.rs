@@ -1,0 +1,549 @@
+//! What a connection asks of its node: the [`Broker`] of the protocol layer, for the length of one turn. Hot path.
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use leveret_cluster::ProposalResult;
+use leveret_engine::auth::LoginRequest;
+use leveret_engine::drops::{DropCause, Dropped};
+use leveret_engine::exchange::ExchangeCounters;
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::view::DeleteConditions;
+use leveret_engine::{
+    AuthError, Block, BrokerError, ChannelKey, Command, ConsumerId, ConsumerSpec, Delivery,
+    Effects, Exchange, HandOver, NewRecord, Queue, QueueDeclare, QueueId, QueueMeta, RouteDecision,
+    Settle, Timestamp, Topology, TraceContext, TraceSampler, User,
+};
+use leveret_frontend::{Answer, Broker, Call, Counts, Event, Screening, Tap};
+use parking_lot::RwLockReadGuard;
+use smallvec::SmallVec;
+
+use super::batch::{Batches, Push, QueueBatch};
+use crate::node::Node;
+use crate::proxy::{PendingRequest, RequestKind};
+use crate::state::{ConnectionHandle, QueueCell, Retry, Turn, declare_counts};
+
+/// How long a publisher is not read when the consumers of its queue cannot keep up, in milliseconds. They drain faster
+/// than new memory could be filled; a consumer that does not read cannot hold a publisher back for longer than this
+/// per batch.
+const THROTTLE_MS: u64 = 1;
+
+/// One connection's way into the node during one turn.
+pub(crate) struct NodeBroker<'n, 's> {
+    node: &'n Node,
+    handle: &'n Arc<ConnectionHandle>,
+    batches: &'n mut Batches,
+    turn: &'n mut Turn<'s>,
+}
+
+impl<'n, 's> NodeBroker<'n, 's> {
+    pub(crate) fn new(
+        node: &'n Node,
+        handle: &'n Arc<ConnectionHandle>,
+        pending: &'n mut Batches,
+        turn: &'n mut Turn<'s>,
+    ) -> Self {
+        Self { node, handle, batches: pending, turn }
+    }
+
+    /// Hands everything pending to its queues: one lock per queue, or two. Publishes go first, so that a message that was
+    /// passed on before its original was acked is never in no queue; only what was settled before all of them goes with
+    /// those to its queue, so that whoever acks and publishes is ready for the next message.
+    pub(crate) fn flush(&mut self) {
+        for batch in self.batches.batches() {
+            flush_publishes(self.node, self.handle, self.turn, batch);
+        }
+        self.batches.flush_settled(|batch| flush_settles(self.node, self.turn, batch));
+        self.batches.mark_flushed();
+    }
+
+    /// Runs `work` on a queue, if it is still there.
+    fn with<R>(
+        &mut self,
+        queue: QueueId,
+        work: impl FnOnce(&mut Queue, &mut Effects) -> R,
+    ) -> Option<R> {
+        let cell = self.node.queues.get(queue)?;
+        Some(self.node.with_queue(&cell, self.turn, work))
+    }
+
+    /// Proposes `command`; `reply` makes the answer of what it came to, now or later.
+    fn propose(
+        &mut self,
+        channel: ChannelKey,
+        command: Command,
+        reply: impl Fn(&Node, ProposalResult, Timestamp) -> Answer + Clone + Send + Sync + 'static,
+    ) -> Option<Answer> {
+        self.node.propose_for_client(
+            self.handle,
+            channel,
+            command,
+            self.turn.now,
+            move |node, came, now| Some(reply(node, came, now)),
+        )
+    }
+
+    /// Declares a queue. What is in one that exists is asked of its leader.
+    fn declare(&mut self, channel: ChannelKey, declare: QueueDeclare) -> Option<Answer> {
+        let (command, handle) = (Command::DeclareQueue(declare.clone()), Arc::clone(self.handle));
+        let (declare, now) = (Arc::new(declare), self.turn.now);
+        self.node.propose_for_client(
+            self.handle,
+            channel,
+            command,
+            now,
+            move |node, proposed, now| match proposed {
+                Ok(outcome) => node.answer_declare((&handle, channel), &declare, outcome, now),
+                Err(error) => Some(Answer::Declared(Err(error))),
+            },
+        )
+    }
+
+    fn delete(
+        &mut self,
+        channel: ChannelKey,
+        meta: &Arc<QueueMeta>,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Option<Answer> {
+        let counts = if self.node.leads(meta.id) {
+            self.node.decide_delete_if(meta, DeleteConditions { if_unused, if_empty })
+        } else {
+            match self.node.no_leader_error(meta.id) {
+                Some(error) if if_unused || if_empty => return Some(Answer::Deleted(Err(error))),
+                // rabbitmq: a queue whose node is down is deleted all the same
+                Some(_) => Counts::default(),
+                None => {
+                    let queue = Arc::clone(meta);
+                    let kind = RequestKind::Delete { channel, queue, if_unused, if_empty };
+                    return self.request(meta.id, kind);
+                }
+            }
+        };
+        self.node.delete_with_counts(
+            self.handle,
+            channel,
+            meta,
+            (if_unused, if_empty),
+            counts,
+            self.turn.now,
+        )
+    }
+
+    /// Runs `work` on a queue that is still there, or refuses the client if its deletion is decided.
+    fn with_live_queue<R>(
+        &mut self,
+        queue: QueueId,
+        work: impl FnOnce(&mut Queue, &mut Effects) -> Result<R, BrokerError>,
+    ) -> Option<Result<R, BrokerError>> {
+        let cell = self.node.queues.get(queue)?;
+        Some(self.node.with_queue(&cell, self.turn, |queue, fx| {
+            cell.check_not_deleting(queue)?;
+            work(queue, fx)
+        }))
+    }
+
+    /// Asks the leader of a queue, which is another node.
+    fn request(&self, queue: QueueId, kind: RequestKind) -> Option<Answer> {
+        let handle = Arc::clone(self.handle);
+        self.node.request(PendingRequest { queue, handle, kind }, self.turn.now);
+        None
+    }
+
+    fn consume(&mut self, queue: QueueId, spec: ConsumerSpec) -> Result<(), BrokerError> {
+        let (now, channel, consumer) = (self.turn.now, spec.channel, spec.id);
+        let told = self.node.queue_if_listened(queue).map(|meta| (meta, spec.clone()));
+        let taken = self.with_live_queue(queue, |queue, fx| queue.consume(spec, now, fx));
+        if let (Some((meta, spec)), Some(Ok(()))) = (told, &taken) {
+            self.node.publish_client_event(self.handle, self.turn, |client| {
+                client.consumer_created(&meta.name, &spec)
+            });
+        }
+        if self.node.is_deleted(queue) {
+            // Since it was looked up: to the client that was a moment later.
+            self.handle.mailbox.post(Event::Cancelled { channel, consumer });
+        }
+        taken.unwrap_or(Ok(()))
+    }
+
+    /// Cancels a consumer and returns what its client is handed before it is told; `None` while more of that may be on its way
+    /// from another node.
+    fn cancel(
+        &mut self,
+        queue: QueueId,
+        consumer: ConsumerId,
+        hand_over: HandOver,
+    ) -> Option<Vec<Delivery>> {
+        let _held = self.node.lock_consumers();
+        let channel_stays = hand_over == HandOver::AtOnce;
+        if let Some(consumer) = self.node.proxy_consumer(queue, consumer) {
+            if channel_stays && self.node.is_served(&consumer) {
+                self.request(queue, RequestKind::Finish { consumer });
+                return None;
+            }
+            return Some(self.node.end_consumer(&consumer, hand_over, self.turn));
+        }
+        let mut last = Vec::new();
+        let now = self.turn.now;
+        let listened = self.node.watched.is_listened();
+        let gone = self.with(queue, |queue, fx| {
+            let gone = if listened { queue.consumer(consumer) } else { None };
+            let gone = gone.map(|view| view.spec.clone());
+            if channel_stays {
+                queue.take_remaining(consumer, now, &mut last, fx);
+            }
+            queue.cancel(consumer, hand_over, now, fx);
+            gone
+        });
+        // The deletion is proposed at the end of the turn, and the client's next frame may be part of this one.
+        if let Some(deletion) = self.turn.deletes.last().filter(|it| it.queue == queue) {
+            self.node.mark_deleting(*deletion);
+        }
+        if let Some(spec) = gone.flatten() {
+            self.node.consumer_cancelled(self.handle, (queue, &spec), hand_over, self.turn);
+        }
+        Some(last)
+    }
+
+    /// Does again what a client waits for; `None` if it goes on waiting, or does no more.
+    pub(crate) fn retry(&mut self, retry: Retry) -> Option<Answer> {
+        match retry {
+            Retry::Get { queue, channel, no_ack, asked_at } => {
+                self.get_or_wait(&queue, channel, no_ack, asked_at)
+            }
+            Retry::Declare { channel, declare } => {
+                self.declare(channel, Arc::unwrap_or_clone(declare))
+            }
+            Retry::Cancel(consumer) => {
+                let _held = self.node.lock_consumers();
+                let (queue, id) = (consumer.queue, consumer.spec.id);
+                let last = match self.node.proxy_consumer(queue, id) {
+                    _ if consumer.is_cancelled() => Vec::new(),
+                    Some(_) => self.node.end_consumer(&consumer, HandOver::AtOnce, self.turn),
+                    // Its queue is led here now.
+                    None => self.cancel(queue, id, HandOver::AtOnce)?,
+                };
+                Some(Answer::Cancelled(last))
+            }
+        }
+    }
+
+    /// The next message, or that there is none; `None` while the queue reads it from disk: then the connection is told to
+    /// try again. `asked_at` is the op of the queue that was the last one at the first try.
+    pub(crate) fn get_or_wait(
+        &mut self,
+        cell: &Arc<QueueCell>,
+        channel: ChannelKey,
+        no_ack: bool,
+        asked_at: Option<OpIndex>,
+    ) -> Option<Answer> {
+        let now = self.turn.now;
+        let (node, handle) = (self.node, self.handle);
+        if !node.leads(cell.id) && !cell.journal.is_deleted() {
+            return match node.no_leader_error(cell.id) {
+                Some(error) => Some(Answer::Got(Err(error))),
+                None => self.request(cell.id, RequestKind::Get { channel, no_ack }),
+            };
+        }
+        handle.note_get(cell.id);
+        node.with_queue(cell, self.turn, |queue, fx| {
+            if let Err(error) = cell.check_not_deleting(queue) {
+                return Some(Answer::Got(Err(error)));
+            }
+            let upto = asked_at.or_else(|| queue.last_op()).unwrap_or_default();
+            let get = |queue: &mut Queue| {
+                if no_ack { queue.get_no_ack(now, fx) } else { queue.get(now, fx) }
+            };
+            let Poll::Ready(found) = cell.get(queue, upto, get) else {
+                // Under the queue's lock: it cannot be there before this is noted.
+                node.journal.loads.wait_for_client(cell, handle, (channel, no_ack), upto);
+                return None;
+            };
+            Some(Answer::Got(Ok(found)))
+        })
+    }
+
+    fn counts(&mut self, queue: QueueId) -> Option<Counts> {
+        let now = self.turn.now;
+        let counts = self.with_live_queue(queue, |queue, _| {
+            queue.touch(now);
+            Ok(declare_counts(queue))
+        });
+        counts?.ok()
+    }
+}
+
+impl Broker for NodeBroker<'_, '_> {
+    type Guard<'a>
+        = RwLockReadGuard<'a, Topology>
+    where
+        Self: 'a;
+
+    fn topology(&self) -> Self::Guard<'_> {
+        self.node.topology.read()
+    }
+
+    fn log_in(&self, login: &LoginRequest<'_>, now: Timestamp) -> Result<Arc<User>, AuthError> {
+        self.node.log_in(login, now)
+    }
+
+    fn exchange_counters(&self, vhost: &Arc<str>, exchange: &Exchange) -> Arc<ExchangeCounters> {
+        self.node.published.counters(vhost, &exchange.name)
+    }
+
+    #[inline]
+    fn routing_version(&self) -> u64 {
+        self.node.routing_version()
+    }
+
+    #[inline]
+    fn publish(
+        &mut self,
+        queue: QueueId,
+        record: &NewRecord<'_>,
+        confirm: Option<(ChannelKey, u64)>,
+    ) {
+        let node = self.node;
+        match self.batches.publish(queue, record, confirm, |id| node.queues.get(id)) {
+            Push::Room => {}
+            Push::Full(batch) => flush_publishes(node, self.handle, self.turn, batch),
+            Push::Gone => {
+                node.record_drop_in(queue, DropCause::QueueDeleted, 1, self.turn);
+                if let Some((channel, tag)) = confirm {
+                    self.turn.confirm_at_once(channel, tag);
+                }
+            }
+        }
+    }
+
+    fn pass(&self, exchange: &Exchange, record: &NewRecord<'_>) -> RouteDecision {
+        self.node.pass(exchange, record.properties, self.turn.now, || block_of(record))
+    }
+
+    fn screen(
+        &self,
+        exchange: &Exchange,
+        record: &NewRecord<'_>,
+        screening: &mut Screening,
+    ) -> RouteDecision {
+        self.node.screen(exchange, record.properties, screening, self.turn.now, || block_of(record))
+    }
+
+    fn track(
+        &mut self,
+        ticket: u64,
+        n_queues: usize,
+        confirm: Option<(ChannelKey, u64)>,
+    ) -> Option<(ChannelKey, u64)> {
+        Some(self.node.track_publish(ticket, n_queues, confirm, self.turn))
+    }
+
+    fn dropped(&mut self, vhost: &Arc<str>, exchange: &[u8], cause: DropCause) {
+        Dropped::at_exchange(self.turn.dropped(), vhost, exchange, cause);
+    }
+
+    fn tap(&mut self, tap: &Tap<'_>) {
+        self.node.tap(tap, &self.handle.endpoints.local, self.turn);
+    }
+
+    #[inline]
+    fn followed(&self) -> TraceSampler {
+        self.node.spans.followed()
+    }
+
+    fn follow(&mut self, context: TraceContext, tap: &Tap<'_>) {
+        self.node.note_span(context, tap, self.turn.now);
+    }
+
+    fn settle(&mut self, queue: QueueId, settle: Settle) {
+        self.batches.settle(queue, settle, |id| self.node.queues.get(id));
+    }
+
+    fn reply(&mut self, token: &str, record: &NewRecord<'_>) -> bool {
+        let mut block = Block::new();
+        block.push(record);
+        match self.node.replies.find(token) {
+            Some(channel) => self.node.reply_to(channel, block),
+            None => self.node.reply_remote(token, &block, self.handle),
+        }
+    }
+
+    fn reply_alive(&self, token: &str) -> bool {
+        self.node.replies.find(token).is_some() || self.node.remote_reply_node(token).is_some()
+    }
+
+    fn open_reply(&mut self, channel: ChannelKey) -> Arc<str> {
+        let secret = self.node.random_bytes();
+        let node = self.node.membership().map(|me| me.node);
+        self.node.replies.open(channel, secret, node)
+    }
+
+    fn close_reply(&mut self, channel: ChannelKey) {
+        self.node.replies.close(channel);
+    }
+
+    fn call(&mut self, channel: ChannelKey, call: Call) -> Option<Answer> {
+        self.flush();
+        let now = self.turn.now;
+        Some(match call {
+            Call::Open { vhost, user } => {
+                let opened = {
+                    let topology = self.node.topology.read();
+                    let id = self.handle.id;
+                    self.node.admission.connection(&topology, id, &vhost, &user)
+                };
+                if opened.is_ok() {
+                    self.node.connection_opened(self.handle, &user, &vhost, self.turn);
+                }
+                Answer::Opened(opened)
+            }
+            Call::OpenChannel { user } => {
+                let opened = {
+                    let topology = self.node.topology.read();
+                    self.node.admission.channel(&topology, self.handle.id, &user)
+                };
+                if opened.is_ok() {
+                    let number = channel.number;
+                    self.node.publish_client_event(self.handle, self.turn, |client| {
+                        client.channel_opened(number)
+                    });
+                }
+                Answer::Opened(opened)
+            }
+            Call::CloseChannel { consumers, .. } => {
+                self.node.admission.release_channel(self.handle.id);
+                let number = channel.number;
+                self.node.publish_client_event(self.handle, self.turn, |client| {
+                    client.channel_closed(number, consumers)
+                });
+                Answer::Noted
+            }
+            Call::Command(command) => {
+                return self.propose(channel, command, |_, proposed, _| Answer::Applied(proposed));
+            }
+            Call::DeclareQueue(declare) => return self.declare(channel, declare),
+            Call::DeleteQueue { queue, if_unused, if_empty } => {
+                return self.delete(channel, &queue, if_unused, if_empty);
+            }
+            Call::Consume { queue, spec } => {
+                let _held = self.node.lock_consumers();
+                if self.node.leads(queue) && !self.node.defers_consumers(queue) {
+                    return Some(Answer::Consuming(self.consume(queue, spec)));
+                }
+                if let Some(error) = self.node.no_leader_error(queue) {
+                    return Some(Answer::Consuming(Err(error)));
+                }
+                self.node.consume_remote(queue, spec, self.handle, self.turn.now);
+                return None;
+            }
+            Call::Cancel { queue, consumer, hand_over } => {
+                Answer::Cancelled(self.cancel(queue, consumer, hand_over)?)
+            }
+            Call::Get { queue, no_ack } => match self.node.queues.get(queue) {
+                Some(cell) => return self.get_or_wait(&cell, channel, no_ack, None),
+                None => Answer::Got(Ok(None)),
+            },
+            Call::Purge { queue } if !self.node.leads(queue) => {
+                if let Some(error) = self.node.no_leader_error(queue) {
+                    return Some(Answer::Purged(Err(error)));
+                }
+                return self.request(queue, RequestKind::Purge { channel });
+            }
+            Call::Purge { queue } => {
+                let purged = self.with_live_queue(queue, |queue, fx| Ok(queue.purge(fx)));
+                Answer::Purged(purged.unwrap_or(Ok(0)))
+            }
+            Call::Counts { queue } if !self.node.leads(queue) => {
+                if let Some(error) = self.node.no_leader_error(queue) {
+                    return Some(Answer::Counts(Err(error)));
+                }
+                return self.request(queue, RequestKind::Counts { channel });
+            }
+            Call::Counts { queue } => Answer::Counts(Ok(self.counts(queue))),
+            Call::ShareCredit { queue, consumer, credit } => {
+                match self.node.proxy_consumer(queue, consumer) {
+                    Some(proxy) => self.node.share_credit(&proxy, credit),
+                    None => {
+                        self.with(queue, |queue, _| queue.share_credit(consumer, credit));
+                    }
+                }
+                Answer::Noted
+            }
+            Call::Credit { queue, consumer } => {
+                match self.node.proxy_consumer(queue, consumer) {
+                    Some(proxy) => self.node.credit_changed(&proxy, self.turn),
+                    None => {
+                        self.with(queue, |queue, fx| queue.credit_changed(consumer, now, fx));
+                    }
+                }
+                Answer::Noted
+            }
+        })
+    }
+
+    fn random(&mut self) -> [u8; 16] {
+        self.node.random_bytes()
+    }
+
+    fn next_consumer_id(&mut self) -> ConsumerId {
+        self.node.ids.consumer()
+    }
+}
+
+fn block_of(record: &NewRecord<'_>) -> Block {
+    let mut block = Block::with_capacity(record.stored_len(), 1);
+    block.push(record);
+    block
+}
+
+#[inline]
+fn flush_publishes(
+    node: &Node,
+    publisher: &Arc<ConnectionHandle>,
+    turn: &mut Turn<'_>,
+    batch: &mut QueueBatch,
+) {
+    if batch.block.is_empty() {
+        return;
+    }
+    let now = turn.now;
+    let early = std::mem::take(&mut batch.early);
+    if node.uses_proxy(&batch.cell, Some(publisher)) {
+        let settles: SmallVec<[Settle; 4]> = batch.settles.drain(..early).collect();
+        settle_anywhere(node, turn, &batch.cell, &settles);
+        let (queue, incoming) = (batch.cell.id, batch.take_incoming());
+        return node.publish_proxied(queue, Some(publisher), incoming, turn);
+    }
+    let incoming = batch.take_incoming();
+    let settled = batch.settles.get(..early).unwrap_or_default();
+    let pressed = node.with_queue(&batch.cell, turn, |queue, fx| {
+        if !settled.is_empty() {
+            queue.settle(settled, now, fx);
+        }
+        queue.publish(incoming, now, fx);
+        queue.needs_backpressure(now)
+    });
+    batch.settles.drain(..early);
+    if pressed {
+        turn.throttle_ms = turn.throttle_ms.max(THROTTLE_MS);
+    }
+    turn.throttle_ms = turn.throttle_ms.max(node.journal.throttle(publisher));
+    batch.reuse(turn.take_spare());
+}
+
+#[inline]
+fn flush_settles(node: &Node, turn: &mut Turn<'_>, batch: &mut QueueBatch) {
+    if batch.settles.is_empty() {
+        return;
+    }
+    settle_anywhere(node, turn, &batch.cell, &batch.settles);
+    batch.settles.clear();
+    batch.early = 0;
+}
+
+#[inline]
+fn settle_anywhere(node: &Node, turn: &mut Turn<'_>, cell: &Arc<QueueCell>, settles: &[Settle]) {
+    if !settles.is_empty() && !node.settle_proxied(cell.id, settles, turn) {
+        node.settle_local(cell, settles, turn);
+    }
+}

@@ -1,0 +1,115 @@
+//! Moves replication logs that pin the oldest commit log records to the newest record.
+//!
+//! Records retire in order, once checkpoints cover them. No checkpoint covers uncommitted entries, so a replica that cannot
+//! commit (a leader without a majority, a follower without a leader) would keep every later record on disk. Its in-memory log
+//! is therefore written again as `Begins`, `Life`, `Truncate` and `Append`, which replay to the same log whichever of the older
+//! records remain. 0.1.0 reads these too.
+//!
+//! *Invariant:* the in-memory log starts at or before the base of the newest checkpoint, so it has every entry that recovery needs.
+
+use std::sync::Arc;
+
+use leveret_cluster::ids::Position;
+use leveret_cluster::replication::OpLog;
+use leveret_cluster::replication::stored::LogWrite;
+use leveret_engine::queue::storage::checkpoint::{Checkpoint, ChunkBytes};
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::queue::storage::ops::encode::LoggedChunk;
+use leveret_store::Gcn;
+
+use super::window::{STEP, Window};
+use crate::node::Node;
+use crate::state::{IdMap, QueueCell, ReplicaWrite};
+
+/// The largest log that is relocated, in bytes: it goes into one record, and the store takes none of 4 GiB. A larger one stays
+/// where it is and pins the window until its queue commits again.
+const RELOCATED_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
+
+impl Node {
+    /// Adds the logs that pin the window to the open group, if that frees at least twice their size. The window thus stays
+    /// within about its limit plus twice those logs, and relocation at most doubles what is written.
+    pub(super) fn relocate_pinned(&self, window: &mut Window) {
+        let step = window.limit / STEP;
+        if window.bytes <= window.limit.max(window.searched_at) + step {
+            return;
+        }
+        window.searched_at = window.bytes;
+        let (cells, freed) = window.pinning_logs();
+        let cost = cells.iter().map(|cell| relocated_bytes(cell)).sum::<Option<u64>>();
+        if let Some(cost) = cost.filter(|cost| 2 * cost <= freed) {
+            window.searched_at += cost;
+            cells.iter().for_each(|cell| self.relocate(cell));
+        }
+    }
+
+    fn relocate(&self, cell: &Arc<QueueCell>) {
+        let _queue = cell.queue.lock();
+        let place = cell.replica.lock();
+        // The log may have ended since it was measured; a checkpoint then retires its records.
+        let Some((driver, replica)) =
+            place.as_ref().and_then(|driver| Some((driver, driver.replica()?)))
+        else {
+            return;
+        };
+        let (life, log) = (driver.identity(), replica.log());
+        let (base, first) = (log.base(), OpIndex(log.base().index.0 + 1));
+        let entries: Vec<_> = log.entries().map(|(_, entry)| entry.clone()).collect();
+        let append = (!entries.is_empty()).then_some(LogWrite::Append { first, entries });
+        let kept =
+            [LogWrite::Begins { life, base }, LogWrite::Life(life), LogWrite::Truncate { first }];
+        let writes = kept.into_iter().chain(append).map(ReplicaWrite::Log);
+        self.journal.append_replica(
+            cell,
+            writes.chain([ReplicaWrite::Relocated]).collect(),
+            driver.written_upto(),
+        );
+    }
+
+    /// Record `gcn` has a queue's whole log, with the large `blocks` stored as chunks. Removes every reference of the queue to
+    /// chunks in older records; false if that is not possible, and those records must stay.
+    pub(super) fn refer_to_relocated(
+        &self,
+        cell: &QueueCell,
+        life: u64,
+        blocks: &[(Position, LoggedChunk)],
+        gcn: Gcn,
+    ) -> bool {
+        self.journal.pending_checkpoints.change(cell, |held| {
+            let mut queue = cell.queue.lock();
+            let mut place = cell.replica.lock();
+            let Some(driver) = place.as_mut().filter(|_| cell.journal.generation() == life) else {
+                return false;
+            };
+            driver.forget_records(&mut queue);
+            let Some(replica) = driver.replica() else { return false };
+            held.is_none_or(|held| refer_to_record(held, replica.log(), blocks, gcn))
+        })
+    }
+}
+
+/// The size of a queue's log; `None` if it cannot be relocated.
+fn relocated_bytes(cell: &QueueCell) -> Option<u64> {
+    let _queue = cell.queue.lock();
+    let bytes = cell.replica.lock().as_ref()?.replica()?.log().byte_len();
+    (bytes <= RELOCATED_BYTES_MAX).then_some(bytes as u64)
+}
+
+/// Points the chunks of a pending checkpoint that are parts of records at record `gcn`; false if it lacks one of them.
+fn refer_to_record(
+    checkpoint: &mut Checkpoint,
+    log: &OpLog,
+    blocks: &[(Position, LoggedChunk)],
+    gcn: Gcn,
+) -> bool {
+    let current = blocks.iter().filter(|(position, _)| log.has(*position));
+    let by_first: IdMap<_, _> = current.map(|(_, block)| (block.first, &block.bytes)).collect();
+    checkpoint.chunks.iter_mut().all(|chunk| {
+        let ChunkBytes::InRecord(place) = &mut chunk.data else { return true };
+        let bytes = by_first.get(&chunk.first).filter(|bytes| bytes.len() == place.len as usize);
+        let Some(at) = bytes.and_then(|bytes| u32::try_from(bytes.start).ok()) else {
+            return false;
+        };
+        (place.gcn, place.at) = (gcn.0, at);
+        true
+    })
+}

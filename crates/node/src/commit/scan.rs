@@ -1,0 +1,301 @@
+//! Reads the checkpoints, chunk indexes and commit records of queues from the store.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_cluster::replication::Entry;
+use leveret_cluster::replication::stored::{
+    CheckpointHead, LogWrite, Producers, ReplicaRecovery, decode_writes,
+};
+use leveret_engine::queue::storage::checkpoint::{ChunkId, ChunkMeta};
+use leveret_engine::queue::storage::ops::encode::{
+    CommitRecordReader, LoggedChunk, decode_ops_from,
+};
+use leveret_engine::queue::storage::ops::{Op, OpIndex};
+use leveret_engine::queue::storage::recovery::Recovery;
+use leveret_engine::{QueueId, Seq};
+use leveret_store::{ChunkIndex, ChunkKey, Gcn, MessageStore, Slot, StoreError};
+
+use super::encode::is_note;
+use super::format::{
+    PRODUCERS_ENTRY, REPLICA_ENTRY, VERSION_INCOMING, VERSION_PRODUCERS, VERSION_REPLICA,
+    split_entry, split_head,
+};
+use super::window::{Ops, Relocation};
+use crate::state::{IdMap, QueueCell, decode_entry_ops};
+
+/// Why a recovery did not come to its end.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    /// The store could not be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A record has a form that this version does not know.
+    #[error("group commit {gcn} cannot be read by this version of leveret: {what}. {ADVICE}")]
+    Record {
+        /// Which.
+        gcn: Gcn,
+        /// What is wrong with it.
+        what: String,
+    },
+    /// A checkpoint has a format that this version does not know.
+    #[error(
+        "the checkpoint of slot {slot} cannot be read by this version of leveret: {what}. {ADVICE}"
+    )]
+    Checkpoint {
+        /// The slot that it belongs to.
+        slot: Slot,
+        /// What is wrong with it.
+        what: String,
+    },
+    /// An entry of a replication log has a format that this version does not know.
+    #[error(
+        "the replication log of queue {queue} cannot be read by this version of leveret: {what}. {ADVICE}"
+    )]
+    Entry {
+        /// The queue that it belongs to.
+        queue: QueueId,
+        /// What is wrong with it.
+        what: String,
+    },
+}
+
+/// What an operator can do about data that this version cannot decode.
+const ADVICE: &str =
+    "No message was removed; start the version that wrote this data directory, or a later one";
+
+/// A queue as the store has it.
+pub(crate) struct StoredQueue {
+    pub(crate) cell: Arc<QueueCell>,
+    recovery: Recovery,
+    pub(super) replica: Option<ReplicaRecovery>,
+    /// All entries that the records have of the log so far. If that ends, the checkpoint may be of a later time, know nothing
+    /// of it, and need it all the same.
+    entries: BTreeMap<OpIndex, Entry>,
+    /// The op at which its copy began.
+    began: OpIndex,
+    /// What records have as chunks of it, and which.
+    pub(super) logged: Vec<(LoggedChunk, Gcn)>,
+    /// Producer positions from the time in which it had no replication log.
+    pub(super) producers: Producers,
+}
+
+/// A copy as the store has it, and the op up to which its queue has been made again.
+pub(crate) type StoredReplica = Option<(ReplicaRecovery, OpIndex)>;
+
+impl StoredQueue {
+    /// Decodes a checkpoint, given the `version` of its header and the `bytes` after the queue id.
+    fn from_checkpoint(cell: Arc<QueueCell>, version: u8, bytes: &[u8]) -> Result<Self, String> {
+        let (mut recovery, mut copy, mut state) = (Recovery::default(), None, bytes);
+        if version == VERSION_REPLICA {
+            let (head, rest) = CheckpointHead::read(bytes).map_err(|error| error.to_string())?;
+            recovery.keep_transient();
+            (copy, state) = (Some(ReplicaRecovery::with_head(head)), rest);
+        }
+        let mut producers = Producers::default();
+        if version == VERSION_PRODUCERS {
+            (producers, state) = Producers::read(bytes).map_err(|error| error.to_string())?;
+        }
+        if !state.is_empty() {
+            recovery.add_checkpoint(state).map_err(|error| error.to_string())?;
+        }
+        let (entries, began, logged) = Default::default();
+        Ok(Self { cell, recovery, replica: copy, entries, began, logged, producers })
+    }
+
+    /// What makes the queue again. Of a copy only what is known to be committed is in that, what its checkpoint includes; if
+    /// this node is `alone`, all of its log.
+    pub(crate) fn finish(
+        mut self,
+        alone: bool,
+    ) -> Result<(Recovery, StoredReplica), RecoveryError> {
+        let Some(copy) = self.replica.take() else { return Ok((self.recovery, None)) };
+        let applied = match alone {
+            true => OpIndex(u64::MAX),
+            false => self.recovery.checkpoint_op().max(copy.base().index).max(self.began),
+        };
+        for (index, entry) in copy.entries() {
+            // Later entries are decoded too: the replica would acknowledge them, and apply them once it is promoted.
+            let read = match index <= applied {
+                true => self.replay_entry(index, entry),
+                false => decode_entry(index, entry).map(drop),
+            };
+            read.map_err(|what| RecoveryError::Entry { queue: self.cell.id, what })?;
+        }
+        Ok((self.recovery, (!alone).then_some((copy, applied))))
+    }
+
+    fn replay_entry(&mut self, index: OpIndex, entry: &Entry) -> Result<(), String> {
+        self.recovery.note_op_index(index);
+        for (index, op) in decode_entry(index, entry)? {
+            self.recovery.replay(index, op);
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, kept: LogWrite) -> Result<(), String> {
+        match &kept {
+            LogWrite::Begins { .. } => self.entries.clear(),
+            LogWrite::Append { first, entries } => {
+                self.entries.extend((first.0..).map(OpIndex).zip(entries.iter().cloned()))
+            }
+            LogWrite::Truncate { first } => _ = self.entries.split_off(first),
+            LogWrite::Life(_) | LogWrite::Ends => {}
+        }
+        match kept {
+            LogWrite::Begins { life, base } if self.replica.is_none() => {
+                self.began = base.index;
+                let producers = std::mem::take(&mut self.producers).0;
+                let sessions =
+                    producers.iter().flat_map(|(id, numbers)| numbers.flatten(*id)).collect();
+                self.replica =
+                    Some(ReplicaRecovery::with_head(CheckpointHead { life, base, sessions }));
+            }
+            LogWrite::Ends => {
+                self.replica = None;
+                for (index, entry) in std::mem::take(&mut self.entries) {
+                    self.replay_entry(index, &entry)?;
+                }
+            }
+            kept => {
+                if let Some(copy) = &mut self.replica {
+                    copy.replay(kept);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes in an entry of a record, whose bytes begin `at` that place; says up to which op it goes.
+    fn replay(
+        &mut self,
+        record: &mut CommitRecordReader<'_>,
+        at: usize,
+        bytes: &[u8],
+    ) -> Result<(OpIndex, Relocation), String> {
+        let mut last = OpIndex::default();
+        if let Some(update) = bytes.strip_prefix(&[PRODUCERS_ENTRY]) {
+            let Ok((update, [])) = Producers::read(update) else {
+                return Err("the producer positions are corrupt or have an unknown format".into());
+            };
+            self.producers.update(update);
+            self.cell.journal.count_note();
+            return Ok((last, Relocation::Impossible));
+        }
+        let Some(kept) = bytes.strip_prefix(&[REPLICA_ENTRY]) else {
+            for op in decode_ops_from(record, at..at + bytes.len()) {
+                let (index, op) = op.map_err(|error| error.to_string())?;
+                last = index;
+                self.recovery.replay(index, op);
+            }
+            return Ok((last, Relocation::Impossible));
+        };
+        let kept = decode_writes(kept).map_err(|error| error.to_string())?;
+        let relocation = Relocation::of(kept.iter());
+        for kept in kept {
+            if let LogWrite::Append { first, entries } = &kept {
+                last = last.max(OpIndex(first.0 + entries.len() as u64 - 1));
+            }
+            if is_note(&kept) {
+                self.cell.journal.count_note();
+            }
+            self.take(kept)?;
+        }
+        Ok((last, relocation))
+    }
+}
+
+fn decode_entry(
+    index: OpIndex,
+    entry: &Entry,
+) -> Result<impl Iterator<Item = (OpIndex, Op)> + use<>, String> {
+    decode_entry_ops(entry)
+        .map(IntoIterator::into_iter)
+        .map_err(|error| format!("entry {}: {error}", index.0))
+}
+
+/// The queues that a store has.
+#[derive(Default)]
+pub(crate) struct StoreScan {
+    pub(crate) queues: IdMap<Slot, StoredQueue>,
+    /// Slots that no queue claims, with the queue that their checkpoint names; none for an unfinished snapshot.
+    pub(super) unclaimed: Vec<(Slot, Option<QueueId>)>,
+}
+
+impl StoreScan {
+    fn add_checkpoint(
+        &mut self,
+        slot: Slot,
+        bytes: &[u8],
+        find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
+    ) -> Result<(), String> {
+        let (version, id, rest) = split_head(bytes)?;
+        let id = (version != VERSION_INCOMING).then_some(id);
+        match id.and_then(|id| find(slot, id)) {
+            Some(cell) => {
+                self.queues.insert(slot, StoredQueue::from_checkpoint(cell, version, rest)?);
+            }
+            None => self.unclaimed.push((slot, id)),
+        }
+        Ok(())
+    }
+}
+
+/// Reads what a store has of the queues that `find` knows. Each record is told, with what it has of them.
+pub(crate) fn scan_store(
+    store: &dyn MessageStore,
+    find: &dyn Fn(Slot, QueueId) -> Option<Arc<QueueCell>>,
+    each_record: &mut dyn FnMut(Gcn, u64, Vec<Ops>),
+) -> Result<StoreScan, RecoveryError> {
+    let (mut scan, mut failed) = (StoreScan::default(), None);
+    store.checkpoints(&mut |slot, bytes| {
+        if let Err(what) = scan.add_checkpoint(slot, bytes, find) {
+            failed.get_or_insert(RecoveryError::Checkpoint { slot, what });
+        }
+    })?;
+    if let Some(failed) = failed {
+        return Err(failed);
+    }
+    for (slot, one) in &mut scan.queues {
+        store.chunk_indexes(*slot, &mut |key, index| {
+            let (id, meta) = chunk(key, index);
+            one.recovery.add_chunk(id, &meta);
+        })?;
+    }
+    store.records(&mut |gcn, record| match replay_record(gcn, record, &mut scan.queues) {
+        Ok(queues) => each_record(gcn, record.len() as u64, queues),
+        Err(what) => {
+            failed.get_or_insert(RecoveryError::Record { gcn, what });
+        }
+    })?;
+    failed.map_or(Ok(scan), Err)
+}
+
+/// Replays what a record has of each queue; says what that is.
+fn replay_record(
+    gcn: Gcn,
+    record: &[u8],
+    queues: &mut IdMap<Slot, StoredQueue>,
+) -> Result<Vec<Ops>, String> {
+    let (mut all, mut read, mut left) = (Vec::new(), CommitRecordReader::new(record), record);
+    while !left.is_empty() {
+        let (slot, ops, rest) = split_entry(left).ok_or("an entry is cut short")?;
+        left = rest;
+        // The queue was deleted since.
+        let Some(found) = queues.get_mut(&slot) else { continue };
+        let last = found.replay(&mut read, record.len() - rest.len() - ops.len(), ops);
+        let (last, relocation) = last.map_err(|error| format!("slot {slot}: {error}"))?;
+        found.logged.extend(read.take_chunks().into_iter().map(|block| (block, gcn)));
+        let place = &found.cell.journal;
+        let (life, notes) = (place.generation(), place.notes());
+        all.push(Ops { cell: Arc::clone(&found.cell), generation: life, last, notes, relocation });
+    }
+    Ok(all)
+}
+
+/// A descriptor as the engine sees it.
+fn chunk(key: ChunkKey, index: ChunkIndex) -> (ChunkId, ChunkMeta) {
+    let id = ChunkId { first: Seq::new(key.priority, key.first_seq), gcn: key.gcn.0 };
+    let ChunkIndex { n, end_seq: end, bytes, min_expiry, first_at, flags } = index;
+    (id, ChunkMeta { n, end, bytes, min_expiry, first_at, flags })
+}

@@ -1,0 +1,609 @@
+//! The journal between a node and a store that can crash.
+
+mod pinned;
+mod released;
+mod unreadable;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+
+use bytes::Bytes;
+use leveret_cluster::LocalConsensus;
+use leveret_cluster::metadata::Metadata;
+use leveret_engine::auth::{HashAlgorithm, PasswordHash};
+use leveret_engine::command::{ApplyTo, PolicySpec, QueueDeclare};
+use leveret_engine::limits::TopologyLimits;
+use leveret_engine::parameter::ParameterValue;
+use leveret_engine::topology::{Topology, TopologyConfig, default_commands};
+use leveret_engine::{
+    Block, Body, ChannelKey, Command, ConfirmRun, ConsumerId, ConsumerSpec, Effects, NewRecord,
+    Outcome, PublishBatch, QueueId, SeqRange, Settle, Settlement, Table, Timestamp,
+};
+use leveret_frontend::{Event, Peer};
+use leveret_protocol::Connection;
+use leveret_store::{MemoryStore, MessageStore, StoreId};
+
+use super::group::SealedGroup;
+use super::scan::RecoveryError;
+use crate::node::{Node, NodeConfig};
+use crate::state::{Endpoints, GROUP_BYTES, Mail, QueueCell, Turn};
+
+const NOW: Timestamp = Timestamp(1_000_000);
+
+/// A node whose queues `main` and `dead` are durable; what `main` rejects goes to `dead`.
+struct Bench {
+    node: Arc<Node>,
+    store: MemoryStore,
+    main: Arc<QueueCell>,
+    dead: Arc<QueueCell>,
+}
+
+impl Bench {
+    fn new() -> Self {
+        Self::with(MemoryStore::new(StoreId(1)))
+    }
+
+    /// A node that starts on what is in `store`.
+    fn with(store: MemoryStore) -> Self {
+        Self::try_with(store).unwrap()
+    }
+
+    fn try_with(store: MemoryStore) -> Result<Self, RecoveryError> {
+        let limits = TopologyLimits::default();
+        let config = TopologyConfig { limits, loopback_users: Vec::new(), boot: 1 };
+        let mut topology = Topology::new(config);
+        let password = PasswordHash::new(HashAlgorithm::default(), b"guest", [0; 4]);
+        for command in default_commands(&"/".into(), &"guest".into(), password, Vec::new()) {
+            topology.apply(&command, NOW).unwrap();
+        }
+        let to_dead = PolicySpec {
+            vhost: "/".into(),
+            name: "to-dead".into(),
+            pattern: "^main$".into(),
+            apply_to: ApplyTo::Queues,
+            priority: 0,
+            definition: [("dead-letter-exchange", ""), ("dead-letter-routing-key", "dead")]
+                .map(|(key, value)| (key.into(), ParameterValue::String(value.into())))
+                .into(),
+        };
+        topology.apply(&Command::PutPolicy(to_dead), NOW).unwrap();
+        let [main, dead] = ["main", "dead"].map(|name| declare(&mut topology, name));
+        let connection = leveret_frontend::ConnectionConfig::default();
+        let seed = [7; 32];
+        let config = NodeConfig {
+            name: "rabbit@test".into(),
+            connection,
+            seed,
+            connection_max: None,
+            login_failures_max: None,
+            topology,
+            metadata: Metadata::default(),
+            membership: None,
+            meta: Arc::new(LocalConsensus::default()),
+            keeps_messages: true,
+        };
+        let node = Node::new(config, NOW);
+        node.recover(&store, None, NOW)?;
+        let [main, dead] = [main, dead].map(|id| node.queues.get(id).unwrap());
+        Ok(Self { node, store, main, dead })
+    }
+
+    /// A new node on what a crash leaves of the store.
+    fn crash(&self) -> Self {
+        Self::with(self.store.crash(0))
+    }
+
+    fn publish(&self, bodies: impl IntoIterator<Item = Vec<u8>>, persistent: bool) {
+        let mut block = Block::new();
+        for body in bodies {
+            block.push(&record(&body, persistent));
+        }
+        self.take_in(PublishBatch { block, ..PublishBatch::default() });
+    }
+
+    fn take_in(&self, incoming: PublishBatch) {
+        let mut turn = Turn::new(NOW);
+        self.node.with_queue(&self.main, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
+        self.node.finish(&mut turn);
+    }
+
+    /// Publishes a message to both queues.
+    fn publish_to_both(&self, body: &Bytes) {
+        let mut turn = Turn::new(NOW);
+        for cell in [&self.main, &self.dead] {
+            let mut incoming = PublishBatch::default();
+            incoming.block.push(&NewRecord { body: Body::Shared(body), ..record(b"", true) });
+            self.node.with_queue(cell, &mut turn, |queue, fx| queue.publish(incoming, NOW, fx));
+        }
+        self.node.finish(&mut turn);
+    }
+
+    /// Gets a message and settles it; its body.
+    fn get(&self, how: Settlement) -> Option<Vec<u8>> {
+        self.get_from(&self.main, how)
+    }
+
+    fn get_from(&self, cell: &Arc<QueueCell>, how: Settlement) -> Option<Vec<u8>> {
+        let mut turn = Turn::new(NOW);
+        let body = self.node.with_queue(cell, &mut turn, |queue, fx| {
+            let (delivery, _) = queue.get(NOW, fx)?;
+            let body = delivery.block.record(delivery.first).body().bytes().to_vec();
+            let range = SeqRange { first: delivery.first_seq, n: 1 };
+            queue.settle(&[Settle { consumer: None, range, how }], NOW, fx);
+            Some(body)
+        });
+        self.node.finish(&mut turn);
+        body
+    }
+
+    /// Writes and syncs until nothing is left; says how many batches that took.
+    fn commit(&self) -> usize {
+        let mut batches = 0;
+        while let Some(mut group) =
+            self.node.seal(Waker::noop(), &mut || self.store.allocate_slot()).unwrap()
+        {
+            if !group.batch.is_empty() {
+                let gcn = self.store.write(std::mem::take(&mut group.batch)).unwrap();
+                self.node.written(&mut group, gcn);
+                self.store.sync().unwrap();
+                batches += 1;
+            }
+            self.node.synced(group, NOW);
+        }
+        batches
+    }
+
+    fn seal(&self) -> Option<SealedGroup> {
+        self.node.seal(Waker::noop(), &mut || self.store.allocate_slot()).unwrap()
+    }
+
+    fn write(&self, mut group: SealedGroup) {
+        let gcn = self.store.write(std::mem::take(&mut group.batch)).unwrap();
+        self.node.written(&mut group, gcn);
+        self.store.sync().unwrap();
+        self.node.synced(group, NOW);
+    }
+
+    fn read_all(&self) {
+        while let Some(load) = self.node.next_load(Waker::noop()) {
+            let bytes = self.store.read_chunk(&load.key).unwrap();
+            assert!(self.node.loaded(load, Some(&bytes), NOW));
+        }
+    }
+
+    fn ready(&self) -> (u64, u64) {
+        let ready = |cell: &QueueCell| cell.queue.lock().counts().ready;
+        (ready(&self.main), ready(&self.dead))
+    }
+}
+
+fn declare(topology: &mut Topology, name: &str) -> QueueId {
+    let declare = QueueDeclare {
+        vhost: "/".into(),
+        name: name.into(),
+        server_named: false,
+        durable: true,
+        exclusive_owner: None,
+        auto_delete: false,
+        arguments: Default::default(),
+        user: "guest".into(),
+        id: None,
+    };
+    let applied = topology.apply(&Command::DeclareQueue(declare), NOW).unwrap();
+    let Outcome::QueueDeclared { queue, .. } = applied.outcome else { panic!("not declared") };
+    queue.id
+}
+
+fn record(body: &[u8], persistent: bool) -> NewRecord<'_> {
+    NewRecord {
+        address: b"\x00\x04main",
+        properties: &[0, 0],
+        persistent,
+        priority: 0,
+        expires_at: None,
+        body: Body::Inline(body),
+    }
+}
+
+fn numbers(range: std::ops::Range<u32>) -> impl Iterator<Item = Vec<u8>> {
+    range.map(|number| number.to_be_bytes().to_vec())
+}
+
+fn drained(bench: &Bench) -> Vec<u32> {
+    let number = |body: Vec<u8>| u32::from_be_bytes(body[..4].try_into().unwrap());
+    std::iter::from_fn(|| {
+        bench.get(Settlement::Ack).or_else(|| {
+            bench.read_all();
+            bench.get(Settlement::Ack)
+        })
+    })
+    .map(number)
+    .collect()
+}
+
+#[test]
+fn what_was_synced_comes_back_in_order_and_what_was_acked_does_not() {
+    let bench = Bench::new();
+    bench.publish(numbers(0..100), true);
+    bench.commit();
+    for _ in 0..10 {
+        bench.get(Settlement::Ack);
+    }
+    bench.commit();
+    bench.publish(numbers(100..150), true);
+    let after = bench.crash();
+    assert_eq!(after.ready(), (90, 0));
+    assert_eq!(drained(&after), (10..100).collect::<Vec<_>>());
+    after.commit();
+    assert_eq!(after.crash().ready(), (0, 0));
+}
+
+#[test]
+fn transient_messages_and_those_that_are_acked_at_once_touch_no_disk() {
+    let bench = Bench::new();
+    bench.publish(numbers(0..100), false);
+    assert_eq!(bench.commit(), 0);
+    assert_eq!(bench.ready(), (100, 0));
+    while bench.get(Settlement::Ack).is_some() {}
+    bench.publish(numbers(0..100), true);
+    while bench.get(Settlement::Ack).is_some() {}
+    bench.commit();
+    assert_eq!(bench.store.figures().written_bytes, 0);
+    bench.publish(numbers(0..2), false);
+    bench.commit();
+    assert_eq!(bench.crash().ready(), (0, 0));
+}
+
+#[test]
+fn a_dead_letter_is_in_one_place_whatever_the_disk_kept() {
+    let bench = Bench::new();
+    bench.publish(numbers(0..10), true);
+    bench.commit();
+    for rejected in 1..=10 {
+        bench.get(Settlement::Reject);
+        let before = bench.crash();
+        assert_eq!(before.ready(), (10 - rejected + 1, rejected - 1));
+        bench.commit();
+        assert_eq!(bench.crash().ready(), (10 - rejected, rejected));
+    }
+}
+
+#[test]
+fn what_is_too_much_for_one_group_is_written_with_the_next_ones_in_order() {
+    let bench = Bench::new();
+    for number in 0..5_u32 {
+        let mut body = vec![0; GROUP_BYTES / 2];
+        body[..4].copy_from_slice(&number.to_be_bytes());
+        bench.publish([body], true);
+    }
+    for written in [2, 4, 5] {
+        let group = bench.seal().expect("there is more");
+        assert!(group.batch.record.len() < GROUP_BYTES + 1000);
+        bench.write(group);
+        assert_eq!(drained(&bench.crash()), (0..written).collect::<Vec<_>>());
+    }
+    assert_eq!(drained(&bench), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn a_full_group_takes_dead_letters_that_are_on_their_way() {
+    let bench = Bench::new();
+    bench.publish(numbers(0..1), true);
+    bench.commit();
+    let hold = bench.node.journal.hold();
+    bench.publish([vec![0; GROUP_BYTES]], true);
+    bench.get(Settlement::Reject);
+    drop(hold);
+    bench.publish(numbers(0..1), true);
+    bench.write(bench.seal().expect("something was published"));
+    assert_eq!(bench.crash().ready(), (1, 1));
+    bench.commit();
+    assert_eq!(bench.crash().ready(), (2, 1));
+}
+
+#[test]
+fn a_turn_that_is_cut_short_with_a_dead_letter_on_its_way_holds_up_nobody() {
+    let bench = Bench::new();
+    bench.publish(numbers(0..1), true);
+    bench.commit();
+    let mut turn = Turn::new(NOW);
+    bench.node.with_queue(&bench.main, &mut turn, |queue, fx| {
+        let (delivery, _) = queue.get(NOW, fx).expect("it is there");
+        let range = SeqRange { first: delivery.first_seq, n: 1 };
+        queue.settle(&[Settle { consumer: None, range, how: Settlement::Reject }], NOW, fx);
+    });
+    assert_eq!(bench.node.journal.open.lock().holds, 1);
+    // As a panic does.
+    drop(turn);
+    assert_eq!(bench.node.journal.open.lock().holds, 0);
+    assert_eq!(bench.commit(), 1);
+}
+
+#[test]
+fn dead_letters_that_never_end_do_not_keep_a_group_from_the_disk() {
+    let bench = Bench::new();
+    bench.publish(numbers(0..2), true);
+    bench.commit();
+    let journal = &bench.node.journal;
+    let hold = journal.hold();
+    bench.get(Settlement::Reject);
+    std::thread::scope(|threads| {
+        let sealed = threads.spawn(|| bench.seal().expect("a message was rejected"));
+        while !journal.closing.load(Ordering::Relaxed) {
+            std::thread::yield_now();
+        }
+        // A turn that would hold the group as well comes after it, unless that takes too long.
+        let next = threads.spawn(|| bench.get(Settlement::Reject));
+        drop(hold);
+        bench.write(sealed.join().unwrap());
+        next.join().unwrap();
+    });
+    assert!(!journal.closing.load(Ordering::Relaxed));
+    bench.commit();
+    assert_eq!(bench.crash().ready(), (0, 2));
+}
+
+#[test]
+fn confirms_of_persistent_messages_wait_for_the_disk_and_others_do_not() {
+    let bench = Bench::new();
+    let peer = Peer { address: "test".into(), loopback: true, ..Peer::default() };
+    let _session = bench.node.open_session::<Connection>(
+        peer,
+        Endpoints { local: "test".into(), tls: None },
+        NOW,
+    );
+    let handle = bench.node.connections.all().remove(0);
+    let channel = ChannelKey { connection: handle.id, number: 1, incarnation: 1 };
+    let confirmed = || {
+        let mut mail = Mail::default();
+        handle.mailbox.drain(&mut mail, Waker::noop());
+        let n = |event: &Event| match event {
+            Event::Settled(settled) => settled.n,
+            other => panic!("{other:?}"),
+        };
+        mail.events.iter().map(n).sum::<u32>()
+    };
+    for persistent in [false, true] {
+        let mut incoming = PublishBatch::default();
+        incoming.block.push(&record(b"body", persistent));
+        let run = ConfirmRun { first_record: 0, n: 1, channel, first_tag: 1 };
+        incoming.confirms.push(run);
+        bench.take_in(incoming);
+        assert_eq!(confirmed(), u32::from(!persistent));
+        let group = bench.node.seal(Waker::noop(), &mut || bench.store.allocate_slot()).unwrap();
+        assert_eq!(group.is_some(), persistent);
+        assert_eq!(confirmed(), 0);
+        if let Some(group) = group {
+            bench.node.synced(group, NOW);
+            assert_eq!(confirmed(), 1);
+        }
+    }
+}
+
+#[test]
+fn the_window_stays_bounded_and_what_outlives_it_is_kept() {
+    let bench = Bench::new();
+    bench.node.set_window(16 << 20);
+    for round in 0..100_u32 {
+        let mut body = vec![0; 64 * 1024];
+        body[..4].copy_from_slice(&round.to_be_bytes());
+        bench.publish(std::iter::repeat_n(body, 16), true);
+        bench.commit();
+        if round % 4 == 3 {
+            for _ in 0..16 {
+                bench.get(Settlement::Ack);
+            }
+            bench.commit();
+        }
+    }
+    let figures = bench.store.figures();
+    // With so much before them the newest are not going to be consumed soon.
+    assert!(figures.window_bytes < 4 << 20, "{figures:?}");
+    assert!(figures.chunks > 0, "{figures:?}");
+    let after = bench.crash();
+    assert_eq!(after.ready(), (1200, 0));
+    let left = drained(&after);
+    assert_eq!(left, drained(&bench));
+    assert_eq!((left.len(), left[0], left[1199]), (1200, 25, 99));
+    after.commit();
+    assert_eq!(after.crash().ready(), (0, 0));
+}
+
+#[test]
+fn chunks_that_are_written_beside_later_groups_lose_nothing() {
+    let bench = Bench::new();
+    bench.node.set_window(1 << 20);
+    let publish = |number: u32| {
+        let mut body = vec![0; 256 * 1024];
+        body[..4].copy_from_slice(&number.to_be_bytes());
+        bench.publish([body], true);
+    };
+    let mut next = 0;
+    let chunks = loop {
+        (next..next + 8).for_each(&publish);
+        next += 8;
+        let mut group = bench.seal().expect("something was published");
+        let chunks = bench.node.split_checkpoints(&mut group);
+        bench.write(group);
+        if let Some(chunks) = chunks {
+            break chunks;
+        }
+        assert!(next < 100, "nothing leaves the window");
+    };
+    assert!(!chunks.batch.chunks.is_empty() && chunks.batch.record.is_empty());
+    // Groups go on, with ops and nothing else, whatever else there is to do.
+    for _ in 0..20 {
+        publish(next);
+        next += 1;
+        assert_eq!(bench.get(Settlement::Ack).map(|body| body.len()), Some(256 * 1024));
+        bench.node.limit_memory(1 << 20);
+        assert!(bench.node.journal.memory_pressure.load(Ordering::Relaxed), "publishers rest");
+        let group = bench.seal().expect("something was published");
+        assert!(group.batch.is_record_only());
+        bench.write(group);
+    }
+    assert!(bench.seal().is_none(), "checkpoints wait for those before");
+    let expected: Vec<u32> = (20..next).collect();
+    assert_eq!(drained(&bench.crash()), expected, "without them");
+    bench.write(chunks);
+    assert_eq!(drained(&bench.crash()), expected, "with them");
+    bench.node.checkpoints_synced();
+    assert!(bench.commit() > 0, "what had to wait");
+    assert_eq!(drained(&bench.crash()), expected);
+}
+
+#[test]
+fn what_is_consumed_soon_is_retired_soon_and_never_written_again() {
+    let bench = Bench::new();
+    for round in 0..30_u32 {
+        let mut body = vec![0; 64 * 1024];
+        body[..4].copy_from_slice(&round.to_be_bytes());
+        bench.publish(std::iter::repeat_n(body, 16), true);
+        bench.commit();
+        while bench.ready().0 > 3 {
+            bench.get(Settlement::Ack);
+        }
+        bench.commit();
+    }
+    let figures = bench.store.figures();
+    assert!(figures.window_bytes < 10 << 20 && figures.chunks == 0, "{figures:?}");
+    let after = bench.crash();
+    assert_eq!(drained(&after), [29, 29, 29]);
+    after.commit();
+    assert_eq!(after.crash().ready(), (0, 0));
+}
+
+#[test]
+fn memory_is_freed_and_messages_come_back_from_disk() {
+    for persistent in [true, false] {
+        let bench = Bench::new();
+        for round in 0..64_u32 {
+            let mut body = vec![0; 16 * 1024];
+            body[..4].copy_from_slice(&round.to_be_bytes());
+            bench.publish(std::iter::repeat_n(body, 16), persistent);
+        }
+        bench.commit();
+        let before = bench.main.queue.lock().memory();
+        bench.node.journal.request_paging(before);
+        bench.commit();
+        let after = bench.main.queue.lock().memory();
+        assert!(after < before / 4, "{before} bytes before, {after} after");
+        assert_eq!(bench.ready(), (1024, 0));
+        let numbers = drained(&bench);
+        assert!(numbers.is_sorted() && numbers.len() == 1024, "{} came back", numbers.len());
+    }
+}
+
+#[test]
+fn a_large_body_that_two_queues_have_is_written_once_and_each_can_lose_it() {
+    let bench = Bench::new();
+    let bodies = [7, 8].map(|byte| Bytes::from(vec![byte; 1 << 20]));
+    bodies.iter().for_each(|body| bench.publish_to_both(body));
+    bench.commit();
+    let written = bench.store.figures().written_bytes;
+    assert!((2 << 20..3 << 20).contains(&written), "{written} bytes");
+    bench.node.limit_memory(3 << 20);
+    assert_eq!(bench.commit(), 0, "in memory they are once, too");
+    let both = [&bench.main, &bench.dead];
+    bench.node.journal.request_paging(8 << 20);
+    bench.commit();
+    assert_eq!(both.map(|cell| cell.queue.lock().paged_out().0), [2, 2]);
+    // The queue that has them in its own ops is done with the first.
+    assert_eq!(bench.get(Settlement::Ack), None, "it is on its way");
+    bench.read_all();
+    assert_eq!(bench.get(Settlement::Ack).as_deref(), Some(&bodies[0][..]));
+    bench.commit();
+    let after = bench.crash();
+    assert_eq!(after.ready(), (1, 2));
+    let get = |cell: &Arc<QueueCell>| {
+        let got = after.get_from(cell, Settlement::Ack);
+        got.or_else(|| {
+            after.read_all();
+            after.get_from(cell, Settlement::Ack)
+        })
+    };
+    for body in &bodies {
+        assert_eq!(get(&after.dead).as_deref(), Some(&body[..]));
+    }
+    assert_eq!(get(&after.main).as_deref(), Some(&bodies[1][..]));
+}
+
+#[test]
+fn what_the_log_has_is_not_written_again_after_a_restart() {
+    let bench = Bench::new();
+    let body = Bytes::from(vec![7; 1 << 20]);
+    bench.publish_to_both(&body);
+    bench.commit();
+    let after = bench.crash();
+    after.node.journal.request_paging(8 << 20);
+    let group = after.seal().expect("memory is to be freed");
+    let (chunks, written) = (group.batch.chunks.len(), group.batch.bytes());
+    assert!(chunks == 2 && written < 10_000, "{chunks} chunks, {written} bytes");
+    after.write(group);
+    for cell in [&after.main, &after.dead] {
+        assert_eq!(after.get_from(cell, Settlement::Ack), None, "it is on its way");
+        after.read_all();
+        assert_eq!(after.get_from(cell, Settlement::Ack).as_deref(), Some(&body[..]));
+    }
+}
+
+#[test]
+fn a_queue_of_which_nothing_can_leave_memory_keeps_what_comes_later() {
+    let bench = Bench::new();
+    bench.publish([vec![0; 512 * 1024]], false);
+    let consumer = ConsumerSpec {
+        id: ConsumerId(1),
+        channel: ChannelKey::default(),
+        tag: "tag".into(),
+        no_ack: false,
+        exclusive: false,
+        prefetch: 1,
+        priority: 0,
+        channel_credit: None,
+        read: Default::default(),
+        arguments: Table::default(),
+        user: "guest".into(),
+    };
+    // It never takes what is assigned to it, so that has to stay.
+    bench.main.queue.lock().consume(consumer, NOW, &mut Effects::default()).unwrap();
+    bench.node.journal.request_paging(1 << 20);
+    bench.commit();
+    bench.publish(numbers(0..1), true);
+    bench.commit();
+    assert_eq!(drained(&bench.crash()), [0]);
+}
+
+#[test]
+fn a_deleted_queue_leaves_nothing_behind() {
+    let bench = Bench::new();
+    bench.publish(numbers(0..100), true);
+    bench.commit();
+    let meta = bench.node.queue_meta(bench.main.id).unwrap();
+    bench.node.propose(Node::delete_command(&meta), NOW, Box::new(|_| {})).unwrap().unwrap();
+    bench.commit();
+    let mut slots = 0;
+    bench.store.crash(0).checkpoints(&mut |_, _| slots += 1).unwrap();
+    assert_eq!(slots, 0);
+}
+
+#[test]
+fn chunks_that_nothing_needs_are_removed_although_nothing_else_happens() {
+    let bench = Bench::new();
+    for round in 0..64_u32 {
+        let mut body = vec![0; 16 * 1024];
+        body[..4].copy_from_slice(&round.to_be_bytes());
+        bench.publish(std::iter::repeat_n(body, 16), true);
+    }
+    bench.commit();
+    bench.node.limit_memory(1);
+    bench.commit();
+    assert!(bench.store.figures().chunks > 0);
+    assert_eq!(drained(&bench).len(), 1024);
+    bench.commit();
+    for _ in 0..100 {
+        bench.node.limit_memory(usize::MAX);
+        bench.commit();
+    }
+    assert_eq!(bench.store.figures().chunks, 0);
+}

@@ -1,0 +1,190 @@
+//! The event exchange: whether anything is bound to it, and what is published there then. While nothing is, an event
+//! costs one look at a flag.
+
+mod cluster;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use leveret_cluster::ids::NodeId;
+use leveret_engine::command::Change;
+use leveret_engine::event::clients::{ClientInfo, ConsumerInfo};
+use leveret_engine::event::{EVENT_EXCHANGE, EVENT_VHOST, Event, EventMessage};
+use leveret_engine::{ConsumerSpec, HandOver, QueueId, QueueMeta, Topology};
+use leveret_frontend::ConnectionEnd;
+
+use crate::node::Node;
+use crate::routing::InternalMessage;
+use crate::state::{ConnectionDetails, ConnectionHandle, Turn, node_of_id};
+
+pub use self::cluster::{ClusterEventBatch, PendingClusterEvent};
+pub(crate) use self::cluster::{Operators, forgotten};
+
+/// Whether anybody wants to hear of events. Written with the topology locked, read by everybody.
+#[derive(Debug, Default)]
+pub(crate) struct Watched {
+    listened: AtomicBool,
+}
+
+impl Watched {
+    /// Looks at what the topology says.
+    pub(crate) fn update(&self, topology: &Topology) {
+        let vhost = topology.vhost(EVENT_VHOST);
+        let bound = vhost.is_some_and(|vhost| vhost.bindings_from(EVENT_EXCHANGE).next().is_some());
+        self.listened.store(bound, Ordering::Relaxed);
+    }
+
+    /// Whether anybody wants to hear of events.
+    #[inline]
+    pub(crate) fn is_listened(&self) -> bool {
+        self.listened.load(Ordering::Relaxed)
+    }
+}
+
+impl Node {
+    pub(crate) fn publish_notice(
+        &self,
+        vhost: &str,
+        notice: Option<EventMessage>,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(EventMessage { exchange, key, block }) = notice else { return };
+        self.send_diagnostic(
+            vhost,
+            &InternalMessage { exchange, keys: &[&key], block: &block },
+            turn,
+        );
+    }
+
+    /// Tells whoever listens what happened.
+    pub(crate) fn publish_event(&self, event: Event, turn: &mut Turn<'_>) {
+        let notice = event.into_message(turn.now);
+        self.publish_notice(EVENT_VHOST, notice, turn);
+    }
+
+    /// Tells what a client does, if anybody listens.
+    pub(crate) fn publish_client_event(
+        &self,
+        handle: &ConnectionHandle,
+        turn: &mut Turn<'_>,
+        event: impl FnOnce(&ClientInfo<'_>) -> Event,
+    ) {
+        if self.watched.is_listened()
+            && let Some(shape) = handle.details()
+        {
+            self.publish_event(event(&self.facts(&shape, handle)), turn);
+        }
+    }
+
+    /// A client has ended a consumer. Its own node tells that, whichever leads the queue.
+    pub(crate) fn consumer_cancelled(
+        &self,
+        handle: &ConnectionHandle,
+        (queue, spec): (QueueId, &ConsumerSpec),
+        hand_over: HandOver,
+        turn: &mut Turn<'_>,
+    ) {
+        if let Some(queue) = self.queue_if_listened(queue) {
+            self.publish_client_event(handle, turn, |client| {
+                client.cancelled(&queue.name, spec, &queue.settings, hand_over)
+            });
+        }
+    }
+
+    /// A queue, if anybody wants to hear of it.
+    pub(crate) fn queue_if_listened(&self, queue: QueueId) -> Option<Arc<QueueMeta>> {
+        if self.watched.is_listened() { self.queue_meta(queue) } else { None }
+    }
+
+    /// A consumer goes with its queue, which was led here. What its channel tells is told by the node of that.
+    pub(crate) fn consumer_lost_queue(
+        &self,
+        (meta, spec): (&QueueMeta, &ConsumerSpec),
+        by: Option<&str>,
+        turn: &mut Turn<'_>,
+    ) {
+        let (connection, queue) = (spec.channel.connection, &meta.name);
+        let node = &self.name_or_own(Some(node_of_id(connection.0)));
+        let consumer = ConsumerInfo { node, vhost: &meta.vhost, queue, spec };
+        if let Some(event) = consumer.queue_deleted(&meta.settings, by) {
+            self.publish_event(event, turn);
+        }
+        if let Some(handle) = self.connections.get(connection) {
+            self.publish_client_event(&handle, turn, |client| {
+                client.cancelled_by_broker(queue, spec)
+            });
+        }
+    }
+
+    /// The node that the events of changes name: the leader of a queue that is new, or this one.
+    pub(crate) fn node_of_events(&self, changes: &[Change]) -> Arc<str> {
+        self.name_or_own(changes.iter().find_map(|change| match change {
+            Change::QueueAdded(queue) => Some(self.peers.metadata().queue(queue.id)?.leader?.node),
+            _ => None,
+        }))
+    }
+
+    fn name_or_own(&self, node: Option<NodeId>) -> Arc<str> {
+        let metadata = self.peers.metadata();
+        let known = self.membership().and(node).and_then(|node| metadata.node(node));
+        Arc::clone(known.map_or(&self.name, |node| &node.name))
+    }
+
+    fn facts<'a>(
+        &'a self,
+        shape: &'a ConnectionDetails,
+        handle: &'a ConnectionHandle,
+    ) -> ClientInfo<'a> {
+        let info = &shape.connection;
+        ClientInfo {
+            id: handle.id,
+            peer: &info.peer,
+            local: &handle.endpoints.local,
+            user: &info.user,
+            vhost: &info.vhost,
+            mechanism: info.mechanism,
+            tls: handle.endpoints.tls.is_some(),
+            properties: &info.client_properties,
+            heartbeat: info.heartbeat,
+            frame_max: info.frame_max,
+            channel_max: info.channel_max,
+            connected_at: info.connected_at,
+            node: &self.name,
+        }
+    }
+
+    /// A client has logged in and opened its vhost.
+    pub(crate) fn connection_opened(
+        &self,
+        handle: &ConnectionHandle,
+        user: &str,
+        vhost: &str,
+        turn: &mut Turn<'_>,
+    ) {
+        self.publish_client_event(handle, turn, |client| {
+            ClientInfo { user, vhost, ..*client }.logged_in()
+        });
+        self.publish_client_event(handle, turn, |client| {
+            ClientInfo { user, vhost, ..*client }.connected()
+        });
+    }
+
+    /// A client is gone, or was not let in.
+    pub(crate) fn connection_ended(
+        &self,
+        handle: &ConnectionHandle,
+        end: &ConnectionEnd,
+        was_open: bool,
+        turn: &mut Turn<'_>,
+    ) {
+        let refused = matches!(end, ConnectionEnd::LoginRefused { .. });
+        if let ConnectionEnd::LoginRefused { user, reason } = end {
+            self.publish_client_event(handle, turn, |client| {
+                ClientInfo { user, ..*client }.login_refused(reason)
+            });
+        }
+        if refused || was_open {
+            self.publish_client_event(handle, turn, |client| client.disconnected());
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Appends a queue's ops to its replication log and applies the effects of that log.
+//!
+//! Everything here runs under the queue's lock, so all replicas see the ops in one order.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::metadata::ClusterCommand;
+use leveret_cluster::replication;
+use leveret_cluster::replication::stored::LogWrite;
+use leveret_cluster::replication::{
+    FatalError, RecoveredReplica, Replica, ReplicaEvent, ReplicaMessage, WriteTicket,
+};
+use leveret_engine::queue::Queue;
+use leveret_engine::{Effects, QueueId, Timestamp};
+use parking_lot::MutexGuard;
+
+use crate::node::Node;
+use crate::state::{Membership, QueueCell, ReplicaDriver, ReplicaWrite};
+
+/// Bytes of what copies tell another node in one frame, at most, unless one message has more: a mirror that comes back may lack
+/// more than a frame can have.
+pub(crate) const FRAME_BYTES_MAX: usize = 4 << 20;
+
+impl Node {
+    /// Takes the ops that a queue has emitted into its log. The caller holds the queue's lock.
+    pub(crate) fn log_ops(
+        &self,
+        cell: &Arc<QueueCell>,
+        queue: &mut Queue,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let mut place = cell.replica.lock();
+        let Some(driver) = place.as_mut() else {
+            // It has just been given up.
+            return fx.ops.clear();
+        };
+        // What becomes visible at once may let the queue emit more.
+        while !fx.ops.is_empty() {
+            let mut effects = replication::Effects::default();
+            for logged in fx.ops.drain(..) {
+                driver.append(&logged, now, &mut effects);
+            }
+            self.apply_replica_effects(cell, driver, queue, effects, now, fx);
+        }
+        if driver.is_log_unneeded() {
+            self.end_replica(cell, &mut place, queue, now, fx);
+        }
+    }
+
+    /// Does what a copy wants done.
+    pub(crate) fn apply_replica_effects(
+        &self,
+        cell: &Arc<QueueCell>,
+        driver: &mut ReplicaDriver,
+        queue: &mut Queue,
+        effects: replication::Effects,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let replication::Effects { writes, mut sends, alterations, supplies, happened, fatal } =
+            effects;
+        if let Some(fatal) = fatal {
+            return self.stop_for(fatal);
+        }
+        if happened.iter().any(|it| matches!(it, ReplicaEvent::Quarantined { .. })) {
+            self.journal.quarantine(cell);
+        }
+        let kept = driver.journal_writes(writes, &happened, cell.journal.slot().is_some());
+        let again = driver.needs_rebuild(&kept);
+        if !kept.is_empty() {
+            let group = self.journal.append_replica(cell, kept, driver.written_upto());
+            if again {
+                cell.replica.count_rebuild();
+                self.replicas.rebuilds.lock().insert(cell.id, (Arc::clone(cell), group));
+                self.journal.request_tasks();
+            }
+        }
+        driver.incoming.iter_mut().for_each(|incoming| incoming.answer(&mut sends));
+        if driver.awaits_checkpoint() && happened.iter().any(begins_snapshot) {
+            self.request_snapshot(cell);
+        }
+        let committed = happened
+            .iter()
+            .any(|it| matches!(it, ReplicaEvent::Committed(_) | ReplicaEvent::Final));
+        for happened in happened {
+            if happened == ReplicaEvent::Deposed {
+                let had = queue.unacked_ranges();
+                driver.note_stood_down(had.clone(), now);
+                // Where the record says so, they have been led away.
+                if self.leads(cell.id) {
+                    driver.note_local_unacked(self.remote.locally_unacked(cell.id, had));
+                }
+            }
+            driver.apply_event(queue, happened, now, fx);
+        }
+        if driver.has_unreadable_entry {
+            return self.stop_for(FatalError::UnreadableEntry { queue: cell.id });
+        }
+        driver.update_delivery(queue, self.replicas.lease_until(), now, fx);
+        if committed && driver.outgoing.as_ref().is_some_and(|sending| sending.waits_for_commit()) {
+            self.journal.request_checkpoints();
+        }
+        self.send_messages(cell.id, sends);
+        for alteration in alterations {
+            // The record tells whether it was done; until then it is asked for again.
+            self.propose_cluster_command(ClusterCommand::Alter(alteration), now, Box::new(|_| {}));
+        }
+        if !supplies.is_empty() {
+            driver.outgoing.get_or_insert_default().request(supplies);
+            self.replicas.snapshots.lock().insert(cell.id, Arc::clone(cell));
+            self.journal.request_tasks();
+        }
+        if driver.count_in_flight() && !self.replicas.snapshots.lock().is_empty() {
+            self.journal.request_tasks();
+        }
+        driver.repeat_window(queue, fx);
+        if committed && let Some(effects) = driver.note_oldest(queue, now) {
+            self.apply_replica_effects(cell, driver, queue, effects, now, fx);
+        }
+    }
+
+    pub(crate) fn send_messages(&self, queue: QueueId, sends: Vec<(NodeId, ReplicaMessage)>) {
+        for (to, messages) in frames_of(sends) {
+            self.peers.links.send_replication(to, queue, messages);
+        }
+    }
+
+    pub(crate) fn new_replica(
+        &self,
+        queue: QueueId,
+        me: Membership,
+        recovered: RecoveredReplica,
+    ) -> Replica {
+        let last = WriteTicket(self.replicas.last_ticket.load(Ordering::Relaxed));
+        Replica::new(queue, me.node, me.incarnation, recovered).with_tickets_after(last)
+    }
+
+    /// Takes the copy of a queue away, if there is one.
+    pub(crate) fn take_driver(
+        &self,
+        cell: &QueueCell,
+        place: &mut Option<Box<ReplicaDriver>>,
+    ) -> Option<Box<ReplicaDriver>> {
+        let driver = place.take()?;
+        cell.replica.set_present(false);
+        let (_, WriteTicket(last)) = driver.written_upto();
+        self.replicas.last_ticket.fetch_max(last, Ordering::Relaxed);
+        Some(driver)
+    }
+
+    /// No other node has a copy any more, and what the log says is done.
+    pub(crate) fn end_replica(
+        &self,
+        cell: &Arc<QueueCell>,
+        place: &mut MutexGuard<'_, Option<Box<ReplicaDriver>>>,
+        queue: &mut Queue,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        let Some(driver) = self.take_driver(cell, place) else { return };
+        let (reign, sessions) = driver.producer_states();
+        self.remote.take_log_over(cell.id, reign, sessions);
+        self.store_all_positions(cell);
+        self.journal.append_replica(
+            cell,
+            vec![ReplicaWrite::Log(LogWrite::Ends)],
+            driver.written_upto(),
+        );
+        queue.set_replicated(false, now, fx);
+        match self.leads(cell.id) {
+            true => queue.set_delivery_enabled(true, now, fx),
+            // Nobody does, while its node is not heard of.
+            false => queue.pause(),
+        }
+    }
+}
+
+/// Whether a copy begins to come.
+fn begins_snapshot(happened: &ReplicaEvent) -> bool {
+    matches!(happened, ReplicaEvent::Received(part) if part.part == 0)
+}
+
+/// Messages that go to a node together, in their order.
+pub(crate) fn frames_of(
+    sends: Vec<(NodeId, ReplicaMessage)>,
+) -> Vec<(NodeId, Vec<ReplicaMessage>)> {
+    let mut frames: Vec<(NodeId, usize, Vec<ReplicaMessage>)> = Vec::new();
+    for (to, message) in sends {
+        let bytes = message.byte_len();
+        let last = frames.iter_mut().rfind(|(node, ..)| *node == to);
+        match last.filter(|(_, has, _)| *has + bytes <= FRAME_BYTES_MAX) {
+            Some((_, has, messages)) => {
+                *has += bytes;
+                messages.push(message);
+            }
+            None => frames.push((to, bytes, vec![message])),
+        }
+    }
+    frames.into_iter().map(|(to, _, messages)| (to, messages)).collect()
+}

@@ -1,0 +1,46 @@
+//! Disconnects the clients that read a non-durable queue of this node, once the node learns that it was fenced.
+//!
+//! Peers do not route to the queues of a fenced node, and go on confirming publishes. A subscriber that stayed connected would
+//! miss those messages without knowing.
+
+use std::collections::BTreeSet;
+
+use leveret_engine::ConnectionId;
+use leveret_frontend::Event;
+
+use crate::node::Node;
+use crate::state::is_created_by;
+
+/// The reply text that such a client gets, with code 320.
+pub(crate) const FENCED_TEXT: &str = "this node was cut off from its cluster; its exclusive and \
+                                      non-durable queues may have missed messages";
+
+impl Node {
+    /// Closes the connections that own, consume from or poll a non-durable queue of this node.
+    pub(super) fn disconnect_subscribers(&self) {
+        let Some(me) = self.membership() else { return };
+        let cells = self.queues.all();
+        let mut readers = BTreeSet::<ConnectionId>::new();
+        let mut n_queues = 0;
+        for cell in cells.iter().filter(|cell| is_created_by(cell.id, me.incarnation)) {
+            n_queues += 1;
+            readers.extend(self.queue_meta(cell.id).and_then(|meta| meta.exclusive_owner));
+            let queue = cell.queue.lock();
+            readers.extend(queue.consumers().map(|view| view.spec.channel.connection));
+        }
+        if n_queues == 0 {
+            return;
+        }
+        let mut handles = self.connections.all();
+        handles.retain(|handle| readers.contains(&handle.id) || handle.polls_transient());
+        tracing::warn!(
+            n_queues,
+            n_connections = handles.len(),
+            "this node was unreachable for longer than cluster.node_timeout; its non-durable queues may have missed messages, \
+             and their clients are disconnected"
+        );
+        for handle in handles {
+            handle.mailbox.post(Event::forced_close(FENCED_TEXT));
+        }
+    }
+}

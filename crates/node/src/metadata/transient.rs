@@ -1,0 +1,362 @@
+//! Keeps the non-durable topology of this node in step with its clients, the Raft log and its peers.
+//!
+//! Queues go with their node; exchanges and bindings stay as long as any node does. Every change passes through the
+//! [`Registry`], under the topology's write lock, so a publisher never sees half of one. Peers are told by
+//! [gossip](super::gossip), or at feature level 0 by plain commands.
+//!
+//! Lock order: the topology, then [`Transients`], then the acknowledgements of [`super::known`].
+
+mod expected;
+mod gossip;
+mod registry;
+
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::metadata::{ClusterCommand, FeatureLevel, Metadata, NodeState};
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::TransientUpdate;
+use leveret_cluster::wire::routing::LogPosition;
+use leveret_engine::{
+    Applied, Change, Command, Destination, QueueId, QueueMeta, Timestamp, Topology,
+};
+
+use self::expected::Expected;
+use self::gossip::Gossip;
+use self::registry::{Member, Registry};
+use crate::node::Node;
+use crate::state::{Leads, Membership, is_created_by};
+
+#[cfg(test)]
+pub(crate) use self::expected::EXPECTED_MS;
+
+/// The non-durable topology of the cluster as this node has it, and the state of its exchange with peers.
+#[derive(Default)]
+pub(crate) struct Transients {
+    pub(super) registry: Registry,
+    pub(super) gossip: Gossip,
+    pub(super) expected: Expected,
+    is_fenced: bool,
+    /// Whether a snapshot was installed whose log position is not known yet.
+    is_restored: bool,
+    lease_until: Timestamp,
+}
+
+/// One change of the non-durable topology, with the topology locked.
+pub(crate) struct RegistryUpdate<'a> {
+    node: &'a Node,
+    me: Membership,
+    now: Timestamp,
+    pub(super) topology: &'a mut Topology,
+    pub(super) state: &'a mut Transients,
+    /// The changes of the routing table so far.
+    changes: Vec<Change>,
+}
+
+impl RegistryUpdate<'_> {
+    /// Brings the routing table in line with the registry, and tells the peers of this node's own changes.
+    pub(super) fn reconcile(&mut self) {
+        let changes = self.state.registry.reconcile(self.topology, self.now);
+        if let Some(delta) = self.state.registry.close_batch() {
+            let number = self.node.remote.next_number();
+            assert_eq!(number, delta.batch, "batches and acknowledgements share their numbers");
+            self.node.send_delta(self.state, &delta);
+        }
+        self.send_own_queues(&changes);
+        self.changes.extend(changes);
+    }
+
+    /// A client of this node has changed the routing table.
+    pub(crate) fn local(&mut self, command: &Command, applied: &Applied) {
+        self.state.registry.record_local(self.topology, command, applied);
+        if !self.state.registry.is_replicated() {
+            let mut commands = applied.peer_commands(command, |queue| self.owns(queue));
+            if let (Command::Bind(spec), true) = (command.inner(), commands.is_empty())
+                && !self.topology.has_durable_ends(spec)
+            {
+                // A repeated bind waits for the peers as well.
+                commands.push(command.inner().clone());
+            }
+            if let Some(Command::Bind(spec)) = commands.last() {
+                commands.splice(..0, self.topology.binding_prerequisite(spec));
+            }
+            self.node.send_legacy_commands(&commands);
+        }
+    }
+
+    /// A Raft command of the topology, proposed on `from`, was applied or refused.
+    pub(crate) fn committed(&mut self, command: &Command, from: NodeId, applied: Option<&Applied>) {
+        self.advance(Registry::count_command);
+        if let Some(applied) = applied {
+            let is_own = from == self.me.node;
+            self.state.registry.record_committed(self.topology, (command, is_own), applied);
+            self.send_own_queues(&applied.changes);
+        }
+    }
+
+    /// A Raft command about nodes or replicas was applied. Returns whether it has fenced this node.
+    pub(crate) fn cluster_changed(&mut self, command: &ClusterCommand) -> bool {
+        self.advance(Registry::count_command);
+        if let ClusterCommand::Fence { node, incarnation, lease_over: false } = *command
+            && self.node.with_metadata(|all| is_fenced(all, node))
+        {
+            self.state.expected.note_early_fence(incarnation, self.now);
+        }
+        let was_fenced = self.state.is_fenced;
+        self.follow_metadata();
+        let is_newly_fenced = self.state.is_fenced && !was_fenced;
+        if is_newly_fenced {
+            self.resync();
+        } else if was_fenced && !self.state.is_fenced {
+            self.resend_all();
+        }
+        is_newly_fenced
+    }
+
+    /// A snapshot was installed by these commands. This node may have been fenced in the part of the log that it replaces.
+    pub(crate) fn restored(&mut self, steps: &[(Command, Applied)]) {
+        self.advance(Registry::count_command);
+        for (command, applied) in steps {
+            self.state.registry.record_committed(self.topology, (command, false), applied);
+            self.send_own_queues(&applied.changes);
+        }
+        self.state.is_restored = true;
+        self.resync();
+        self.follow_metadata();
+        self.resend_all();
+    }
+
+    /// The Raft log is applied up to the end of an entry.
+    pub(crate) fn entry_applied(&mut self, index: u64) {
+        self.advance(|registry| registry.advance(LogPosition { entry: index + 1, commands: 0 }));
+        if std::mem::take(&mut self.state.is_restored) {
+            self.resync();
+        }
+    }
+
+    fn advance(&mut self, advance: impl FnOnce(&mut Registry)) {
+        let was_blocked = self.state.registry.is_any_blocked();
+        advance(&mut self.state.registry);
+        self.state.gossip.owes_acks |= was_blocked && !self.state.registry.is_any_blocked();
+    }
+
+    /// Follows the nodes and the feature level of the Raft state.
+    fn follow_metadata(&mut self) {
+        let (members, is_fenced) =
+            self.node.with_metadata(|all| (members(all), is_fenced(all, self.me.node)));
+        self.state.is_fenced = is_fenced;
+        let has_changed = self.state.registry.set_members(members);
+        let begins =
+            self.node.feature_level() >= FeatureLevel::V1 && !self.state.registry.is_replicated();
+        if begins {
+            self.reconcile();
+            self.state.registry.begin_replication(self.topology, self.node.remote.next_number());
+            self.node.remote.begin_relayed_acks();
+        }
+        if has_changed || begins {
+            self.reconcile();
+            self.node.update_expected(self.state);
+            self.node.introduce(self.state);
+        }
+    }
+
+    /// Peers have answered changes without waiting for this node: it serves no client until it has their state again.
+    fn resync(&mut self) {
+        self.state.gossip.since = self.state.registry.position();
+        self.node.remote.forget_acks();
+    }
+
+    /// At feature level 0, peers forget the queues of a fenced node.
+    fn resend_all(&mut self) {
+        if !self.state.registry.is_replicated() {
+            self.reconcile();
+            self.node.connected_nodes().into_iter().for_each(|node| self.send_all(node));
+        }
+    }
+
+    fn send_all(&self, node: NodeId) {
+        let commands = self.topology.transient_commands(|queue| self.owns(queue));
+        let number = self.node.remote.last_sent();
+        self.node
+            .send_frame(node, Frame::Transient(TransientUpdate { all: true, number, commands }));
+    }
+
+    /// At feature level 0, tells the peers of queues of this node that came or went without a command of a client.
+    fn send_own_queues(&self, changes: &[Change]) {
+        if self.state.registry.is_replicated() || changes.is_empty() {
+            return;
+        }
+        let told = changes.iter().filter_map(|change| match change {
+            Change::QueueAdded(queue) if self.owns(queue) => {
+                Some(Command::DeclareQueue(queue.declaration()))
+            }
+            Change::QueueRemoved(queue) if self.owns(queue) => Some(Node::delete_command(queue)),
+            _ => None,
+        });
+        self.node.send_legacy_commands(&told.collect::<Vec<_>>());
+    }
+
+    fn owns(&self, queue: &QueueMeta) -> bool {
+        is_created_by(queue.id, self.me.incarnation)
+    }
+}
+
+impl Node {
+    /// Sets up the registry of a node that starts.
+    pub(crate) fn open_transients(&self, now: Timestamp) {
+        let Some(me) = self.membership() else { return };
+        self.remote.transients.lock().registry = Registry::new(me.incarnation, Vec::new());
+        self.change_transients(now, |update| update.follow_metadata());
+    }
+
+    /// Runs `work` on the registry and reconciles the routing table, which the caller has locked. Returns the changes of the
+    /// table, for the caller to act on. Does nothing on a standalone broker.
+    pub(crate) fn with_transients(
+        &self,
+        topology: &mut Topology,
+        now: Timestamp,
+        work: impl FnOnce(&mut RegistryUpdate<'_>),
+    ) -> Vec<Change> {
+        let Some(me) = self.membership() else { return Vec::new() };
+        let state = &mut *self.remote.transients.lock();
+        let mut update =
+            RegistryUpdate { node: self, me, now, topology, state, changes: Vec::new() };
+        work(&mut update);
+        update.reconcile();
+        if std::mem::take(&mut update.state.gossip.owes_acks) {
+            self.send_acks(update.state);
+        }
+        update.changes
+    }
+
+    /// The queue whose node has to make a change, if that is another one: it is not durable, and itself or its bindings
+    /// change.
+    pub(crate) fn remote_transient_queue(&self, command: &Command) -> Option<QueueId> {
+        self.membership()?;
+        let (vhost, name) = changed_queue(command)?;
+        let queue = self.topology.read().queue(vhost, name).filter(|queue| !queue.durable)?.id;
+        (self.home_of_transient(queue) != Leads::Here).then_some(queue)
+    }
+
+    /// This node is about to hold a lease until `until`, and so has applied the Raft log as it was a moment ago.
+    pub(crate) fn renew_transients(&self, until: Timestamp, now: Timestamp) {
+        if self.remote.transients.lock().registry.has_provisional() && now < until {
+            self.change_transients(now, |update| {
+                update.state.registry.settle_due(update.topology, now)
+            });
+        }
+        {
+            let state = &mut *self.remote.transients.lock();
+            state.lease_until = until;
+            state.expected.tick(state.registry.members(), now);
+            self.update_expected(state);
+            if state.registry.is_replicated() {
+                self.gossip(state);
+            }
+        }
+        self.release_waiters();
+    }
+
+    /// Makes answers wait for the nodes that may be serving clients now.
+    pub(super) fn update_expected(&self, state: &Transients) {
+        let Some(me) = self.membership() else { return };
+        let nodes = || state.expected.nodes(state.registry.members(), me.node);
+        self.remote.set_expected((!state.is_fenced).then(nodes));
+    }
+
+    /// Tells a node that is newly connected of everything here that is not durable.
+    pub(crate) fn send_all_to(&self, node: NodeId, incarnation: Incarnation, now: Timestamp) {
+        self.change_transients(now, |update| {
+            update.state.expected.note_heard(incarnation);
+            if update.state.registry.is_replicated() {
+                self.send_state(update.state, (node, incarnation), true);
+            } else {
+                self.update_expected(update.state);
+                update.send_all(node);
+            }
+        });
+    }
+
+    /// Sends commands to the peers, at feature level 0. The topology is locked, so that they hear of changes in their order.
+    fn send_legacy_commands(&self, commands: &[Command]) {
+        if commands.is_empty() {
+            return;
+        }
+        let number = self.remote.next_number();
+        for node in self.remote.linked.read().keys() {
+            let commands = commands.to_vec();
+            self.send_frame(
+                *node,
+                Frame::Transient(TransientUpdate { all: false, number, commands }),
+            );
+        }
+    }
+
+    /// Takes the commands of a peer at feature level 0.
+    pub(crate) fn receive_legacy_commands(
+        &self,
+        from: NodeId,
+        told: TransientUpdate,
+        now: Timestamp,
+    ) {
+        let TransientUpdate { all, number, commands } = told;
+        let mut is_adopted = false;
+        self.change_transients(now, |update| {
+            // Otherwise the peer is about to apply the feature level too, and sends its full set then.
+            is_adopted = !update.state.registry.is_replicated();
+            if !is_adopted {
+                return;
+            }
+            let registry = &mut update.state.registry;
+            if all {
+                registry.forget_queues_of(from);
+            }
+            let adopt = |command| registry.adopt(from, command, now);
+            let new: Vec<_> = commands.into_iter().filter_map(adopt).collect();
+            update.reconcile();
+            if now < update.state.lease_until {
+                update.state.registry.settle_installed(update.topology, &new);
+            }
+        });
+        if all {
+            self.link_heard(from, now);
+        }
+        // Last: it may serve clients when it hears this, and has to be waited for from then on.
+        if is_adopted {
+            self.send_legacy_ack(from, number);
+        }
+    }
+
+    /// Runs `work` on the registry of non-durable topology, and acts on the changes of the routing table that follow.
+    pub(crate) fn change_transients(
+        &self,
+        now: Timestamp,
+        work: impl FnOnce(&mut RegistryUpdate<'_>),
+    ) {
+        if self.membership().is_some() {
+            self.change_quietly(now, |topology| self.with_transients(topology, now, work));
+            self.release_waiters();
+        }
+    }
+}
+
+fn members(metadata: &Metadata) -> Vec<Member> {
+    let nodes = metadata.nodes();
+    nodes
+        .map(|(node, it)| Member { node, incarnation: it.incarnation, is_live: it.is_live() })
+        .collect()
+}
+
+fn is_fenced(metadata: &Metadata, node: NodeId) -> bool {
+    metadata.node(node).is_none_or(|record| record.state == NodeState::Fenced)
+}
+
+/// Vhost and name of the queue that a command deletes, binds or unbinds.
+fn changed_queue(command: &Command) -> Option<(&str, &str)> {
+    match command.inner() {
+        Command::DeleteQueue { vhost, name, .. } => Some((vhost, name)),
+        Command::Bind(spec) | Command::Unbind(spec) => match &spec.destination {
+            Destination::Queue(name) => Some((&spec.vhost, name)),
+            Destination::Exchange(_) => None,
+        },
+        _ => None,
+    }
+}

@@ -1,0 +1,91 @@
+//! The nodes that may be serving clients. This node answers a change of the non-durable topology only when they all know it,
+//! and serves no client before it has heard from them all.
+//!
+//! A live node that has ever exchanged frames is waited for without a time limit: it would confirm publishes that it routes past
+//! a binding it lacks. The wait ends when it answers, directly or through another node, or when it is fenced.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::liveness::{GONE_AFTER_MS, LEASE_OVER_MS};
+use leveret_engine::Timestamp;
+
+use super::registry::Member;
+
+/// How long a live process is waited for that no node has heard from, in milliseconds. It is still starting, and serves no
+/// client before the others have heard from it.
+pub(crate) const EXPECTED_MS: u64 = LEASE_OVER_MS;
+
+/// How long the lease of a node can last after it was fenced for refusing connections, in milliseconds.
+pub(super) const LEASE_LEFT_MS: u64 = LEASE_OVER_MS - GONE_AFTER_MS;
+
+#[derive(Default)]
+pub(crate) struct Expected {
+    /// The time of the last lease. Time passes here only with leases, so a node that is cut off gives up on no other.
+    now: Timestamp,
+    /// Processes that this node or one of its peers has exchanged frames with.
+    heard: BTreeSet<Incarnation>,
+    /// The first lease at which each live process was not among those.
+    unheard_since: BTreeMap<Incarnation, Timestamp>,
+    /// Fenced processes, and when their lease is surely over.
+    leased_until: BTreeMap<Incarnation, Timestamp>,
+}
+
+impl Expected {
+    pub(super) fn note_heard(&mut self, process: Incarnation) {
+        self.heard.insert(process);
+    }
+
+    pub(super) fn has_heard(&self, process: Incarnation) -> bool {
+        self.heard.contains(&process)
+    }
+
+    /// A process was fenced at about `now`, while its lease may still have been valid.
+    pub(super) fn note_early_fence(&mut self, process: Incarnation, now: Timestamp) {
+        self.leased_until.insert(process, now.max(self.now).plus(LEASE_LEFT_MS));
+    }
+
+    /// This node has got a lease.
+    pub(super) fn tick(&mut self, members: &[Member], now: Timestamp) {
+        self.now = now;
+        self.leased_until.retain(|_, until| now < *until);
+        let since = |process| self.unheard_since.get(&process).copied().unwrap_or(now);
+        let unheard = members.iter().filter(|it| it.is_live && !self.has_heard(it.incarnation));
+        self.unheard_since = unheard.map(|it| (it.incarnation, since(it.incarnation))).collect();
+    }
+
+    /// The nodes to wait for, besides `me`.
+    pub(super) fn nodes(&self, members: &[Member], me: NodeId) -> Vec<NodeId> {
+        // Only the peers that this node has heard from can tell it who else is known to have started.
+        let live = || members.iter().filter(|it| it.is_live);
+        let n_heard = live().filter(|it| it.node == me || self.has_heard(it.incarnation)).count();
+        let has_majority = 2 * n_heard > live().count();
+        let may_serve = |Member { incarnation, is_live, .. }: &Member| {
+            let since = self.unheard_since.get(incarnation);
+            let is_starting =
+                has_majority && since.is_some_and(|since| self.now.since(*since) >= EXPECTED_MS);
+            *is_live && (self.has_heard(*incarnation) || !is_starting)
+                || self.leased_until.contains_key(incarnation)
+        };
+        members.iter().filter(|it| it.node != me && may_serve(it)).map(|it| it.node).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn a_process_that_no_node_has_heard_from_is_given_up_once_a_majority_is_heard() {
+        let member = |n| Member { node: NodeId(n), incarnation: Incarnation(n), is_live: true };
+        let (members, mut expected) = ([1, 2, 3].map(member), Expected::default());
+        expected.tick(&members, Timestamp(0));
+        expected.tick(&members, Timestamp(EXPECTED_MS));
+        assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2), NodeId(3)]);
+        expected.note_heard(Incarnation(2));
+        assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2)]);
+        expected.note_heard(Incarnation(3));
+        assert_eq!(expected.nodes(&members, NodeId(1)), [NodeId(2), NodeId(3)]);
+    }
+}

@@ -1,0 +1,235 @@
+//! Exchanges the [`Registry`](crate::topology::Registry) with peers, from feature level 1 on.
+//!
+//! A node sends each batch of its changes to every peer, and its version vector with each lease. A peer that lacks something is
+//! sent the whole set, which includes the entries of third nodes, dead ones too. A message for a node that this one has no
+//! connection to goes through every other peer.
+
+use std::collections::BTreeMap;
+
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::routing::{Body, Delta, FullSet, LogPosition, Routing, VersionVector};
+use leveret_engine::Timestamp;
+
+use super::Transients;
+use super::registry::Member;
+use crate::node::Node;
+use crate::state::Deletion;
+
+/// Least time between two full sets that a peer gets on request, in milliseconds. The earlier one may still be on its way.
+const STATE_EVERY_MS: u64 = 1_000;
+
+/// The progress of the exchange with each peer.
+#[derive(Default)]
+pub(crate) struct Gossip {
+    peers: BTreeMap<Incarnation, Peer>,
+    /// The version vector at the last lease and at the one before. A peer that lacks part of the latter has missed a batch.
+    seen: [VersionVector; 2],
+    /// The full set of a peer counts only from this log position on: this node was fenced before it, or may have been.
+    pub(super) since: LogPosition,
+    /// Whether acknowledgements were withheld that are due now.
+    pub(super) owes_acks: bool,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The log position of its last full set that said that it waits for this node.
+    state_at: Option<LogPosition>,
+    /// Whether it was sent such a set since it became live.
+    is_introduced: bool,
+    state_sent_at: Timestamp,
+    /// Whether it was asked for its set since the last lease.
+    is_asked: bool,
+}
+
+impl Transients {
+    fn peer(&mut self, process: Incarnation) -> &mut Peer {
+        self.gossip.peers.entry(process).or_default()
+    }
+
+    /// Whether this node has the full set of a peer that includes it in every later change.
+    fn has_state_of(&self, process: Incarnation) -> bool {
+        let at = self.gossip.peers.get(&process).and_then(|peer| peer.state_at);
+        at.is_some_and(|at| at >= self.gossip.since)
+    }
+
+    /// Whether that set is in effect, too.
+    fn is_synced_with(&self, process: Incarnation) -> bool {
+        let at = self.gossip.peers.get(&process).and_then(|peer| peer.state_at);
+        self.has_state_of(process)
+            && (!self.registry.is_any_blocked() || at <= Some(self.registry.position()))
+    }
+}
+
+impl Node {
+    /// Handles a message that came over the connection of `via`.
+    pub(crate) fn routing_received(&self, via: NodeId, message: Routing, now: Timestamp) {
+        let Some(me) = self.membership() else { return };
+        if message.to != me.node {
+            if message.from == via {
+                self.send_frame(message.to, Frame::Routing(message));
+            }
+            return;
+        }
+        let Routing { from, incarnation, body, .. } = message;
+        let opens_link = matches!(body, Body::State { opens_link: true, .. }) && from == via;
+        // A node that has yet to apply the feature level asks for the full set when it has.
+        if self.remote.transients.lock().registry.is_replicated() {
+            self.handle_routing((from, incarnation), body, now);
+        }
+        if opens_link {
+            self.link_heard(from, now);
+        }
+    }
+
+    fn handle_routing(&self, peer: (NodeId, Incarnation), body: Body, now: Timestamp) {
+        match body {
+            Body::Delta(delta) => self.merge_delta(peer, delta, now),
+            Body::State { set, position, awaits, .. } => {
+                let counts = awaits == self.membership().map(|me| me.incarnation);
+                self.merge_state(peer, set, counts.then_some(position), now);
+            }
+            Body::Status { seen, wants_state } => {
+                let mut state = self.remote.transients.lock();
+                let lacks = |(origin, batch): (_, &u64)| seen.get(origin).unwrap_or(&0) < batch;
+                let is_due = now.since(state.peer(peer.1).state_sent_at) >= STATE_EVERY_MS;
+                if is_due && (wants_state || state.gossip.seen[1].iter().any(lacks)) {
+                    state.peer(peer.1).state_sent_at = now;
+                    state.expected.note_heard(peer.1);
+                    self.send_state(&mut state, peer, false);
+                }
+            }
+            Body::Ack { origin, batch, own } => {
+                let counts = {
+                    let state = self.remote.transients.lock();
+                    self.membership().is_some_and(|me| me.incarnation == origin)
+                        && state.is_synced_with(peer.1)
+                        && state.registry.last_batch(peer.1) >= own
+                };
+                // One that does not count yet is repeated with the peer's next lease.
+                if counts {
+                    self.acknowledged(peer.0, batch);
+                }
+            }
+            Body::Doomed { queue, epoch } => {
+                if !self.leads(queue) {
+                    self.mark_deleting(Deletion { queue, epoch });
+                }
+            }
+        }
+    }
+
+    fn merge_delta(&self, peer: (NodeId, Incarnation), delta: Delta, now: Timestamp) {
+        self.change_transients(now, |update| {
+            let Some(new) = update.state.registry.merge_delta(peer.1, delta) else {
+                if !std::mem::replace(&mut update.state.peer(peer.1).is_asked, true) {
+                    self.send_status(update.state, peer.0, true);
+                }
+                return;
+            };
+            update.reconcile();
+            update.state.registry.note_merged(update.topology, &new);
+            self.send_ack(update.state, peer);
+        });
+    }
+
+    fn merge_state(
+        &self,
+        peer: (NodeId, Incarnation),
+        set: FullSet,
+        counts_at: Option<LogPosition>,
+        now: Timestamp,
+    ) {
+        self.change_transients(now, |update| {
+            set.seen.keys().for_each(|process| update.state.expected.note_heard(*process));
+            let new = update.state.registry.merge_full(set);
+            update.reconcile();
+            update.state.registry.note_merged(update.topology, &new);
+            let known = update.state.peer(peer.1);
+            known.state_at = known.state_at.max(counts_at);
+            self.update_expected(update.state);
+            self.introduce(update.state);
+            self.send_ack(update.state, peer);
+        });
+    }
+
+    /// Sends the full set to every peer that has become live, or was first heard of, since it last got it.
+    pub(super) fn introduce(&self, state: &mut Transients) {
+        let members = state.registry.members().to_vec();
+        let newest = members.iter().map(|member| member.incarnation).max().unwrap_or_default();
+        state.gossip.peers.retain(|process, _| {
+            *process > newest || members.iter().any(|member| member.incarnation == *process)
+        });
+        for Member { node, incarnation, is_live } in self.other_members(state) {
+            state.peer(incarnation).is_introduced &= is_live;
+            let is_due = is_live && !state.peer(incarnation).is_introduced;
+            if is_due && state.expected.has_heard(incarnation) && state.registry.is_replicated() {
+                self.send_state(state, (node, incarnation), false);
+            }
+        }
+    }
+
+    /// Sends the version vector and an acknowledgement to every peer. Called with each lease.
+    pub(super) fn gossip(&self, state: &mut Transients) {
+        state.gossip.seen.swap(0, 1);
+        state.gossip.seen[0].clone_from(state.registry.seen());
+        for Member { node, incarnation, is_live } in self.other_members(state) {
+            if is_live {
+                state.peer(incarnation).is_asked = false;
+                self.send_status(state, node, !state.has_state_of(incarnation));
+                self.send_ack(state, (node, incarnation));
+            }
+        }
+    }
+
+    /// Acknowledges the batches of every live peer.
+    pub(super) fn send_acks(&self, state: &Transients) {
+        for member in self.other_members(state).into_iter().filter(|member| member.is_live) {
+            self.send_ack(state, (member.node, member.incarnation));
+        }
+    }
+
+    /// Sends a batch of this node to every peer that may receive it.
+    pub(super) fn send_delta(&self, state: &Transients, delta: &Delta) {
+        for member in self.other_members(state) {
+            if member.is_live || self.remote.reaches(member.node) {
+                self.send_routing(member.node, Body::Delta(delta.clone()));
+            }
+        }
+    }
+
+    pub(super) fn send_state(
+        &self,
+        state: &mut Transients,
+        (node, incarnation): (NodeId, Incarnation),
+        opens_link: bool,
+    ) {
+        // The peer relies on being waited for as soon as it reads this.
+        self.update_expected(state);
+        let is_live =
+            state.registry.members().contains(&Member { node, incarnation, is_live: true });
+        state.peer(incarnation).is_introduced = is_live;
+        let (set, position) = (state.registry.full(), state.registry.position());
+        let awaits = is_live.then_some(incarnation);
+        self.send_routing(node, Body::State { set, position, awaits, opens_link });
+        self.send_ack(state, (node, incarnation));
+    }
+
+    fn send_status(&self, state: &Transients, to: NodeId, wants_state: bool) {
+        self.send_routing(to, Body::Status { seen: state.registry.seen().clone(), wants_state });
+    }
+
+    fn send_ack(&self, state: &Transients, (node, origin): (NodeId, Incarnation)) {
+        let Some(me) = self.membership() else { return };
+        let batch = state.registry.last_batch(origin);
+        if batch > 0 && !state.registry.is_blocked(origin) {
+            let own = state.registry.last_batch(me.incarnation);
+            self.send_routing(node, Body::Ack { origin, batch, own });
+        }
+    }
+
+    fn other_members(&self, state: &Transients) -> Vec<Member> {
+        let me = self.membership().map(|me| me.node);
+        state.registry.members().iter().filter(|member| Some(member.node) != me).copied().collect()
+    }
+}

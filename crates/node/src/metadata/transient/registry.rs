@@ -1,0 +1,377 @@
+//! The non-durable queues, exchanges and bindings of the cluster, as a replicated set beside the routing table.
+//!
+//! The non-durable part of the routing table is a function of this set and of the Raft state. A change of either marks keys as
+//! dirty, and [`Registry::reconcile`] brings the table in line. An entry that does not fit the table stays in the set until it
+//! does, or until it is certain that it never will. Tables therefore converge whatever the order of Raft entries and messages.
+//!
+//! This file records changes; it sends nothing. A standalone broker has no registry.
+
+mod key;
+mod legacy;
+mod reconcile;
+mod set;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leveret_cluster::ids::{Incarnation, NodeId};
+use leveret_cluster::wire::routing::{
+    Delta, Entry, FullSet, Item, LogPosition, Tag, VersionVector,
+};
+use leveret_engine::{
+    Applied, BindingSpec, Change, Command, Destination, Exchange, Outcome, QueueId, QueueMeta,
+    Timestamp, Topology,
+};
+
+use self::key::Key;
+use self::reconcile::is_installed;
+use self::set::EntrySet;
+use crate::state::is_created_by;
+
+/// Deleted durable exchanges, and deleted vhosts, whose log position is remembered. Beyond this the older half is forgotten.
+/// A late entry that refers to one of those stays until its origin applies the deletion and retracts it.
+pub(super) const DELETIONS_MAX: usize = 4096;
+
+/// A node of the cluster, as the Raft state has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) is_live: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Registry {
+    me: Incarnation,
+    set: EntrySet,
+    members: Vec<Member>,
+    /// How far this node has applied the Raft log.
+    position: LogPosition,
+    /// Entries whose origin had applied more of the log. They are checked again when this node gets there.
+    ahead: BTreeSet<(LogPosition, Tag)>,
+    /// For each origin with such an entry that does not fit yet: the position up to which its batches are not acknowledged.
+    blocked: BTreeMap<Incarnation, LogPosition>,
+    deleted_exchanges: Deletions<Key>,
+    deleted_vhosts: Deletions<Arc<str>>,
+    /// Entries received at feature level 0 whose log position is still open, and when they arrived.
+    provisional: BTreeMap<Tag, Timestamp>,
+}
+
+/// The log positions of recent deletions.
+struct Deletions<K>(BTreeMap<K, LogPosition>);
+
+impl<K> Default for Deletions<K> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord> Deletions<K> {
+    fn note(&mut self, key: K, at: LogPosition) {
+        if self.0.len() >= DELETIONS_MAX {
+            let mut positions: Vec<_> = self.0.values().copied().collect();
+            let median = *positions.select_nth_unstable(DELETIONS_MAX / 2).1;
+            self.0.retain(|_, at| *at > median);
+        }
+        self.0.insert(key, at);
+    }
+
+    fn is_after(&self, key: &K, made_at: LogPosition) -> bool {
+        self.0.get(key).is_some_and(|at| made_at < *at)
+    }
+}
+
+fn tags<'a>(entries: impl Iterator<Item = &'a Entry>) -> Vec<Tag> {
+    entries.map(|entry| entry.tag).collect()
+}
+
+/// The id of a queue entry.
+fn queue_id(entry: &Entry) -> Option<QueueId> {
+    let Item::Queue(declare) = &entry.item else { return None };
+    declare.id
+}
+
+impl Registry {
+    pub(crate) fn new(me: Incarnation, members: Vec<Member>) -> Self {
+        Self { me, set: EntrySet::new(me), members, ..Self::default() }
+    }
+
+    pub(crate) fn position(&self) -> LogPosition {
+        self.position
+    }
+
+    pub(crate) fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    pub(crate) fn seen(&self) -> &VersionVector {
+        self.set.seen()
+    }
+
+    /// The last batch of a process that is merged; 0 if none is.
+    pub(crate) fn last_batch(&self, origin: Incarnation) -> u64 {
+        self.set.last_batch(origin)
+    }
+
+    pub(crate) fn full(&self) -> FullSet {
+        self.set.full()
+    }
+
+    /// Whether the set is exchanged with peers, as it is from feature level 1 on.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.last_batch(self.me) > 0
+    }
+
+    /// Whether an entry of this process is missing from the routing table only because this node is behind in the Raft log.
+    pub(crate) fn is_blocked(&self, origin: Incarnation) -> bool {
+        self.blocked.contains_key(&origin)
+    }
+
+    /// The same for any process.
+    pub(crate) fn is_any_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
+    /// Returns the local changes since the last call as a batch for the peers.
+    pub(crate) fn close_batch(&mut self) -> Option<Delta> {
+        if self.is_replicated() {
+            return self.set.close_batch();
+        }
+        self.set.discard_changes();
+        None
+    }
+
+    /// Merges a batch and returns the new entries; `None` if an earlier batch is missing.
+    pub(crate) fn merge_delta(&mut self, origin: Incarnation, delta: Delta) -> Option<Vec<Tag>> {
+        self.set.merge_delta(origin, delta)
+    }
+
+    /// Merges the set of a peer and returns the new entries.
+    pub(crate) fn merge_full(&mut self, set: FullSet) -> Vec<Tag> {
+        self.set.merge_full(set)
+    }
+
+    /// Notes which of the newly merged entries are ahead of this node. Called after [`Registry::reconcile`].
+    pub(crate) fn note_merged(&mut self, topology: &Topology, new: &[Tag]) {
+        for entry in new.iter().filter_map(|tag| self.set.get(*tag)) {
+            if entry.made_at <= self.position {
+                continue;
+            }
+            self.ahead.insert((entry.made_at, entry.tag));
+            if !is_installed(topology, &entry.item) {
+                let until = self.blocked.entry(entry.tag.origin).or_default();
+                *until = (*until).max(entry.made_at);
+            }
+        }
+    }
+
+    /// Counts one applied Raft command.
+    pub(crate) fn count_command(&mut self) {
+        let LogPosition { entry, commands } = self.position;
+        self.advance(LogPosition { entry, commands: commands + 1 });
+    }
+
+    /// This node has applied the log up to `position`.
+    pub(crate) fn advance(&mut self, position: LogPosition) {
+        self.position = self.position.max(position);
+        while let Some(&(made_at, tag)) = self.ahead.first()
+            && made_at <= self.position
+        {
+            self.ahead.pop_first();
+            let key = self.set.get(tag).map(|entry| Key::of(&entry.item));
+            self.set.dirty.extend(key);
+        }
+        self.blocked.retain(|_, until| *until > self.position);
+    }
+
+    /// Takes over the nodes of the Raft state; returns whether they have changed.
+    pub(crate) fn set_members(&mut self, members: Vec<Member>) -> bool {
+        if self.members == members {
+            return false;
+        }
+        self.members = members;
+        self.set.touch_where(|key| matches!(key, Key::Queue(..)));
+        true
+    }
+
+    /// Records a command of a client of this node, which was applied to the routing table at once.
+    pub(crate) fn record_local(&mut self, topology: &Topology, command: &Command, done: &Applied) {
+        let command = command.inner();
+        for change in &done.changes {
+            match change {
+                Change::QueueAdded(queue) => {
+                    // The name may belong to a queue of a fenced node, which must not take it back.
+                    self.retract_current(tags(self.set.at(&Key::queue(&queue.vhost, &queue.name))));
+                    self.add_queue(queue);
+                }
+                Change::QueueRemoved(queue) => self.retract_queue(queue),
+                Change::BindingRemoved(spec) => self.retract_key(&Key::binding(spec)),
+                Change::ExchangeAdded(exchange) => {
+                    // Bindings of an earlier exchange of this name are not inherited.
+                    let key = Key::exchange(&exchange.vhost, &exchange.name);
+                    self.retract_current(self.bindings_of(&key));
+                    self.add_exchange(exchange, false);
+                }
+                _ => {}
+            }
+        }
+        match (command, &done.outcome) {
+            // A repeated bind is a new entry too, so that its answer waits for the peers as well.
+            (Command::Bind(spec), Outcome::Bound { .. }) if !topology.has_durable_ends(spec) => {
+                self.retract_current(tags(self.set.at(&Key::binding(spec))));
+                self.add_binding(topology, spec);
+            }
+            (Command::Unbind(spec), _) => self.retract_key(&Key::binding(spec)),
+            _ => {}
+        }
+        for change in &done.changes {
+            let Change::ExchangeRemoved(exchange) = change else { continue };
+            let is_meant =
+                matches!(command, Command::DeleteExchange { name, .. } if *name == exchange.name);
+            self.retract_exchange(Key::exchange(&exchange.vhost, &exchange.name), !is_meant);
+        }
+    }
+
+    /// Records a Raft command that was applied to the routing table. `is_own`: this node proposed it.
+    pub(crate) fn record_committed(
+        &mut self,
+        topology: &Topology,
+        (command, is_own): (&Command, bool),
+        done: &Applied,
+    ) {
+        let command = command.inner();
+        for change in &done.changes {
+            match change {
+                Change::ExchangeRemoved(exchange) if ends_bindings(command, exchange) => {
+                    let key = Key::exchange(&exchange.vhost, &exchange.name);
+                    self.deleted_exchanges.note(key, self.position);
+                }
+                Change::VhostRemoved(vhost) => {
+                    self.deleted_vhosts.note(Arc::clone(vhost), self.position);
+                    self.set.touch_where(|key| key.vhost() == vhost);
+                }
+                _ => {}
+            }
+        }
+        // A durable end may have been replaced by a non-durable one since the command was proposed.
+        if let Command::Bind(spec) | Command::Unbind(spec) = command
+            && !topology.has_durable_ends(spec)
+        {
+            self.set.dirty.insert(Key::binding(spec));
+            if is_own && matches!(done.outcome, Outcome::Bound { .. }) {
+                self.add_binding(topology, spec);
+            }
+        }
+        self.note_effects(&done.changes);
+    }
+
+    /// Notes changes of the routing table that no client of this node asked for.
+    fn note_effects(&mut self, changes: &[Change]) {
+        for change in changes {
+            match change {
+                // An exchange creates its own queue.
+                Change::QueueAdded(queue) if is_created_by(queue.id, self.me) => {
+                    self.add_queue(queue)
+                }
+                Change::QueueAdded(queue) | Change::QueueRemoved(queue) => {
+                    self.set.touch_with_bindings(Key::queue(&queue.vhost, &queue.name));
+                }
+                Change::ExchangeAdded(exchange) | Change::ExchangeRemoved(exchange) => {
+                    self.set.touch_with_bindings(Key::exchange(&exchange.vhost, &exchange.name));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn add_queue(&mut self, queue: &QueueMeta) {
+        self.set.add(Item::Queue(queue.declaration()), self.position);
+    }
+
+    /// Adds a binding together with new entries for its non-durable exchanges, so that it outlives a concurrent auto-delete.
+    fn add_binding(&mut self, topology: &Topology, spec: &BindingSpec) {
+        let exchange = |name| topology.exchange(&spec.vhost, name).filter(|it| !it.durable);
+        let queue = match &spec.destination {
+            Destination::Queue(name) => topology.queue(&spec.vhost, name).map(|queue| queue.id),
+            Destination::Exchange(name) => {
+                let is_bound = self.set.bindings_from(&Key::destination(spec)).next().is_some();
+                exchange(name).inspect(|destination| self.add_exchange(destination, is_bound));
+                None
+            }
+        };
+        exchange(&spec.source).inspect(|source| self.add_exchange(source, true));
+        self.set.add(Item::Binding { spec: spec.clone(), queue }, self.position);
+    }
+
+    /// The entry replaces earlier ones, but not those that stand for the bindings of another node: a third node may see this
+    /// entry before those bindings, and auto-delete the exchange.
+    fn add_exchange(&mut self, exchange: &Exchange, bound: bool) {
+        let earlier = self.set.at(&Key::exchange(&exchange.vhost, &exchange.name));
+        let replaced = tags(earlier.filter(|entry| {
+            entry.tag.origin == self.me || matches!(entry.item, Item::Exchange { bound: false, .. })
+        }));
+        self.set.retract(replaced);
+        self.set.add(Item::Exchange { declare: exchange.declaration(), bound }, self.position);
+    }
+
+    fn retract_queue(&mut self, queue: &QueueMeta) {
+        let key = Key::queue(&queue.vhost, &queue.name);
+        let its = tags(self.set.at(&key).filter(|entry| queue_id(entry) == Some(queue.id)));
+        self.set.retract(its);
+    }
+
+    /// Removes an exchange with its bindings. With `if_unused`, a binding from it keeps it, even one that is not installed.
+    fn retract_exchange(&mut self, key: Key, if_unused: bool) {
+        if !if_unused || self.set.bindings_from(&key).next().is_none() {
+            self.set.retract(self.bindings_of(&key));
+            self.retract_key(&key);
+        }
+        self.set.dirty.insert(key);
+    }
+
+    fn retract_key(&mut self, key: &Key) {
+        self.set.retract(tags(self.set.at(key)));
+    }
+
+    /// Retracts those of the entries that are not ahead of this node.
+    fn retract_current(&mut self, mut tags: Vec<Tag>) {
+        tags.retain(|tag| self.set.get(*tag).is_some_and(|entry| entry.made_at <= self.position));
+        self.set.retract(tags);
+    }
+
+    /// The bindings from and to a queue or an exchange.
+    fn bindings_of(&self, key: &Key) -> Vec<Tag> {
+        tags(self.set.bindings_from(key).chain(self.set.bindings_to(key)))
+    }
+
+    /// The node of a non-durable queue, unless it has restarted or has been forgotten.
+    fn home(&self, queue: QueueId) -> Option<&Member> {
+        self.members.iter().find(|member| is_created_by(queue, member.incarnation))
+    }
+}
+
+/// Whether a Raft command that removed an exchange ends its non-durable bindings for good. A binding outlives a concurrent
+/// auto-delete.
+fn ends_bindings(command: &Command, removed: &Exchange) -> bool {
+    match command {
+        Command::DeleteExchange { name, .. } => removed.durable && *name == removed.name,
+        // A durable exchange has taken the name.
+        Command::DeclareExchange(declare) => declare.name == removed.name,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn the_older_half_of_the_deletions_is_forgotten_at_the_limit() {
+        let at = |entry| LogPosition { entry, commands: 0 };
+        let (mut deletions, last) = (Deletions::default(), DELETIONS_MAX as u64 + 1);
+        (1..=last).for_each(|n| deletions.note(n, at(n)));
+        assert_eq!(deletions.0.len(), DELETIONS_MAX / 2);
+        assert!(deletions.is_after(&last, at(0)) && !deletions.is_after(&1, at(0)));
+    }
+}

@@ -1,0 +1,196 @@
+//! Brings the non-durable part of the routing table in line with the registry, one dirty key at a time.
+//!
+//! It never changes a durable queue, exchange or binding: those follow the Raft log alone.
+
+use std::sync::Arc;
+
+use leveret_cluster::wire::routing::{Entry, Item};
+use leveret_engine::{
+    BindingSpec, Change, Command, Destination, Exchange, ExchangeDeclare, QueueId, Timestamp,
+    Topology,
+};
+
+use super::key::Key;
+use super::{Registry, queue_id, tags};
+use crate::state::is_created_by;
+
+impl Registry {
+    /// Installs and removes queues, exchanges and bindings until no key is dirty. Returns the changes of the routing table.
+    pub(crate) fn reconcile(&mut self, topology: &mut Topology, now: Timestamp) -> Vec<Change> {
+        let mut changes = Vec::new();
+        while let Some(key) = self.set.dirty.pop_first() {
+            let obsolete =
+                tags(self.set.at(&key).filter(|it| self.is_obsolete(topology, &key, it)));
+            self.set.retract(obsolete);
+            let step = match &key {
+                Key::Queue(vhost, name) => self.queue_step(topology, &key, vhost, name),
+                Key::Exchange(vhost, name) => {
+                    self.auto_delete(&key);
+                    self.exchange_step(topology, &key, vhost, name)
+                }
+                Key::Binding(binding) => self.binding_step(topology, &key, &binding.spec),
+            };
+            // A step is refused if, for example, the vhost is not here yet. Its key is dirty again when that changes.
+            if let Some(Ok(applied)) = step.map(|command| topology.apply_from_peer(&command, now)) {
+                self.note_effects(&applied.changes);
+                changes.extend(applied.changes);
+            }
+        }
+        changes
+    }
+
+    /// Whether it is certain that an entry never fits again.
+    fn is_obsolete(&self, topology: &Topology, key: &Key, entry: &Entry) -> bool {
+        // Only a node that has applied as much as the origin can conclude anything from its own state.
+        let is_current = entry.made_at <= self.position;
+        let was_deleted = |key: &Key| self.deleted_exchanges.is_after(key, entry.made_at);
+        if self.deleted_vhosts.is_after(key.vhost(), entry.made_at) {
+            return true;
+        }
+        let Some(vhost) = topology.vhost(key.vhost()) else { return is_current };
+        match &entry.item {
+            Item::Queue(declare) => match declare.id {
+                Some(id) if is_created_by(id, self.me) => topology.queue_by_id(id).is_none(),
+                Some(id) => {
+                    let is_taken = vhost.queue(&declare.name).is_some_and(|queue| queue.durable);
+                    is_current && (is_taken || self.home(id).is_none())
+                }
+                None => true,
+            },
+            Item::Exchange { declare, .. } => {
+                let is_taken = vhost.exchange(&declare.name).is_some_and(|it| it.durable);
+                was_deleted(key) || is_current && is_taken
+            }
+            Item::Binding { spec, queue } => {
+                was_deleted(&Key::source(spec))
+                    || was_deleted(&Key::destination(spec))
+                    || is_current
+                        && (topology.has_durable_ends(spec)
+                            || self.has_lost_queue(topology, entry, spec, *queue))
+            }
+        }
+    }
+
+    fn has_lost_queue(
+        &self,
+        topology: &Topology,
+        binding: &Entry,
+        spec: &BindingSpec,
+        queue: Option<QueueId>,
+    ) -> bool {
+        let Some(id) = queue else { return matches!(spec.destination, Destination::Queue(_)) };
+        if !id.is_transient() {
+            return topology.queue_by_id(id).is_none();
+        }
+        // A binding from a third node may overtake its queue. The queue's own node decides on that one.
+        let follows_queue = is_created_by(id, binding.tag.origin) || !self.is_replicated();
+        (follows_queue || is_created_by(id, self.me) || self.home(id).is_none())
+            && !self.set.at(&Key::destination(spec)).any(|entry| queue_id(entry) == Some(id))
+    }
+
+    /// Of the queues that claim a name, the one with the lowest id has it. Those of fenced nodes do not count.
+    fn queue_step(
+        &self,
+        topology: &Topology,
+        key: &Key,
+        vhost: &Arc<str>,
+        name: &Arc<str>,
+    ) -> Option<Command> {
+        let is_reachable =
+            |id| is_created_by(id, self.me) || self.home(id).is_some_and(|it| it.is_live);
+        let claims = self.set.at(key).filter_map(|entry| match &entry.item {
+            Item::Queue(declare) if declare.id.is_some_and(is_reachable) => Some(declare),
+            _ => None,
+        });
+        let wanted = claims.min_by_key(|declare| declare.id);
+        match topology.queue(vhost, name) {
+            None => wanted.cloned().map(Command::DeclareQueue),
+            Some(queue) if queue.durable || wanted.is_some_and(|it| it.id == Some(queue.id)) => {
+                None
+            }
+            Some(queue) => {
+                if is_created_by(queue.id, self.me) {
+                    tracing::info!(%vhost, queue = %name, "deleting a non-durable queue: another node has taken or deleted its name");
+                }
+                let (vhost, name) = (Arc::clone(vhost), Arc::clone(name));
+                Some(Command::DeleteQueue { vhost, name, id: Some(queue.id) })
+            }
+        }
+    }
+
+    /// Retracts an auto-delete exchange that has lost its last binding. A later declare has an entry of its own, which stays.
+    fn auto_delete(&mut self, key: &Key) {
+        if self.set.bindings_from(key).next().is_some() {
+            return;
+        }
+        let unused = tags(self.set.at(key).filter(|entry| {
+            matches!(&entry.item, Item::Exchange { declare, bound: true } if declare.auto_delete)
+        }));
+        let is_last = !unused.is_empty() && unused.len() == self.set.at(key).count();
+        self.set.retract(unused);
+        if is_last {
+            self.retract_current(self.bindings_of(key));
+        }
+    }
+
+    /// Of conflicting definitions of an exchange, the one with the lowest tag holds.
+    fn exchange_step(
+        &self,
+        topology: &Topology,
+        key: &Key,
+        vhost: &Arc<str>,
+        name: &Arc<str>,
+    ) -> Option<Command> {
+        let wanted = self.set.at(key).find_map(|entry| match &entry.item {
+            Item::Exchange { declare, .. } => Some(declare),
+            _ => None,
+        });
+        match topology.exchange(vhost, name) {
+            None => wanted.cloned().map(Command::DeclareExchange),
+            Some(it) if it.durable || wanted.is_some_and(|wanted| defines(wanted, it)) => None,
+            Some(_) => {
+                let (vhost, name) = (Arc::clone(vhost), Arc::clone(name));
+                Some(Command::DeleteExchange { vhost, name, if_unused: false })
+            }
+        }
+    }
+
+    fn binding_step(&self, topology: &Topology, key: &Key, spec: &BindingSpec) -> Option<Command> {
+        if topology.has_durable_ends(spec) {
+            return None;
+        }
+        let is_wanted = self.set.at(key).any(|entry| reaches_its_queue(topology, &entry.item));
+        match (is_wanted, topology.is_bound(spec)) {
+            (true, false) => Some(Command::Bind(spec.clone())),
+            (false, true) => Some(Command::Unbind(spec.clone())),
+            _ => None,
+        }
+    }
+}
+
+/// Whether the routing table has an item.
+pub(super) fn is_installed(topology: &Topology, item: &Item) -> bool {
+    match item {
+        Item::Queue(declare) => declare.id.is_some_and(|id| topology.queue_by_id(id).is_some()),
+        Item::Exchange { declare, .. } => {
+            topology.exchange(&declare.vhost, &declare.name).is_some_and(|it| defines(declare, it))
+        }
+        Item::Binding { spec, .. } => topology.is_bound(spec) && reaches_its_queue(topology, item),
+    }
+}
+
+/// False for a binding that was made for another queue than the one that has the name here.
+fn reaches_its_queue(topology: &Topology, item: &Item) -> bool {
+    match item {
+        Item::Binding { queue: Some(id), .. } => topology.queue_by_id(*id).is_some(),
+        _ => true,
+    }
+}
+
+fn defines(declare: &ExchangeDeclare, exchange: &Exchange) -> bool {
+    *declare.kind == *exchange.kind.name()
+        && (declare.durable, declare.auto_delete, declare.internal)
+            == (exchange.durable, exchange.auto_delete, exchange.internal)
+        // As bytes, since a NaN is not equal to itself.
+        && declare.arguments.to_bytes() == exchange.arguments.to_bytes()
+}

@@ -1,0 +1,271 @@
+//! That the other nodes know what is not durable before the client is told that it is there: whoever the client tells of it may
+//! use it by way of any node.
+//!
+//! What a node tells the others of it is numbered, and they say how far they know it. A node that starts, or is taken back, serves
+//! no client until it has *met* the others: each has told the other all that it has.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::ProxyEvent;
+use leveret_cluster::{ProposalCallback, ProposalResult};
+use leveret_engine::{ChannelKey, Command, QueueDeclare, QueueMeta, Timestamp};
+use leveret_frontend::{Answer, Declared, Event};
+use parking_lot::Mutex;
+
+use crate::node::Node;
+use crate::proxy::Remote;
+use crate::state::{ConnectionHandle, Retry};
+
+/// Who knows how much of what is not durable.
+#[derive(Default)]
+pub(crate) struct PeerAcks {
+    inner: Mutex<Inner>,
+    /// Changed under the lock, and read without it whenever a client is.
+    pub(crate) is_synced: AtomicBool,
+}
+
+#[derive(Default)]
+pub(crate) struct Inner {
+    /// The number of what this node has told last.
+    last: u64,
+    /// How far others know it, as they have said.
+    others: BTreeMap<NodeId, u64>,
+    /// How far this node knows what others have told it.
+    of_others: BTreeMap<NodeId, u64>,
+    /// The [nodes to wait for](super::expected). `None` while this node is fenced: the others ignore its queues then.
+    expected: Option<Vec<NodeId>>,
+    /// Whether acknowledgements need no direct connection, as from feature level 1 on.
+    is_relayed: bool,
+    held: Vec<Waiter>,
+}
+
+/// An answer that waits for others to know.
+struct Waiter {
+    upto: u64,
+    answer: Reply,
+}
+
+enum Reply {
+    Client {
+        handle: Arc<ConnectionHandle>,
+        channel: ChannelKey,
+        answer: Answer,
+    },
+    /// It holds only if the queue has kept its name.
+    Declared {
+        handle: Arc<ConnectionHandle>,
+        channel: ChannelKey,
+        declare: Arc<QueueDeclare>,
+        declared: Declared,
+    },
+    /// For a client of another node, which has asked this one.
+    Node {
+        node: NodeId,
+        tell: ProxyEvent,
+    },
+    /// For a caller of [`Node::propose_acked`].
+    Outcome(ProposalCallback, ProposalResult),
+}
+
+impl Remote {
+    /// The number of what the others were told last.
+    pub(crate) fn last_sent(&self) -> u64 {
+        self.acks.inner.lock().last
+    }
+
+    /// The number of what they are told next.
+    pub(crate) fn next_number(&self) -> u64 {
+        let mut known = self.acks.inner.lock();
+        known.last += 1;
+        known.last
+    }
+
+    /// What others have to know of what they were told after `before`, if they do not.
+    fn unacked_since(&self, known: &Inner, before: u64) -> Option<u64> {
+        (known.last > before && !self.is_acked(known, known.last)).then_some(known.last)
+    }
+
+    /// Whether every node knows it that may be serving clients.
+    fn is_acked(&self, known: &Inner, upto: u64) -> bool {
+        let Some(expected) = &known.expected else { return false };
+        let knows = |node: &NodeId| known.others.get(node).is_some_and(|has| *has >= upto);
+        if known.is_relayed {
+            return expected.iter().all(knows);
+        }
+        let heard = self.heard.read();
+        let linked = self.linked.read();
+        let can_say = |node: &&NodeId| linked.contains_key(*node) && heard.contains(*node);
+        linked.keys().filter(can_say).chain(expected).all(|node| can_say(&node) && knows(node))
+    }
+
+    /// Sets the nodes to wait for; `None` while this node is fenced.
+    pub(crate) fn set_expected(&self, nodes: Option<Vec<NodeId>>) {
+        let mut known = self.acks.inner.lock();
+        self.acks.is_synced.fetch_and(nodes.is_some(), Ordering::AcqRel);
+        known.expected = nodes;
+    }
+
+    /// This node serves no client until every peer has acknowledged it anew.
+    pub(crate) fn forget_acks(&self) {
+        let mut known = self.acks.inner.lock();
+        self.acks.is_synced.store(false, Ordering::Release);
+        known.others.clear();
+    }
+
+    /// From now on only the acknowledgements of feature level 1 count.
+    pub(crate) fn begin_relayed_acks(&self) {
+        let mut known = self.acks.inner.lock();
+        known.is_relayed = true;
+        known.others.clear();
+        known.of_others.clear();
+    }
+}
+
+impl Node {
+    /// Gives an answer back if all nodes know what they were told after `before`; otherwise the client has it once they do.
+    pub(crate) fn answer_once_acked(
+        &self,
+        before: u64,
+        (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
+        answer: Answer,
+    ) -> Option<Answer> {
+        let mut known = self.remote.acks.inner.lock();
+        let Some(upto) = self.remote.unacked_since(&known, before) else { return Some(answer) };
+        let answer = Reply::Client { handle: Arc::clone(handle), channel, answer };
+        known.held.push(Waiter { upto, answer });
+        None
+    }
+
+    /// The same for a declare of a queue that is led here. Another node may have given the name of one that is not durable away at
+    /// the same time; it tells of that before it says that it knows this one, so then it is clear who has it.
+    pub(crate) fn answer_once_named(
+        &self,
+        (handle, channel): (&Arc<ConnectionHandle>, ChannelKey),
+        declare: &Arc<QueueDeclare>,
+        declared: Declared,
+    ) -> Option<Answer> {
+        if declared.queue.durable || self.membership().is_none() {
+            return Some(Answer::Declared(Ok(declared)));
+        }
+        let (handle, declare) = (Arc::clone(handle), Arc::clone(declare));
+        let answer = Reply::Declared { handle, channel, declare, declared };
+        let upto = self.remote.last_sent();
+        self.remote.acks.inner.lock().held.push(Waiter { upto, answer });
+        self.release_waiters();
+        None
+    }
+
+    /// Tells a node something once all nodes know what they were told after `before`.
+    pub(crate) fn send_once_acked(&self, before: u64, node: NodeId, tell: ProxyEvent) {
+        let mut known = self.remote.acks.inner.lock();
+        if let Some(upto) = self.remote.unacked_since(&known, before) {
+            return known.held.push(Waiter { upto, answer: Reply::Node { node, tell } });
+        }
+        drop(known);
+        self.send_event(node, tell);
+    }
+
+    /// Like [`Node::propose`], but a change that is not durable is reported only once every node that serves clients knows it.
+    /// `done` is called exactly once, possibly before this returns.
+    pub fn propose_acked(&self, command: Command, now: Timestamp, done: ProposalCallback) {
+        let (node, before) = (self.weak(), self.remote.last_sent());
+        let waits = !self.topology.read().is_durable_change(&command);
+        let then = move |outcome| match node.upgrade().filter(|_| waits) {
+            Some(node) => node.report_once_acked(before, done, outcome),
+            None => done(outcome),
+        };
+        self.propose_then(command, now, Box::new(then));
+    }
+
+    fn report_once_acked(&self, before: u64, done: ProposalCallback, outcome: ProposalResult) {
+        let mut known = self.remote.acks.inner.lock();
+        if let Some(upto) = self.remote.unacked_since(&known, before) {
+            return known.held.push(Waiter { upto, answer: Reply::Outcome(done, outcome) });
+        }
+        drop(known);
+        done(outcome);
+    }
+
+    /// A node at feature level 0 says how far it knows what this one has told.
+    pub(crate) fn receive_legacy_ack(&self, node: NodeId, upto: u64) {
+        if !self.remote.acks.inner.lock().is_relayed {
+            self.acknowledged(node, upto);
+        }
+    }
+
+    /// A node routes by the changes of this one up to a number.
+    pub(crate) fn acknowledged(&self, node: NodeId, upto: u64) {
+        {
+            let mut known = self.remote.acks.inner.lock();
+            let has = known.others.entry(node).or_default();
+            *has = upto.max(*has);
+        }
+        self.release_waiters();
+    }
+
+    /// Answers those who need not wait any more.
+    pub(crate) fn release_waiters(&self) {
+        let mut known = self.remote.acks.inner.lock();
+        let held = std::mem::take(&mut known.held);
+        let (ready, rest): (Vec<_>, Vec<_>) =
+            held.into_iter().partition(|held| self.remote.is_acked(&known, held.upto));
+        known.held = rest;
+        let meets = self.remote.is_acked(&known, 0)
+            && !self.remote.acks.is_synced.swap(true, Ordering::AcqRel);
+        drop(known);
+        if meets {
+            self.resume_clients();
+        }
+        for held in ready {
+            match held.answer {
+                Reply::Client { handle, channel, answer } => {
+                    handle.mailbox.post(Event::Answer { channel, answer });
+                }
+                Reply::Declared { handle, channel, declare, declared } => {
+                    if self.has_lost_name(&declared.queue) {
+                        handle.mailbox.retry(Retry::Declare { channel, declare });
+                    } else {
+                        let answer = Answer::Declared(Ok(declared));
+                        handle.mailbox.post(Event::Answer { channel, answer });
+                    }
+                }
+                Reply::Node { node, tell } => self.send_event(node, tell),
+                Reply::Outcome(done, outcome) => done(outcome),
+            }
+        }
+    }
+
+    /// This node knows what another one has told, and says so.
+    pub(crate) fn send_legacy_ack(&self, of: NodeId, upto: u64) {
+        self.remote.acks.inner.lock().of_others.insert(of, upto);
+        self.send_frame(of, Frame::Knows { upto });
+    }
+
+    /// Frames reach a node from now on, perhaps another start of it: it has not said anything, and may not have heard anything.
+    pub(crate) fn reset_peer(&self, node: NodeId) {
+        let mut known = self.remote.acks.inner.lock();
+        known.others.remove(&node);
+        if let Some(upto) = known.of_others.get(&node).copied() {
+            self.send_frame(node, Frame::Knows { upto });
+        }
+    }
+
+    /// Nothing comes from a node any more, and its next start counts anew.
+    pub(crate) fn forget_peer(&self, node: NodeId) {
+        self.remote.acks.inner.lock().of_others.remove(&node);
+        self.release_waiters();
+    }
+
+    /// Whether a queue may have lost its name to another one, which may be gone by now as well. One that expires might do so each
+    /// time before its client is answered.
+    pub(super) fn has_lost_name(&self, queue: &QueueMeta) -> bool {
+        match self.topology.read().queue(&queue.vhost, &queue.name) {
+            Some(named) => named.id != queue.id,
+            None => queue.settings.expires.is_none(),
+        }
+    }
+}

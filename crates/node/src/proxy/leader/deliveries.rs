@@ -1,0 +1,145 @@
+//! Sends deliveries to the consumers of other nodes, within their credit and the link's budget.
+
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::wire::proxy::{DeliveryBatch, ProxyEvent};
+use leveret_engine::{
+    Budget, ConsumerId, Delivery, Effects, HandOver, Queue, QueueId, SeqRange, Settle, Settlement,
+    Timestamp,
+};
+
+use crate::node::Node;
+use crate::proxy::settlements::requeued;
+use crate::state::{Sender, Turn, node_of_id, weight};
+
+/// Records that are taken at once for a consumer of another node: bounds the time a queue's lock is held.
+const TURN_RECORDS: u32 = 4096;
+
+/// Bytes of bodies that go into one frame for a consumer, about.
+const TURN_BYTES: u32 = 256 * 1024;
+
+impl Node {
+    pub(super) fn handle_finish(
+        &self,
+        from: NodeId,
+        queue: QueueId,
+        consumer: ConsumerId,
+        turn: &mut Turn<'_>,
+    ) {
+        let now = turn.now;
+        if let Some(cell) = self.cell(queue) {
+            self.with_queue(&cell, turn, |queue, fx| {
+                let mut last = Vec::new();
+                queue.take_remaining(consumer, now, &mut last, fx);
+                self.send_taken(from, queue, &last, now, fx);
+                self.remote.consumers.mark_cancelled(from, consumer);
+                queue.cancel(consumer, HandOver::AtOnce, now, fx);
+            });
+        }
+    }
+
+    /// Takes for a consumer of another node what its queue has for it, and in between what there is for others on its channel.
+    pub(crate) fn serve_consumer(&self, consumer: ConsumerId, turn: &mut Turn<'_>) {
+        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let node = node_of_id(consumer.0);
+        let (now, mut taken, mut more) = (turn.now, Vec::new(), true);
+        while more {
+            more = self.with_queue(&cell, turn, |queue, fx| {
+                let Some(room) = self.remote.consumers.room(consumer) else { return false };
+                if !self.peers.links.admits(node, Sender::Deliveries(consumer)) {
+                    return false;
+                }
+                let bytes = u32::try_from(room).unwrap_or(u32::MAX).min(TURN_BYTES);
+                let budget = Budget { records: TURN_RECORDS, bytes };
+                let more = queue.take_in_order(consumer, budget, now, &mut taken, fx);
+                self.send_taken(node, queue, &taken, now, fx);
+                taken.clear();
+                more
+            });
+        }
+    }
+
+    /// Sends what was taken for consumers of another node. Under the queue's lock: it arrives in the order in which it was taken,
+    /// and whoever ends a consumer gives back all that it has.
+    fn send_taken(
+        &self,
+        node: NodeId,
+        queue: &mut Queue,
+        taken: &[Delivery],
+        now: Timestamp,
+        fx: &mut Effects,
+    ) {
+        for delivery in taken {
+            if self.note_sending(queue, delivery, now, fx) {
+                let (queue, consumer) = (queue.id(), delivery.consumer);
+                let messages = encode_delivery(delivery);
+                self.send_event(node, ProxyEvent::Deliver { queue, consumer, messages });
+            }
+        }
+    }
+
+    /// Notes that a consumer of another node has something; false if it is gone, and then that is back.
+    fn note_sending(
+        &self,
+        queue: &mut Queue,
+        delivery: &Delivery,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> bool {
+        let Delivery { consumer, n, first_seq, .. } = *delivery;
+        let range = SeqRange { first: first_seq, n };
+        match self.remote.consumers.note_sent(consumer, range, weight(delivery)) {
+            None => {
+                let how = Settlement::Requeue;
+                queue.settle(&[Settle { consumer: Some(consumer), range, how }], now, fx);
+                return false;
+            }
+            Some(0) => {}
+            // Whoever had it of an earlier leader has given it back meanwhile.
+            Some(again) => queue.discount_duplicates(consumer, again, now, fx),
+        }
+        true
+    }
+
+    pub(super) fn handle_credit(&self, consumer: ConsumerId, limit: u32, turn: &mut Turn<'_>) {
+        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let now = turn.now;
+        self.with_queue(&cell, turn, |queue, fx| {
+            queue.remote_credit_changed(consumer, limit, now, fx)
+        });
+    }
+
+    pub(super) fn handle_held_up(&self, from: NodeId, consumer: ConsumerId) {
+        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        if cell.queue.lock().is_wanted_by_other_channel(consumer) {
+            self.send_event(from, ProxyEvent::Recall { queue: cell.id, consumer });
+        }
+    }
+
+    pub(super) fn handle_put_back(
+        &self,
+        from: NodeId,
+        consumer: ConsumerId,
+        untaken: &[SeqRange],
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(cell) = self.remote.consumers.queue_of(consumer) else { return };
+        let now = turn.now;
+        self.with_queue(&cell, turn, |queue, fx| {
+            let sorted =
+                self.remote.consumers.split_settles(from, cell.id, &requeued(consumer, untaken));
+            let ranges: Vec<_> = sorted.present.iter().map(|done| done.range).collect();
+            queue.return_undelivered(consumer, &ranges, now, fx);
+        });
+    }
+}
+
+pub(super) fn encode_delivery(delivery: &Delivery) -> DeliveryBatch {
+    let records = delivery.first..delivery.first + delivery.n;
+    DeliveryBatch {
+        first: delivery.first_seq,
+        redelivered: delivery.redelivered,
+        returns: (delivery.returns.all, delivery.returns.failed),
+        from_stream: delivery.from_stream,
+        block: delivery.block.pack(records).into(),
+    }
+}

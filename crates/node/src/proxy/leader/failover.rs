@@ -1,0 +1,284 @@
+//! Keeps consumers intact across link resets and leader changes.
+//!
+//! ```text
+//!  consumer's node                     leader
+//!                  (link lost)         suspends the node's consumers
+//!                  ◀── RollCall ──     repeated until answered
+//!                  ─── Resume ───▶     one per consumer, with the messages it holds
+//!                  ─── Roster ───▶     consumers that are not listed have left
+//! ```
+//!
+//! Only a client leaving, or its node being given up, cancels a consumer.
+//! [`super::roll_call`] has the timeouts.
+
+use std::sync::Arc;
+
+use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
+use leveret_cluster::metadata::{ClusterCommand, NodeState};
+use leveret_cluster::wire::proxy::{ProxyEvent, Roster};
+use leveret_engine::{ConsumerId, Effects, HandOver, Queue, QueueId, SeqRange, Timestamp};
+
+use super::roll_call::{PeerState, SingleActive, Step};
+use crate::node::Node;
+use crate::proxy::settlements::note_accounted;
+use crate::remote::Released;
+use crate::state::{Leads, ProxyWork, QueueCell, Turn};
+
+/// Later than every epoch: selects consumers whenever they subscribed.
+const ANY_EPOCH: Epoch = Epoch(u64::MAX);
+
+impl Node {
+    /// Whether a new consumer of a queue led here has to wait until existing ones have resumed.
+    pub(crate) fn defers_consumers(&self, queue: QueueId) -> bool {
+        self.membership().is_some() && self.remote.roll_calls.lock().is_gathering(queue)
+    }
+
+    /// Starts a roll call if this node has become the leader of a queue that had another before.
+    pub(crate) fn call_roll_if_elected(&self, queue: QueueId, now: Timestamp) {
+        let (leads, epoch) = self.leader_and_epoch(queue);
+        if leads != Leads::Here || !self.remote.roll_calls.lock().is_new_epoch(queue, epoch) {
+            return;
+        }
+        let Some(cell) = self.queues.get(queue) else { return };
+        let mut turn = Turn::new(now);
+        // There are some if this node skipped another leader's epoch by installing a snapshot.
+        for node in self.remote.consumers.nodes_before(queue, epoch) {
+            self.suspend_consumers(&cell, node, epoch, &mut turn);
+        }
+        self.observe_peers(now);
+        let holds_deliveries = self.uses_rosters();
+        self.with_queue(&cell, &mut turn, |queue, _| {
+            if queue.is_stream() {
+                return;
+            }
+            let single_active = match queue.settings().single_active_consumer {
+                true => SingleActive::Yes,
+                false => SingleActive::No,
+            };
+            let takeover = holds_deliveries.then_some(single_active);
+            self.remote.roll_calls.lock().take_over((cell.id, epoch), takeover, now);
+        });
+        self.review_roll_call(&cell, &mut turn);
+        self.finish(&mut turn);
+    }
+
+    /// Suspends all consumers of a node, since frames to or from it may have been lost.
+    pub(crate) fn suspend_node(&self, node: NodeId, turn: &mut Turn<'_>) {
+        self.journal.loads.forget_gets_of(node);
+        for queue in self.remote.consumers.queues_of(node) {
+            if let Some(cell) = self.queues.get(queue) {
+                self.suspend_consumers(&cell, node, ANY_EPOCH, turn);
+            }
+        }
+    }
+
+    /// Cancels the consumers of a node's previous process, whose ids the new one uses again.
+    pub(crate) fn drop_previous_process(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        turn: &mut Turn<'_>,
+    ) {
+        let now = turn.now;
+        if !self.remote.roll_calls.lock().connected(node, incarnation, now) {
+            return;
+        }
+        self.remote.purges.forget_node(node);
+        self.suspend_node(node, turn);
+        for queue in self.remote.consumers.queues_of(node) {
+            let Some(cell) = self.queues.get(queue) else { continue };
+            self.with_queue(&cell, turn, |queue, fx| {
+                self.drop_unlisted(queue, node, &Roster::default(), now, fx);
+            });
+        }
+    }
+
+    /// Suspends a node's consumers of one queue that subscribed before `epoch`.
+    pub(super) fn suspend_consumers(
+        &self,
+        cell: &Arc<QueueCell>,
+        node: NodeId,
+        epoch: Epoch,
+        turn: &mut Turn<'_>,
+    ) {
+        let now = turn.now;
+        self.with_queue(cell, turn, |queue, fx| {
+            let suspended = self.remote.consumers.suspend(cell.id, node, epoch);
+            if queue.is_stream() {
+                // A reader owns no messages, and resumes by its offset.
+                self.drop_unlisted(queue, node, &Roster::default(), now, fx);
+                return;
+            }
+            suspended.into_iter().for_each(|consumer| queue.suspend(consumer, now, fx));
+            self.remote.roll_calls.lock().expect(cell.id, node, now);
+        });
+        self.advance_roll_call(cell, turn);
+    }
+
+    /// Requeues the lost messages of a node and cancels its suspended consumers, except those
+    /// that the roster lists. Returns the cancelled consumers.
+    fn drop_unlisted(
+        &self,
+        queue: &mut Queue,
+        node: NodeId,
+        roster: &Roster,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Vec<ConsumerId> {
+        let subscribers = &self.remote.consumers;
+        let is_listed = |id| roster.running.contains(&id) || roster.starting.contains(&id);
+        requeue_released(
+            queue,
+            subscribers.release((queue.id(), node), &roster.held, is_listed),
+            now,
+            fx,
+        );
+        let mut left = subscribers.suspended(queue.id(), node);
+        left.retain(|id| !is_listed(*id));
+        for &consumer in &left {
+            subscribers.mark_cancelled(node, consumer);
+            queue.cancel(consumer, HandOver::AtOnce, now, fx);
+        }
+        left
+    }
+
+    /// Takes the roster that a node sent in `epoch`.
+    pub(super) fn handle_roster(
+        &self,
+        (from, epoch): (NodeId, Epoch),
+        queue: QueueId,
+        roster: &Roster,
+        turn: &mut Turn<'_>,
+    ) {
+        // A roster of another epoch says nothing of this one; the roll call is repeated.
+        let cell = self.queues.get(queue).filter(|_| epoch == self.epoch_of(queue));
+        let (Some(cell), now) = (cell, turn.now) else { return };
+        // The frame may have overtaken the thread that applies the election.
+        self.call_roll_if_elected(queue, now);
+        self.with_queue(&cell, turn, |queue, fx| {
+            self.drop_unlisted(queue, from, roster, now, fx);
+            let subscribers = &self.remote.consumers;
+            if roster.running.iter().all(|id| subscribers.is_attached(*id))
+                && subscribers.suspended(cell.id, from).is_empty()
+            {
+                self.remote.roll_calls.lock().answered(cell.id, from);
+            } else {
+                // If its consumers are still missing when their messages are released, it is
+                // asked to resume them.
+                self.remote.producers.turn_away(cell.id, from);
+            }
+            if roster.consumer_left {
+                queue.note_consumer_left(fx);
+            }
+        });
+        self.advance_roll_call(&cell, turn);
+    }
+
+    /// Acts on a Raft command that says that a node's process has ended.
+    pub(crate) fn note_fenced(&self, command: &ClusterCommand, now: Timestamp) {
+        let ClusterCommand::Fence { node, lease_over, .. } = *command else { return };
+        let is_other = self.membership().is_some_and(|me| me.node != node);
+        // A fence does not wait for the lease only if the node's host refuses connections.
+        if is_other && !lease_over && !self.peers.metadata().is_live(node) {
+            self.remote.roll_calls.lock().observe(node, PeerState::Stopped, now);
+        }
+        self.review_roll_calls(now);
+    }
+
+    /// Repeats unanswered roll calls and applies their timeouts.
+    pub(crate) fn review_roll_calls(&self, now: Timestamp) {
+        self.observe_peers(now);
+        let queues = self.remote.roll_calls.lock().queues();
+        for queue in queues {
+            let mut turn = Turn::new(now);
+            match self.queues.get(queue) {
+                Some(cell) => self.review_roll_call(&cell, &mut turn),
+                None => self.remote.roll_calls.lock().forget(queue),
+            }
+            self.finish(&mut turn);
+        }
+    }
+
+    fn observe_peers(&self, now: Timestamp) {
+        let Some(me) = self.membership() else { return };
+        let mut nodes = self.remote.roll_calls.lock().peers();
+        let states: Vec<_> = self.with_metadata(|metadata| {
+            nodes.retain(|node| metadata.is_forgotten(*node));
+            let members = metadata.nodes().filter(|(node, _)| *node != me.node);
+            let forgotten = nodes.into_iter().map(|node| (node, NodeState::Stopped));
+            members.map(|(node, record)| (node, record.state)).chain(forgotten).collect()
+        });
+        for (node, state) in states {
+            let state = match state {
+                NodeState::Stopped => PeerState::Stopped,
+                NodeState::Fenced => PeerState::Fenced,
+                _ if self.remote.is_linked(node) => PeerState::Linked,
+                _ => PeerState::Unlinked,
+            };
+            self.remote.roll_calls.lock().observe(node, state, now);
+        }
+    }
+
+    fn review_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        let (id, epoch, now) = (cell.id, self.epoch_of(cell.id), turn.now);
+        let peers_answer = self.uses_rosters();
+        self.with_queue(cell, turn, |queue, fx| {
+            let steps = self.remote.roll_calls.lock().steps(id, peers_answer, now);
+            for (node, step) in steps {
+                match step {
+                    Step::Ask => self.send_event(node, ProxyEvent::RollCall { queue: id, epoch }),
+                    Step::Release => {
+                        let released = self.remote.consumers.release((id, node), &[], |_| false);
+                        requeue_released(queue, released, now, fx);
+                        self.notify_waiting(id);
+                    }
+                    Step::GiveUp => {
+                        for consumer in self.drop_unlisted(queue, node, &Roster::default(), now, fx)
+                        {
+                            self.send_event(node, ProxyEvent::Cancelled { queue: id, consumer });
+                        }
+                    }
+                }
+            }
+        });
+        self.advance_roll_call(cell, turn);
+    }
+
+    /// Brings the queue in line with its roll call, and admits the consumers that had to wait.
+    fn advance_roll_call(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        let has_gathered = self.with_queue(cell, turn, |queue, fx| {
+            let mut calls = self.remote.roll_calls.lock();
+            let was_gathering = calls.is_gathering(cell.id);
+            let wait = calls.advance(cell.id, now);
+            let has_gathered = was_gathering && !calls.is_gathering(cell.id);
+            drop(calls);
+            queue.set_consumer_wait(wait, now, fx);
+            has_gathered
+        });
+        if has_gathered {
+            turn.defer(ProxyWork::AdmitConsumers(cell.id));
+        }
+    }
+
+    /// Starts deliveries that waited for a consumer that has now resumed.
+    pub(crate) fn after_resume(&self, cell: &Arc<QueueCell>, turn: &mut Turn<'_>) {
+        self.advance_roll_call(cell, turn);
+        self.poll_replica(cell, turn);
+    }
+
+    /// A consumer has resumed, so a new leader need not wait for its messages to be settled.
+    pub(crate) fn note_resumed(&self, cell: &QueueCell, adopted: &[SeqRange], was_active: bool) {
+        note_accounted(cell, adopted.iter().copied());
+        if was_active {
+            self.remote.roll_calls.lock().active_resumed(cell.id);
+        }
+    }
+}
+
+/// Requeues the messages that were sent to a node which does not hold them.
+fn requeue_released(queue: &mut Queue, released: Released, now: Timestamp, fx: &mut Effects) {
+    for (consumer, lost) in released {
+        queue.release_taken(consumer, &lost, now, fx);
+    }
+}

@@ -1,0 +1,287 @@
+//! Tracks the nodes from which a queue's leader still expects a consumer roster.
+//!
+//! A leader does not know a node's consumers after it was elected, or after its link to that node
+//! was reset. Until the node answers or is given up, the queue is not deleted for being unused.
+//! This file holds the state and the timeouts; [`super::failover`] acts on them.
+
+use std::collections::BTreeMap;
+
+use leveret_cluster::ids::{Epoch, Incarnation, NodeId};
+use leveret_engine::{ConsumerWait, QueueId, Timestamp};
+
+use crate::proxy::table::WAIT_MS;
+use crate::state::IdMap;
+
+/// How long a new leader holds deliveries and new consumers back for the rosters of live nodes.
+/// After that, messages that a late consumer holds may be redelivered to others.
+pub(super) const GATHER_MS: u64 = 1_000;
+
+/// How long an unreachable node keeps its unacknowledged messages before they are requeued.
+pub(super) const RELEASE_MS: u64 = 5_000;
+
+/// How long a fenced node keeps its consumers. A node closes its client connections after ten
+/// seconds without a lease, so none of them is connected by then.
+pub(super) const FENCED_MS: u64 = 12_000;
+
+/// How long a live but unreachable node keeps its consumers. It has cancelled them by then.
+pub(super) const UNREACHABLE_MS: u64 = WAIT_MS + 10_000;
+
+/// How long a connected node has to subscribe again at feature level 0, which has no rosters.
+pub(super) const NO_ROSTER_MS: u64 = 10_000;
+
+/// Another node, as the metadata and the transport show it now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PeerState {
+    /// Live, and frames flow in both directions.
+    Linked,
+    /// Live, but not connected.
+    Unlinked,
+    /// Fenced. It may be paused or partitioned, with its clients still connected.
+    Fenced,
+    /// Stopped or forgotten.
+    Stopped,
+}
+
+/// The next step for a node that has not answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Send it a roll call.
+    Ask,
+    /// Requeue its messages, and keep its consumers.
+    Release,
+    /// Requeue its messages and cancel its consumers.
+    GiveUp,
+}
+
+/// The open roll calls of all queues that this node leads.
+#[derive(Default)]
+pub(crate) struct RollCalls {
+    open: BTreeMap<QueueId, RollCall>,
+    /// The last epoch for which a roll call was started.
+    epochs: IdMap<QueueId, Epoch>,
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+#[derive(Default)]
+struct RollCall {
+    missing: BTreeMap<NodeId, Missing>,
+    /// Set while a new leader holds deliveries back.
+    takeover: Option<Takeover>,
+}
+
+struct Missing {
+    since: Timestamp,
+    released: bool,
+}
+
+struct Takeover {
+    /// Set until all live nodes have answered, for [`GATHER_MS`] at most.
+    gathering_since: Option<Timestamp>,
+    /// Whether the queue's single active consumer may be on a node that has not answered.
+    awaits_active: bool,
+}
+
+struct Peer {
+    state: PeerState,
+    since: Timestamp,
+    /// The process that was last connected.
+    incarnation: Option<Incarnation>,
+}
+
+impl RollCalls {
+    /// Records the state of another node.
+    pub(super) fn observe(&mut self, node: NodeId, state: PeerState, now: Timestamp) {
+        let new = Peer { state, since: now, incarnation: None };
+        let peer = self.peers.entry(node).or_insert(new);
+        // The metadata shows a crashed node as fenced.
+        let stays_stopped = (peer.state, state) == (PeerState::Stopped, PeerState::Fenced);
+        if peer.state != state && !stays_stopped {
+            (peer.state, peer.since) = (state, now);
+        }
+    }
+
+    /// The nodes that have been observed.
+    pub(super) fn peers(&self) -> Vec<NodeId> {
+        self.peers.keys().copied().collect()
+    }
+
+    /// Records a connection to a node, and returns whether its process is a new one.
+    pub(super) fn connected(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        now: Timestamp,
+    ) -> bool {
+        let new = Peer { state: PeerState::Unlinked, since: now, incarnation: None };
+        let peer = self.peers.entry(node).or_insert(new);
+        peer.incarnation.replace(incarnation) != Some(incarnation)
+    }
+
+    /// Whether this node has not called the roll for an epoch of a queue yet.
+    pub(super) fn is_new_epoch(&self, queue: QueueId, epoch: Epoch) -> bool {
+        epoch.before() > 0 && self.epochs.get(&queue) != Some(&epoch)
+    }
+
+    /// Starts the roll call of a new leader, which expects every observed node.
+    pub(super) fn take_over(
+        &mut self,
+        (queue, epoch): (QueueId, Epoch),
+        takeover: Option<SingleActive>,
+        now: Timestamp,
+    ) {
+        self.epochs.insert(queue, epoch);
+        self.peers().into_iter().for_each(|node| self.expect(queue, node, now));
+        self.open.entry(queue).or_default().takeover = takeover.map(|single_active| Takeover {
+            gathering_since: Some(now),
+            awaits_active: single_active == SingleActive::Yes,
+        });
+    }
+
+    /// Expects a roster from one node.
+    pub(super) fn expect(&mut self, queue: QueueId, node: NodeId, now: Timestamp) {
+        let missing = &mut self.open.entry(queue).or_default().missing;
+        missing.entry(node).or_insert(Missing { since: now, released: false }).released = false;
+    }
+
+    /// A node has reported all its consumers.
+    pub(super) fn answered(&mut self, queue: QueueId, node: NodeId) {
+        self.open.get_mut(&queue).and_then(|call| call.missing.remove(&node));
+    }
+
+    /// The single active consumer of a queue has resumed.
+    pub(super) fn active_resumed(&mut self, queue: QueueId) {
+        if let Some(takeover) = self.open.get_mut(&queue).and_then(|it| it.takeover.as_mut()) {
+            takeover.awaits_active = false;
+        }
+    }
+
+    /// This node does not lead a queue any more.
+    pub(crate) fn forget(&mut self, queue: QueueId) {
+        self.open.remove(&queue);
+        self.epochs.remove(&queue);
+    }
+
+    /// The queues with an open roll call.
+    pub(super) fn queues(&self) -> Vec<QueueId> {
+        self.open.keys().copied().collect()
+    }
+
+    /// Whether new consumers have to wait, so that existing ones keep their place.
+    pub(super) fn is_gathering(&self, queue: QueueId) -> bool {
+        let takeover = self.open.get(&queue).and_then(|call| call.takeover.as_ref());
+        takeover.is_some_and(|takeover| takeover.gathering_since.is_some())
+    }
+
+    /// The steps that are due for the missing nodes of a queue. `peers_answer` is false at
+    /// feature level 0.
+    pub(super) fn steps(
+        &mut self,
+        queue: QueueId,
+        peers_answer: bool,
+        now: Timestamp,
+    ) -> Vec<(NodeId, Step)> {
+        let mut steps = Vec::new();
+        let Some(call) = self.open.get_mut(&queue) else { return steps };
+        call.missing.retain(|node, missing| {
+            let peer = self.peers.get(node);
+            let (state, since) = peer.map_or((PeerState::Stopped, now), |it| (it.state, it.since));
+            let (waited, lasted) = (now.since(missing.since), now.since(since));
+            let is_over = match state {
+                PeerState::Linked if !peers_answer => waited.min(lasted) >= NO_ROSTER_MS,
+                PeerState::Linked | PeerState::Unlinked => waited >= UNREACHABLE_MS,
+                PeerState::Fenced => lasted >= FENCED_MS,
+                PeerState::Stopped => true,
+            };
+            if is_over {
+                steps.push((*node, Step::GiveUp));
+                return false;
+            }
+            let is_late = state == PeerState::Fenced || waited >= RELEASE_MS;
+            if is_late && !std::mem::replace(&mut missing.released, true) {
+                steps.push((*node, Step::Release));
+            }
+            if state == PeerState::Linked && peers_answer {
+                steps.push((*node, Step::Ask));
+            }
+            true
+        });
+        steps
+    }
+
+    /// Ends the phases of a roll call that are over, and returns how the queue has to wait.
+    pub(super) fn advance(&mut self, queue: QueueId, now: Timestamp) -> ConsumerWait {
+        let Some(call) = self.open.get_mut(&queue).filter(|call| !call.missing.is_empty()) else {
+            self.open.remove(&queue);
+            return ConsumerWait::None;
+        };
+        let is_live = |node: &NodeId| {
+            let state = self.peers.get(node).map(|peer| peer.state);
+            matches!(state, Some(PeerState::Linked | PeerState::Unlinked))
+        };
+        let any_live = call.missing.keys().any(is_live);
+        call.takeover.take_if(|takeover| {
+            takeover.gathering_since.take_if(|since| !any_live || now.since(*since) >= GATHER_MS);
+            takeover.gathering_since.is_none() && !takeover.awaits_active
+        });
+        if call.takeover.is_some() { ConsumerWait::HoldDeliveries } else { ConsumerWait::KeepQueue }
+    }
+}
+
+/// Whether a queue serves a single active consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SingleActive {
+    No,
+    Yes,
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    const QUEUE: QueueId = QueueId(1);
+    const NODE: NodeId = NodeId(2);
+
+    fn missing(state: PeerState) -> RollCalls {
+        let mut calls = RollCalls::default();
+        calls.observe(NODE, state, Timestamp(0));
+        calls.expect(QUEUE, NODE, Timestamp(0));
+        calls
+    }
+
+    /// The first time at which a step is due.
+    fn due(state: PeerState, peers_answer: bool, step: Step) -> u64 {
+        let mut calls = missing(state);
+        let is_due =
+            |ms: &u64| calls.steps(QUEUE, peers_answer, Timestamp(*ms)).contains(&(NODE, step));
+        (0..100_000).step_by(500).find(is_due).unwrap()
+    }
+
+    #[test]
+    fn a_missing_node_loses_its_messages_before_its_consumers() {
+        assert_eq!(due(PeerState::Unlinked, true, Step::Release), RELEASE_MS);
+        assert_eq!(due(PeerState::Unlinked, true, Step::GiveUp), UNREACHABLE_MS);
+        assert_eq!(due(PeerState::Fenced, true, Step::Release), 0);
+        assert_eq!(due(PeerState::Fenced, true, Step::GiveUp), FENCED_MS);
+        assert_eq!(due(PeerState::Stopped, true, Step::GiveUp), 0);
+        assert_eq!(due(PeerState::Linked, false, Step::GiveUp), NO_ROSTER_MS);
+    }
+
+    #[test]
+    fn a_new_leader_holds_deliveries_briefly_unless_the_active_consumer_is_missing() {
+        for (single_active, later) in [
+            (SingleActive::No, ConsumerWait::KeepQueue),
+            (SingleActive::Yes, ConsumerWait::HoldDeliveries),
+        ] {
+            let mut calls = missing(PeerState::Linked);
+            calls.take_over((QUEUE, Epoch(2)), Some(single_active), Timestamp(0));
+            let early = calls.advance(QUEUE, Timestamp(GATHER_MS - 1));
+            assert!(early == ConsumerWait::HoldDeliveries && calls.is_gathering(QUEUE));
+            assert_eq!(calls.advance(QUEUE, Timestamp(GATHER_MS)), later);
+            assert!(!calls.is_gathering(QUEUE));
+            calls.answered(QUEUE, NODE);
+            assert_eq!(calls.advance(QUEUE, Timestamp(GATHER_MS)), ConsumerWait::None);
+            assert!(calls.queues().is_empty());
+        }
+    }
+}

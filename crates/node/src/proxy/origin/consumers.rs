@@ -1,0 +1,252 @@
+//! Consumers of this node whose queues are led elsewhere: they come, take, and go.
+
+use std::sync::Arc;
+
+use leveret_cluster::ids::{Epoch, NodeId};
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::{ProxyRequest, Roster, SettleAction, SettledRange};
+use leveret_engine::seq::RangeSet;
+use leveret_engine::{
+    BrokerError, Budget, ConsumerId, Delivery, Effects, HandOver, Queue, QueueId, Resumed,
+    SeqRange, Timestamp,
+};
+use leveret_frontend::Event;
+
+use crate::node::Node;
+use crate::proxy::table::QueueProxy;
+use crate::state::{Leads, ProxyConsumer, QueueCell, Ready, Source, Turn, row};
+
+impl Node {
+    /// The queue of a consumer is deleted. One that has not been answered yet is cancelled after that.
+    pub(super) fn cancel_with_queue(&self, consumer: &ProxyConsumer, turn: &mut Turn<'_>) {
+        consumer.release_unacked();
+        if consumer.is_announced() && !consumer.is_cancelled() {
+            consumer.cancel();
+            self.notify_cancelled(consumer, turn);
+        }
+    }
+
+    /// Tells a client, and whoever listens, that the broker has cancelled its consumer. No lock may be held.
+    pub(super) fn notify_cancelled(&self, consumer: &ProxyConsumer, turn: &mut Turn<'_>) {
+        let ProxyConsumer { queue_name, spec, handle, .. } = consumer;
+        handle.mailbox.post(Event::Cancelled { channel: spec.channel, consumer: spec.id });
+        self.publish_client_event(handle, turn, |client| {
+            client.cancelled_by_broker(queue_name, spec)
+        });
+    }
+
+    /// Takes what has come for a consumer at one time; says whether there is more of it.
+    pub(crate) fn take_deliveries(
+        &self,
+        consumer: &ProxyConsumer,
+        budget: Budget,
+        out: &mut Vec<Delivery>,
+    ) -> bool {
+        let taken = consumer.take(budget, out);
+        let (queue, id) = (consumer.queue, consumer.spec.id);
+        if let Some(leader) = taken.leader {
+            if let Some(range) = taken.ack {
+                if let Some(proxy) = self.remote.proxy(queue) {
+                    proxy.state.lock().note_acked([range]);
+                }
+                let done = SettledRange { consumer: Some(id), range, how: SettleAction::Ack };
+                self.send_request(leader, ProxyRequest::Settle { queue, settles: vec![done] });
+            }
+            if taken.is_held_up {
+                self.send_request(leader, ProxyRequest::HeldUp { queue, consumer: id });
+            }
+            if let Some(bytes) = taken.room {
+                self.send_request(leader, ProxyRequest::Room { queue, consumer: id, bytes });
+            }
+        }
+        taken.more
+    }
+
+    /// Whether the leader of a consumer's queue can be asked for the last that it has for it.
+    pub(crate) fn is_served(&self, consumer: &ProxyConsumer) -> bool {
+        consumer.attached_to().is_some_and(|leader| self.remote.is_linked(leader))
+    }
+
+    /// Cancels a consumer and returns what its client is handed before it is told: what has come for it, unless its channel ends,
+    /// too.
+    pub(crate) fn end_consumer(
+        &self,
+        consumer: &ProxyConsumer,
+        hand_over: HandOver,
+        turn: &mut Turn<'_>,
+    ) -> Vec<Delivery> {
+        if consumer.is_announced() && !consumer.is_cancelled() {
+            self.consumer_cancelled(
+                &consumer.handle,
+                (consumer.queue, &consumer.spec),
+                hand_over,
+                turn,
+            );
+        }
+        let mut last = Vec::new();
+        if hand_over == HandOver::AtOnce {
+            let all = Budget { records: u32::MAX, bytes: u32::MAX };
+            let mut before = None;
+            while before != Some(last.len()) {
+                before = Some(last.len());
+                self.take_deliveries(consumer, all, &mut last);
+            }
+        }
+        self.cancel_consumer(consumer, hand_over);
+        last
+    }
+
+    /// Cancels a consumer. What its client did not take goes back.
+    pub(crate) fn cancel_consumer(&self, consumer: &ProxyConsumer, hand_over: HandOver) {
+        let (queue, id) = (consumer.queue, consumer.spec.id);
+        let leader = consumer.attached_to();
+        let (untaken, is_done) = consumer.cancel();
+        if let Some(proxy) = self.remote.proxy(queue) {
+            let mut state = proxy.state.lock();
+            state.consumer_left |= leader.is_none() && consumer.is_announced();
+            if is_done {
+                state.consumers.remove(&id);
+            }
+        }
+        if let Some(leader) = leader {
+            self.send_request(
+                leader,
+                ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over },
+            );
+        }
+    }
+
+    /// Takes what the leader has sent for a consumer.
+    pub(super) fn receive_delivery(
+        &self,
+        from: NodeId,
+        queue: QueueId,
+        id: ConsumerId,
+        delivery: Delivery,
+    ) {
+        let range = SeqRange { first: delivery.first_seq, n: delivery.n };
+        let Some(consumer) = self.proxy_consumer(queue, id).filter(|known| !known.is_cancelled())
+        else {
+            if self.leader_of(queue) != Leads::There(from) {
+                // The consumer may have moved to the new leader, and a cancel could make the
+                // old one delete the queue. It drops its consumers when it learns of the change.
+                return;
+            }
+            // It was cancelled while this was on its way, or before its leader knew that it leads.
+            let (untaken, hand_over) = (vec![range], HandOver::AtOnce);
+            return self.send_request(
+                from,
+                ProxyRequest::Cancel { queue, consumer: id, untaken, hand_over },
+            );
+        };
+        let arrived = consumer.arrived(from, delivery);
+        if arrived.is_new {
+            let source = Source::Proxy(Arc::clone(&consumer));
+            consumer.handle.mailbox.ready(Ready { source, consumer: id });
+        }
+        if let Some(range) = arrived.back {
+            let done = SettledRange { consumer: Some(id), range, how: SettleAction::Requeue };
+            self.send_request(from, ProxyRequest::Settle { queue, settles: vec![done] });
+        }
+    }
+
+    /// Adds a consumer of a local client to a queue that this node now leads. The caller holds the
+    /// queue's lock and calls [`Self::after_resume`] afterwards.
+    pub(super) fn consume_locally(
+        &self,
+        (cell, queue): (&QueueCell, &mut Queue),
+        consumer: &ProxyConsumer,
+        now: Timestamp,
+        fx: &mut Effects,
+    ) -> Result<(), BrokerError> {
+        let spec = consumer.local_spec();
+        let Some(proxy) = self.remote.proxy(cell.id).filter(|_| consumer.is_announced()) else {
+            return queue.consume(spec, now, fx);
+        };
+        let (mut state, was_active) = (proxy.state.lock(), consumer.was_active());
+        // The client may have settled some of its messages since the leader changed.
+        let held = state.still_held(&consumer.held());
+        let resumed = Resumed { held: &held, lost: &[], was_active };
+        let adopted = queue.resume(spec, resumed, now, fx)?;
+        adopted.iter().for_each(|range| _ = state.earlier.remove(row(*range)));
+        drop(state);
+        self.note_resumed(cell, &adopted, was_active);
+        Ok(())
+    }
+
+    /// Sends the roster of a queue to its leader, behind the requests that resume its consumers.
+    pub(super) fn send_roster(&self, proxy: &QueueProxy, leader: NodeId, epoch: Epoch) {
+        // Locked while it is sent, so that no consumer starts or ends in between.
+        let mut state = proxy.state.lock();
+        let ask = ProxyRequest::Roster { queue: proxy.id, roster: state.roster() };
+        self.send_frame(leader, Frame::Ask(epoch, ask));
+    }
+
+    /// Answers a roll call. While consumers have yet to move to that leader, the move answers it.
+    pub(super) fn answer_roll_call(&self, from: NodeId, queue: QueueId, epoch: Epoch) {
+        let _held = self.lock_consumers();
+        let cell = self.queues.get(queue);
+        if cell.is_some_and(|cell| cell.queue.lock().consumers().next().is_some()) {
+            return;
+        }
+        let Some(proxy) = self.remote.proxy(queue) else {
+            let ask = ProxyRequest::Roster { queue, roster: Roster::default() };
+            return self.send_frame(from, Frame::Ask(epoch, ask));
+        };
+        // Otherwise acks that the leader has not seen may still wait here.
+        let is_followed = proxy.state.lock().followed == Some((Leads::There(from), epoch));
+        if is_followed || proxy.state.lock().followed.is_none() {
+            self.send_roster(&proxy, from, epoch);
+        }
+    }
+
+    /// Consumers of this node's clients whose queue is led elsewhere from now on.
+    pub(crate) fn move_consumers(&self, queue: QueueId, turn: &mut Turn<'_>) {
+        let Some(cell) = self.queues.get(queue) else { return };
+        let _held = self.lock_consumers();
+        let (name, active, specs, taken) = self.with_queue(&cell, turn, |queue, _| {
+            let mut taken = self.remote.locally_unacked(queue.id(), queue.unacked_ranges());
+            let left = cell.replica.lock().as_mut().map(|copy| copy.take_local_unacked());
+            left.iter().flat_map(RangeSet::iter).for_each(|range| taken.insert(range));
+            let active = queue.consumers().find(|view| view.active).map(|view| view.spec.id);
+            (Arc::clone(queue.name()), active, queue.detach_consumers(), taken)
+        });
+        let own = specs.into_iter().filter(|spec| !self.is_foreign(spec.channel.connection.0));
+        let moved: Vec<_> = own
+            .filter_map(|spec| {
+                let handle = self.connections.get(spec.channel.connection)?;
+                handle.note_proxied(queue);
+                let (named, was_active) = ((queue, Arc::clone(&name)), active == Some(spec.id));
+                Some(Arc::new(ProxyConsumer::from_local(named, spec, handle, was_active)))
+            })
+            .collect();
+        if !moved.is_empty() || !taken.is_empty() {
+            let proxy = self.remote.proxy_or_new(queue);
+            let known = moved.into_iter().map(|consumer| (consumer.spec.id, consumer));
+            let mut state = proxy.state.lock();
+            state.leader = Some(Leads::Here);
+            // Whoever comes meanwhile must not make it look as if they had followed.
+            state.followed = Some((Leads::Here, Epoch::default()));
+            state.consumers.extend(known);
+            taken.iter().for_each(|range| state.earlier.insert(range));
+        }
+    }
+
+    pub(super) fn cancelled_by_leader(
+        &self,
+        from: NodeId,
+        queue: QueueId,
+        id: ConsumerId,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(consumer) = self.proxy_consumer(queue, id) else { return };
+        if consumer.attached_to() != Some(from) || consumer.is_cancelled() {
+            return;
+        }
+        if let Some(proxy) = self.remote.proxy(queue) {
+            proxy.state.lock().drop_consumer(id);
+        }
+        consumer.cancel();
+        self.notify_cancelled(&consumer, turn);
+    }
+}

@@ -1,0 +1,168 @@
+//! Moves publishes, consumers and requests to a queue's new leader, or resends them after a
+//! reconnect.
+
+use std::sync::Arc;
+
+use leveret_cluster::ids::Epoch;
+use leveret_engine::{QueueId, Timestamp};
+
+use super::requests::{PendingRequest, RequestKind};
+use crate::node::Node;
+use crate::proxy::settlements::requeued;
+use crate::proxy::table::QueueProxy;
+use crate::state::{Leads, ProxyConsumer, Turn, row};
+
+impl Node {
+    /// The record of a queue has changed: if it is led in another reign than before, whoever works with it goes on with its
+    /// present leader.
+    pub(crate) fn follow_leader(&self, queue: QueueId, now: Timestamp) {
+        let reign = Some(self.leader_and_epoch(queue));
+        let proxy = self.remote.proxy(queue).filter(|proxy| {
+            let state = proxy.state.lock();
+            state.followed != reign || state.awaits_leader
+        });
+        self.resume_with(proxy.as_deref(), queue, now);
+    }
+
+    /// Whoever works with a queue goes on with its present leader.
+    pub(crate) fn resume_queue(&self, queue: QueueId, now: Timestamp) {
+        self.resume_with(self.remote.proxy(queue).as_deref(), queue, now);
+    }
+
+    fn resume_with(&self, proxy: Option<&QueueProxy>, queue: QueueId, now: Timestamp) {
+        let mut turn = Turn::new(now);
+        if let Some(proxy) = proxy {
+            self.resync(proxy, &mut turn);
+        }
+        self.notify_waiting(queue);
+        self.finish(&mut turn);
+    }
+
+    /// A queue has another leader, the same one in another reign, or the connection to it is new: publishes that are not
+    /// settled, consumers and questions go to it, in this order.
+    pub(crate) fn resync(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
+        if self.is_deleted(proxy.id) {
+            // Its leader may not know yet, and is to find its consumers when it does.
+            return self.end_if_deleted(proxy, turn);
+        }
+        let _held = self.lock_consumers();
+        let (leads, epoch) = self.leader_and_epoch(proxy.id);
+        let mut cancelled = Vec::new();
+        let (consumers, late, ended) = {
+            let mut state = proxy.state.lock();
+            let state = &mut *state;
+            let before = state.leader.replace(leads);
+            (state.followed, state.awaits_leader) = (Some((leads, epoch)), false);
+            let mut publishers: Vec<_> = state.producers.iter_mut().collect();
+            publishers.sort_by_key(|(connection, _)| **connection);
+            for (connection, publisher) in publishers {
+                publisher.rewind();
+                if publisher.has_more() && !state.waiting.contains(connection) {
+                    state.waiting.push_back(*connection);
+                }
+            }
+            if leads == Leads::Here {
+                let out = state.consumers.values().flat_map(|consumer| consumer.release_unacked());
+                out.for_each(|range| state.earlier.insert(row(range)));
+            }
+            let moved = before.is_some_and(|before| before != leads);
+            let leader = if let Leads::There(node) = leads { Some(node) } else { None };
+            for consumer in state.consumers.values() {
+                // The old leader is not told: it would take that for a cancel.
+                // The next leader waits for all that clients have.
+                state.late.extend(requeued(consumer.spec.id, &consumer.detach_unless(leader)));
+            }
+            let mut consumers: Vec<_> = state.consumers.values().cloned().collect();
+            consumers.sort_by_key(|consumer| consumer.spec.id);
+            consumers.retain(|consumer| !consumer.is_cancelled());
+            // One that its client does not know of yet is answered as any question.
+            let leaves = |consumer: &Arc<ProxyConsumer>| {
+                consumer.is_announced()
+                    && (leads == Leads::Nobody || (moved && consumer.leaves_on_failover()))
+            };
+            for consumer in consumers.extract_if(.., |consumer| leaves(consumer)) {
+                state.drop_consumer(consumer.spec.id);
+                consumer.cancel();
+                cancelled.push(consumer);
+            }
+            if leads == Leads::Here {
+                // A new consumer stays until its request is answered, which may be deferred.
+                state.consumers.retain(|_, consumer| !consumer.is_announced());
+            }
+            let late = if leads == Leads::Nobody { Vec::new() } else { state.take_late() };
+            (consumers, late, std::mem::take(&mut state.ended))
+        };
+        self.settle_late(proxy.id, leads, late, turn);
+        self.send_waiting(proxy, turn);
+        self.end_producers_late(proxy.id, ended, turn);
+        // Not those that are asked only now.
+        let open = self.remote.requests.of_queue(proxy.id);
+        self.attach(proxy.id, leads, consumers, turn);
+        self.send_open(proxy.id, open, turn);
+        self.report_consumers(proxy, (leads, epoch), turn);
+        for consumer in cancelled {
+            self.notify_cancelled(&consumer, turn);
+        }
+    }
+
+    /// Tells the leader of a queue that all consumers of this node have been announced.
+    fn report_consumers(
+        &self,
+        proxy: &QueueProxy,
+        (leads, epoch): (Leads, Epoch),
+        turn: &mut Turn<'_>,
+    ) {
+        if let Leads::There(leader) = leads {
+            if self.uses_rosters() && self.remote.is_linked(leader) {
+                self.send_roster(proxy, leader, epoch);
+            }
+            return;
+        }
+        let consumer_left = std::mem::take(&mut proxy.state.lock().consumer_left);
+        if consumer_left
+            && leads == Leads::Here
+            && let Some(cell) = self.queues.get(proxy.id)
+        {
+            self.with_queue(&cell, turn, |queue, fx| queue.note_consumer_left(fx));
+        }
+    }
+
+    /// Makes consumers known to the leader of their queue.
+    fn attach(
+        &self,
+        queue: QueueId,
+        leads: Leads,
+        consumers: Vec<Arc<ProxyConsumer>>,
+        turn: &mut Turn<'_>,
+    ) {
+        let asked = self.remote.requests.consumers(queue);
+        for consumer in consumers {
+            consumer.attach(None);
+            if asked.contains(&consumer.spec.id) {
+                // It is about to be asked again.
+                continue;
+            }
+            match leads {
+                Leads::There(_) => {
+                    let (channel, handle) = (consumer.spec.channel, Arc::clone(&consumer.handle));
+                    let kind = RequestKind::Consume { consumer, channel };
+                    self.request(PendingRequest { queue, handle, kind }, turn.now);
+                }
+                Leads::Here => {
+                    let now = turn.now;
+                    let is_taken = self.queues.get(queue).is_some_and(|cell| {
+                        let taken = self.with_queue(&cell, turn, |queue, fx| {
+                            self.consume_locally((&cell, queue), &consumer, now, fx)
+                        });
+                        self.after_resume(&cell, turn);
+                        taken.is_ok()
+                    });
+                    if !is_taken || self.is_deleted(queue) {
+                        self.notify_cancelled(&consumer, turn);
+                    }
+                }
+                Leads::Nobody => {}
+            }
+        }
+    }
+}

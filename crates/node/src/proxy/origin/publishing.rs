@@ -1,0 +1,282 @@
+//! Publishes on their way to the leader of a queue, and their answers.
+
+use std::sync::Arc;
+
+use leveret_cluster::ids::{NodeId, ProducerId};
+use leveret_cluster::wire::proxy::ProxyRequest;
+use leveret_engine::drops::DropCause;
+use leveret_engine::{Block, ConnectionId, PublishBatch, QueueId, QueueMeta, Timestamp};
+use smallvec::SmallVec;
+
+use crate::node::Node;
+use crate::proxy::producer::{Producer, PublishRun};
+use crate::proxy::table::{ProxyState, QueueProxy};
+use crate::state::{ConnectionHandle, Leads, Membership, QueueCell, Sender, Turn, first_id};
+
+/// What is to be done with publishes that wait.
+enum NextSend {
+    /// Nothing now.
+    Done,
+    /// To another node; they are sent already.
+    Sent,
+    /// To the queue here.
+    Here(SmallVec<[PublishRun; 1]>),
+}
+
+impl Node {
+    /// Hands publishes to the leader of a queue, now or when there is one.
+    pub(crate) fn publish_proxied(
+        &self,
+        queue: QueueId,
+        publisher: Option<&Arc<ConnectionHandle>>,
+        incoming: PublishBatch,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(me) = self.membership() else { return };
+        let connection = producer_connection(me, publisher);
+        let proxy = self.proxy_for_request(queue);
+        {
+            let mut state = proxy.state.lock();
+            let state = &mut *state;
+            let session = ProducerId { incarnation: me.incarnation, channel: connection.0 };
+            let known = state.producers.entry(connection).or_insert_with(|| {
+                if let Some(handle) = publisher {
+                    handle.note_proxied(queue);
+                }
+                self.remote.numbers.begin(queue, Producer::new(session, publisher.cloned()))
+            });
+            known.push(incoming);
+            if !state.waiting.contains(&connection) {
+                state.waiting.push_back(connection);
+            }
+        }
+        self.send_waiting(&proxy, turn);
+        self.end_if_deleted(&proxy, turn);
+    }
+
+    /// The bytes that this node itself has published to a queue and its leader has not confirmed.
+    pub(crate) fn own_backlog(&self, queue: QueueId) -> usize {
+        let found = self.membership().and_then(|me| Some((me, self.remote.proxy(queue)?)));
+        let Some((me, proxy)) = found else { return 0 };
+        proxy.state.lock().producers.get(&producer_connection(me, None)).map_or(0, Producer::bytes)
+    }
+
+    /// Hands over what waits for the leader of a queue, in its order.
+    pub(super) fn send_waiting(&self, proxy: &QueueProxy, turn: &mut Turn<'_>) {
+        let mut mine = false;
+        loop {
+            match self.next_step(proxy, mine) {
+                NextSend::Done => return,
+                NextSend::Sent => {}
+                NextSend::Here(runs) => {
+                    mine = true;
+                    for run in runs {
+                        let mut block = Block::new();
+                        block.append_from(&run.block, run.records);
+                        let numbers = (run.after, run.first);
+                        self.receive_publishes(None, proxy.id, run.session, numbers, block, turn);
+                    }
+                }
+            }
+        }
+    }
+
+    /// `mine`: the caller is the one who hands over to the queue here.
+    fn next_step(&self, proxy: &QueueProxy, mine: bool) -> NextSend {
+        let mut state = proxy.state.lock();
+        let state = &mut *state;
+        if state.sending && !mine {
+            return NextSend::Done;
+        }
+        state.sending = false;
+        let leads = self.leader_of(proxy.id);
+        let there = match leads {
+            Leads::Here => None,
+            Leads::There(node) if self.remote.is_linked(node) => Some(node),
+            _ => return NextSend::Done,
+        };
+        let Some(connection) = state.waiting.front().copied() else { return NextSend::Done };
+        let Some(publisher) = state.producers.get_mut(&connection) else {
+            state.waiting.pop_front();
+            return NextSend::Sent;
+        };
+        if there.is_some_and(|node| !self.peers.links.admits(node, Sender::Publishes(proxy.id))) {
+            // Another connection goes first when the link has room.
+            state.waiting.rotate_left(1);
+            return NextSend::Done;
+        }
+        let runs = publisher.take_unsent();
+        if !publisher.has_more() {
+            state.waiting.pop_front();
+        }
+        let Some(node) = there else {
+            state.sending = true;
+            return NextSend::Here(runs);
+        };
+        self.send_runs(node, proxy.id, runs);
+        NextSend::Sent
+    }
+
+    fn send_runs(&self, leader: NodeId, queue: QueueId, runs: SmallVec<[PublishRun; 1]>) {
+        for PublishRun { session, after, first, block, records } in runs {
+            let block = block.pack(records).into();
+            self.send_request(
+                leader,
+                ProxyRequest::Publish { queue, session, after, first, block },
+            );
+        }
+    }
+
+    /// The link to the leader of a queue has room again.
+    pub(crate) fn resume_publishes(&self, queue: QueueId, turn: &mut Turn<'_>) {
+        if let Some(proxy) = self.remote.proxy(queue) {
+            self.send_waiting(&proxy, turn);
+        }
+    }
+
+    /// Sends a connection's waiting publishes past the link's budget, so that its get, purge or
+    /// delete does not overtake them. The connection's own limit bounds them.
+    pub(super) fn flush_publishes(
+        &self,
+        (leader, queue): (NodeId, QueueId),
+        state: &mut ProxyState,
+        connection: ConnectionId,
+    ) {
+        let Some(publisher) = state.producers.get_mut(&connection) else { return };
+        while publisher.has_more() {
+            self.send_runs(leader, queue, publisher.take_unsent());
+        }
+    }
+
+    /// Records the publishes that a deleted queue never received. Its leader records the others.
+    pub(crate) fn record_unsent_publishes(&self, queue: &QueueMeta, turn: &mut Turn<'_>) {
+        let Some(proxy) = self.remote.proxy(queue.id) else { return };
+        let n = proxy.state.lock().producers.values().map(Producer::n_unsent).sum();
+        turn.record_drop(&queue.vhost, &queue.name, DropCause::QueueDeleted, n);
+    }
+
+    /// Everything that a session has published to a queue is settled, and there will be no more.
+    pub(crate) fn end_producer_at_leader(
+        &self,
+        queue: QueueId,
+        session: ProducerId,
+        turn: &mut Turn<'_>,
+    ) {
+        match self.leader_of(queue) {
+            Leads::Here => self.end_producer(queue, session, turn),
+            Leads::There(leader) if self.remote.is_linked(leader) => {
+                self.send_request(leader, ProxyRequest::EndSession { queue, session });
+            }
+            _ => {
+                self.remote.proxy_or_new(queue).state.lock().note_ended(session);
+            }
+        }
+    }
+
+    /// Tells the present leader of a queue which sessions have ended.
+    pub(super) fn end_producers_late(
+        &self,
+        queue: QueueId,
+        ended: Vec<ProducerId>,
+        turn: &mut Turn<'_>,
+    ) {
+        for session in ended {
+            self.end_producer_at_leader(queue, session, turn);
+        }
+    }
+
+    /// A connection of this node is gone: what it has published is still to arrive, and then its sessions end.
+    pub(crate) fn end_producers_of(&self, handle: &ConnectionHandle, now: Timestamp) {
+        if self.membership().is_none() {
+            return;
+        }
+        let mut turn = Turn::new(now);
+        for queue in handle.take_proxied() {
+            let Some(proxy) = self.remote.proxy(queue) else { continue };
+            let done = {
+                let mut state = proxy.state.lock();
+                let Some(publisher) = state.producers.get_mut(&handle.id) else { continue };
+                publisher.ended = true;
+                let done = publisher.is_done().then_some(publisher.id);
+                if done.is_some() {
+                    state.producers.remove(&handle.id);
+                }
+                done
+            };
+            if let Some(session) = done {
+                self.end_producer_at_leader(queue, session, &mut turn);
+            }
+        }
+        self.finish(&mut turn);
+    }
+
+    /// Whether what somebody publishes to a queue is handed to its leader by session: if another node leads it, and if it has
+    /// several copies or still has their log. So it is as long as anything of his is under way like that: nothing overtakes it.
+    #[inline]
+    pub(crate) fn uses_proxy(
+        &self,
+        cell: &QueueCell,
+        publisher: Option<&Arc<ConnectionHandle>>,
+    ) -> bool {
+        self.membership().is_some_and(|me| {
+            cell.replica.is_present() || self.uses_proxy_in_cluster(cell.id, me, publisher)
+        })
+    }
+
+    fn uses_proxy_in_cluster(
+        &self,
+        queue: QueueId,
+        me: Membership,
+        publisher: Option<&Arc<ConnectionHandle>>,
+    ) -> bool {
+        let has_mirrors = || {
+            let metadata = self.peers.metadata();
+            metadata.queue(queue).is_some_and(|record| record.replicas.len() > 1)
+        };
+        self.leader_of(queue) != Leads::Here
+            || has_mirrors()
+            || self.has_unconfirmed(queue, me, publisher)
+    }
+
+    /// Whether something that was published by session is not settled: it may not be where it has to go.
+    fn has_unconfirmed(
+        &self,
+        queue: QueueId,
+        me: Membership,
+        publisher: Option<&Arc<ConnectionHandle>>,
+    ) -> bool {
+        if publisher.is_some_and(|handle| handle.unconfirmed.is_empty()) {
+            return false;
+        }
+        let Some(proxy) = self.remote.proxy(queue) else { return false };
+        let state = proxy.state.lock();
+        let known = state.producers.get(&producer_connection(me, publisher));
+        known.is_some_and(|known| !known.is_done())
+    }
+
+    /// Publishes of a connection were lost on the way.
+    pub(super) fn resend_publishes(
+        &self,
+        queue: QueueId,
+        connection: ConnectionId,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(proxy) = self.remote.proxy(queue) else { return };
+        {
+            let mut state = proxy.state.lock();
+            let state = &mut *state;
+            if let Some(publisher) = state.producers.get_mut(&connection) {
+                publisher.rewind();
+                if publisher.has_more() && !state.waiting.contains(&connection) {
+                    state.waiting.push_back(connection);
+                }
+            }
+        }
+        self.send_waiting(&proxy, turn);
+    }
+}
+
+/// The connection that a session is named after: the client's, or one of the node itself.
+fn producer_connection(me: Membership, publisher: Option<&Arc<ConnectionHandle>>) -> ConnectionId {
+    publisher.map_or_else(|| ConnectionId(first_id(me.node)), |handle| handle.id)
+}

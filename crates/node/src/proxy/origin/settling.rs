@@ -1,0 +1,174 @@
+//! What clients of this node settle of queues that are led elsewhere, or were until now.
+
+use std::sync::Arc;
+
+use leveret_cluster::wire::proxy::{ProxyRequest, SettledRange};
+use leveret_engine::{Delivery, Effects, Queue, QueueId, SeqRange, Settle, Settlement, Timestamp};
+
+use crate::node::Node;
+use crate::proxy::settlements::{note_accounted, settle_action, settle_earlier, settle_of};
+use crate::proxy::table::QueueProxy;
+use crate::state::{Leads, QueueCell, Source, Turn, row};
+
+impl Node {
+    /// Settles messages of a queue that this node does not lead, or did not until now. False: nothing of that kind is
+    /// known, and the queue here has to be told.
+    pub(crate) fn settle_proxied(
+        &self,
+        queue: QueueId,
+        settles: &[Settle],
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        if self.membership().is_none() {
+            return false;
+        }
+        let Some(proxy) = self.remote.proxy(queue) else {
+            return match self.leader_of(queue) {
+                Leads::Here => false,
+                leads => {
+                    self.settle_at(leads, &self.remote.proxy_or_new(queue), settles);
+                    true
+                }
+            };
+        };
+        match self.leader_of(queue) {
+            Leads::Here => self.settle_here(&proxy, settles, turn),
+            leads => {
+                self.settle_at(leads, &proxy, settles);
+                true
+            }
+        }
+    }
+
+    fn settle_at(&self, leads: Leads, proxy: &QueueProxy, settles: &[Settle]) {
+        let done = |settle: &Settle| {
+            let Settle { consumer, range, how: settlement } = *settle;
+            SettledRange { consumer, range, how: settle_action(settlement) }
+        };
+        let mut state = proxy.state.lock();
+        for settle in settles {
+            state.note_settled(settle);
+            state.earlier.remove(row(settle.range));
+        }
+        match leads {
+            Leads::There(leader) if self.remote.is_linked(leader) => {
+                let acks = settles.iter().filter(|settle| settle.how == Settlement::Ack);
+                state.note_acked(acks.map(|settle| settle.range));
+                let settles = settles.iter().map(done).collect();
+                self.send_request(leader, ProxyRequest::Settle { queue: proxy.id, settles });
+            }
+            _ => state.buffer_settles(settles.iter().map(done)),
+        }
+    }
+
+    fn settle_here(&self, proxy: &QueueProxy, settles: &[Settle], turn: &mut Turn<'_>) -> bool {
+        let (present, earlier) = {
+            let mut state = proxy.state.lock();
+            // Consumers that have yet to move here must not resume with these messages.
+            settles.iter().for_each(|settle| state.note_settled(settle));
+            if state.earlier.is_empty() {
+                return false;
+            }
+            state.split_earlier(settles)
+        };
+        let Some(cell) = self.queues.get(proxy.id) else { return true };
+        let now = turn.now;
+        let present = self.with_queue(&cell, turn, |queue, fx| {
+            // The same message may have been delivered again to another client of this node.
+            earlier.iter().for_each(|settle| queue.settle_from_any_leader(settle, now, fx));
+            if queue.is_leader() {
+                note_accounted(&cell, earlier.iter().map(|settle| settle.range));
+            }
+            settle_led(queue, &cell, &present, now, fx)
+        });
+        self.poll_replica(&cell, turn);
+        if !present {
+            self.settle_later(proxy, settles);
+        }
+        true
+    }
+
+    /// Settles messages of a queue that this node leads, as far as it knows.
+    pub(crate) fn settle_local(
+        &self,
+        cell: &Arc<QueueCell>,
+        settles: &[Settle],
+        turn: &mut Turn<'_>,
+    ) {
+        let now = turn.now;
+        if !self.with_queue(cell, turn, |queue, fx| settle_led(queue, cell, settles, now, fx)) {
+            self.settle_later(&self.remote.proxy_or_new(cell.id), settles);
+        }
+    }
+
+    /// A copy here has heard that it leads no more, and the node does not know who does: its leader is told.
+    fn settle_later(&self, proxy: &QueueProxy, settles: &[Settle]) {
+        self.settle_at(Leads::Nobody, proxy, settles);
+    }
+
+    /// Messages were taken for a consumer that its connection does not know: its queue is being deleted, or has begun to be led
+    /// here and has taken it, and that answer is still in the mailbox.
+    #[cold]
+    pub(crate) fn requeue_undelivered(
+        &self,
+        source: &Source,
+        delivery: &Delivery,
+        turn: &mut Turn<'_>,
+    ) {
+        let range = SeqRange { first: delivery.first_seq, n: delivery.n };
+        let settle = Settle { consumer: Some(delivery.consumer), range, how: Settlement::Requeue };
+        match source {
+            Source::Queue(cell) => self.settle_local(cell, &[settle], turn),
+            Source::Proxy(consumer) => _ = self.settle_proxied(consumer.queue, &[settle], turn),
+        }
+    }
+
+    pub(super) fn settle_late(
+        &self,
+        queue: QueueId,
+        leads: Leads,
+        late: Vec<SettledRange>,
+        turn: &mut Turn<'_>,
+    ) {
+        if late.is_empty() {
+            return;
+        }
+        match (leads, self.queues.get(queue)) {
+            (Leads::There(leader), _) if self.remote.is_linked(leader) => {
+                self.send_request(leader, ProxyRequest::Settle { queue, settles: late });
+            }
+            (Leads::Here, Some(cell)) => {
+                self.with_queue(&cell, turn, |queue, fx| {
+                    if !queue.is_leader() {
+                        return self.settle_when_led(cell.id, late);
+                    }
+                    let late: Vec<_> = late.iter().map(settle_of).collect();
+                    settle_earlier(queue, &cell, &late, fx);
+                });
+                self.poll_replica(&cell, turn);
+            }
+            _ => {
+                if let Some(proxy) = self.remote.proxy(queue) {
+                    proxy.state.lock().buffer_settles(late);
+                }
+            }
+        }
+    }
+}
+
+/// Settles messages, if this copy of the queue leads; whether it does.
+fn settle_led(
+    queue: &mut Queue,
+    cell: &QueueCell,
+    settles: &[Settle],
+    now: Timestamp,
+    fx: &mut Effects,
+) -> bool {
+    let leads = queue.is_leader();
+    if leads {
+        queue.settle(settles, now, fx);
+    } else if let Some(copy) = cell.replica.lock().as_mut() {
+        settles.iter().for_each(|settle| copy.forget_local_unacked(row(settle.range)));
+    }
+    leads
+}

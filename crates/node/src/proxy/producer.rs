@@ -1,0 +1,325 @@
+//! What one client of this node has published to one queue and no answer has come for: numbered, and kept until it is
+//! settled, so that it can be sent again to whoever leads the queue next.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use leveret_cluster::ids::ProducerId;
+use leveret_engine::queue::effects::{confirms_for, n_unconfirmed};
+use leveret_engine::seq::RangeSet;
+use leveret_engine::{Block, Confirm, ConfirmOutcome, ConfirmRun, PublishBatch, QueueId};
+use smallvec::SmallVec;
+
+use crate::state::ConnectionHandle;
+
+/// What an entry takes besides its messages.
+const ENTRY_BYTES: usize = 128;
+
+/// The publishes of one session to one queue.
+pub(crate) struct Producer {
+    pub(crate) id: ProducerId,
+    /// The connection; `None` is the node itself.
+    handle: Option<Arc<ConnectionHandle>>,
+    /// The number of the next.
+    pub(super) next: u64,
+    /// The numbers that are not settled.
+    open: RangeSet,
+    /// Oldest first; each has something that is not settled, or one before it has.
+    sent: VecDeque<PendingBlock>,
+    bytes: usize,
+    /// How many of them were handed to the present leader.
+    n_sent: usize,
+    /// Whether there will be no more.
+    pub(crate) ended: bool,
+    /// Refused messages without a confirm, until [`Self::take_dropped`] collects them.
+    n_dropped: u64,
+}
+
+struct PendingBlock {
+    first: u64,
+    block: Arc<Block>,
+    confirms: SmallVec<[ConfirmRun; 2]>,
+    bytes: usize,
+}
+
+impl PendingBlock {
+    fn end(&self) -> u64 {
+        self.first + u64::from(self.block.len())
+    }
+}
+
+/// Messages for the leader.
+#[derive(Clone)]
+pub(crate) struct PublishRun {
+    pub(crate) session: ProducerId,
+    /// All behind this one and before `first` are settled.
+    pub(crate) after: u64,
+    /// The number of the first.
+    pub(crate) first: u64,
+    pub(crate) block: Arc<Block>,
+    /// Which records of the block.
+    pub(crate) records: std::ops::Range<u32>,
+}
+
+impl Producer {
+    pub(crate) fn new(session: ProducerId, handle: Option<Arc<ConnectionHandle>>) -> Self {
+        Self {
+            id: session,
+            handle,
+            next: 1,
+            open: RangeSet::new(),
+            sent: VecDeque::new(),
+            bytes: 0,
+            n_sent: 0,
+            ended: false,
+            n_dropped: 0,
+        }
+    }
+
+    /// Takes messages. It never refuses: each sender stops at a limit of its own.
+    pub(crate) fn push(&mut self, incoming: PublishBatch) {
+        let n = incoming.block.len();
+        let bytes = incoming.block.memory() + ENTRY_BYTES;
+        let first = self.next;
+        self.next += u64::from(n);
+        self.open.insert(first..self.next);
+        self.bytes += bytes;
+        if let Some(handle) = &self.handle {
+            handle.unconfirmed.add(bytes);
+        }
+        let PublishBatch { block, confirms } = incoming;
+        self.sent.push_back(PendingBlock { first, block: Arc::new(block), confirms, bytes });
+    }
+
+    /// The bytes of the messages that are not settled.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The next messages that the leader has not been sent: one run, or several where some between them are settled.
+    pub(crate) fn take_unsent(&mut self) -> SmallVec<[PublishRun; 1]> {
+        let mut runs = SmallVec::new();
+        while runs.is_empty() {
+            let Some(sent) = self.sent.get(self.n_sent) else { break };
+            self.n_sent += 1;
+            let mut at = sent.first;
+            while at < sent.end() {
+                let (end, open) = self.open.leading_run(at..sent.end());
+                if open {
+                    let record = |number: u64| (number - sent.first) as u32;
+                    runs.push(PublishRun {
+                        session: self.id,
+                        after: self.open_before(at),
+                        first: at,
+                        block: Arc::clone(&sent.block),
+                        records: record(at)..record(end),
+                    });
+                }
+                at = end;
+            }
+        }
+        runs
+    }
+
+    /// The last number before this one that is not settled; 0 if there is none.
+    fn open_before(&self, number: u64) -> u64 {
+        let before = self.open.iter().take_while(|range| range.start < number).last();
+        before.map_or(0, |range| range.end.min(number) - 1)
+    }
+
+    /// Whether the leader has not been sent everything.
+    pub(crate) fn has_more(&self) -> bool {
+        self.n_sent < self.sent.len()
+    }
+
+    /// Somebody else leads, or something was lost on the way: everything that is not settled goes out again.
+    pub(crate) fn rewind(&mut self) {
+        self.n_sent = 0;
+    }
+
+    /// Takes an answer; what clients and letters are to know of it goes to `told`. What is settled already is not told
+    /// again.
+    pub(crate) fn confirm(
+        &mut self,
+        first: u64,
+        n: u32,
+        outcome: ConfirmOutcome,
+        told: &mut Vec<Confirm>,
+    ) {
+        let end = first.saturating_add(u64::from(n)).min(self.next);
+        let mut at = first;
+        while at < end {
+            let (stop, open) = self.open.leading_run(at..end);
+            if open {
+                self.open.remove(at..stop);
+                self.report(at..stop, outcome, told);
+            }
+            at = stop;
+        }
+        self.forget_confirmed();
+    }
+
+    fn report(
+        &mut self,
+        numbers: std::ops::Range<u64>,
+        outcome: ConfirmOutcome,
+        told: &mut Vec<Confirm>,
+    ) {
+        let from = self.sent.partition_point(|sent| sent.end() <= numbers.start);
+        for sent in self.sent.range(from..).take_while(|sent| sent.first < numbers.end) {
+            let record = |number: u64| (number.clamp(sent.first, sent.end()) - sent.first) as u32;
+            let records = record(numbers.start)..record(numbers.end);
+            if outcome == ConfirmOutcome::Rejected {
+                self.n_dropped += n_unconfirmed(&sent.confirms, records.clone());
+            }
+            told.extend(confirms_for(&sent.confirms, records, outcome));
+        }
+    }
+
+    /// How many messages were refused since the last call without their publisher being told.
+    pub(crate) fn take_dropped(&mut self) -> u64 {
+        std::mem::take(&mut self.n_dropped)
+    }
+
+    /// How many unsettled messages have not been handed to the present leader.
+    pub(crate) fn n_unsent(&self) -> u64 {
+        let first = self.sent.get(self.n_sent).map_or(self.next, |sent| sent.first);
+        self.open.iter().map(|range| range.end.saturating_sub(range.start.max(first))).sum()
+    }
+
+    fn forget_confirmed(&mut self) {
+        let first_open = self.open.first().map_or(self.next, |range| range.start);
+        let mut freed = 0;
+        while let Some(sent) = self.sent.pop_front_if(|sent| sent.end() <= first_open) {
+            freed += sent.bytes;
+            self.n_sent = self.n_sent.saturating_sub(1);
+        }
+        self.free(freed);
+    }
+
+    fn free(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        if let Some(handle) = self.handle.as_ref().filter(|_| bytes > 0)
+            && handle.unconfirmed.release(bytes)
+        {
+            handle.mailbox.resume_reading();
+        }
+    }
+
+    /// Whether everything is settled.
+    pub(crate) fn is_done(&self) -> bool {
+        self.sent.is_empty()
+    }
+
+    /// Whether everything is settled, and there will be no more.
+    pub(crate) fn is_over(&self) -> bool {
+        self.ended && self.is_done()
+    }
+
+    /// Nobody takes what a client has published. What the node itself has under way is limited, and waits.
+    pub(crate) fn nack_all(&mut self, told: &mut Vec<Confirm>) {
+        if self.handle.is_some() {
+            self.answer_all(ConfirmOutcome::Rejected, told);
+        }
+    }
+
+    /// The queue is gone: that is how its deletion answers what was outstanding.
+    // rabbitmq: publisher confirms
+    pub(crate) fn confirm_all(&mut self, queue: QueueId, told: &mut Vec<Confirm>) {
+        if let Some(handle) = &self.handle {
+            handle.forget_proxied(queue);
+        }
+        self.answer_all(ConfirmOutcome::Accepted, told);
+    }
+
+    fn answer_all(&mut self, outcome: ConfirmOutcome, told: &mut Vec<Confirm>) {
+        while let Some(range) = self.open.first() {
+            self.open.remove(range.clone());
+            self.report(range, outcome, told);
+        }
+        self.forget_confirmed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use leveret_cluster::ids::Incarnation;
+    use leveret_engine::{Body, ChannelKey, ConnectionId, NewRecord};
+
+    use super::*;
+    use crate::state::{producer_channel, producer_of};
+
+    const SESSION: ProducerId = ProducerId { incarnation: Incarnation(3), channel: 9 };
+    const CHANNEL: ChannelKey =
+        ChannelKey { connection: ConnectionId(9), number: 1, incarnation: 1 };
+
+    fn incoming(n: u32, first_tag: u64) -> PublishBatch {
+        let mut block = Block::new();
+        for _ in 0..n {
+            block.push(&NewRecord {
+                address: &[0, 0],
+                properties: &[0, 0],
+                persistent: false,
+                priority: 0,
+                expires_at: None,
+                body: Body::Inline(b"x"),
+            });
+        }
+        let run = ConfirmRun { first_record: 0, n, channel: CHANNEL, first_tag };
+        PublishBatch { block, confirms: SmallVec::from_iter([run]) }
+    }
+
+    fn push(publisher: &mut Producer, n: u32, first_tag: u64) {
+        publisher.push(incoming(n, first_tag));
+    }
+
+    fn handed(publisher: &mut Producer) -> Vec<(u64, u64, u32)> {
+        let mut all = Vec::new();
+        while publisher.has_more() {
+            let runs = publisher.take_unsent();
+            all.extend(
+                runs.iter().map(|run| (run.after, run.first, run.records.end - run.records.start)),
+            );
+        }
+        all
+    }
+
+    #[test]
+    fn what_is_not_settled_goes_to_the_next_leader_in_order_and_is_answered_once() {
+        let mut publisher = Producer::new(SESSION, None);
+        push(&mut publisher, 3, 11);
+        push(&mut publisher, 4, 14);
+        assert_eq!(handed(&mut publisher), [(0, 1, 3), (3, 4, 4)]);
+        assert!(!publisher.has_more());
+        let mut told = Vec::new();
+        publisher.confirm(2, 4, ConfirmOutcome::Accepted, &mut told);
+        publisher.confirm(3, 1, ConfirmOutcome::Accepted, &mut told);
+        let tags =
+            |told: &[Confirm]| told.iter().map(|told| (told.first_tag, told.n)).collect::<Vec<_>>();
+        assert_eq!(tags(&told), [(12, 2), (14, 2)]);
+        publisher.rewind();
+        assert_eq!(handed(&mut publisher), [(0, 1, 1), (1, 6, 2)]);
+        told.clear();
+        publisher.confirm(1, 7, ConfirmOutcome::Accepted, &mut told);
+        assert_eq!(tags(&told), [(11, 1), (16, 2)]);
+        assert!(publisher.is_done() && publisher.bytes == 0);
+    }
+
+    #[test]
+    fn what_was_settled_before_is_left_out_at_the_front() {
+        let mut publisher = Producer::new(SESSION, None);
+        push(&mut publisher, 2, 1);
+        assert_eq!(handed(&mut publisher).len(), 1);
+        publisher.confirm(1, 2, ConfirmOutcome::Rejected, &mut Vec::new());
+        push(&mut publisher, 1, 3);
+        publisher.rewind();
+        assert_eq!(handed(&mut publisher), [(0, 3, 1)]);
+    }
+
+    #[test]
+    fn the_name_of_a_session_is_read_back() {
+        assert_eq!(producer_of(producer_channel(SESSION)), Some(SESSION));
+        assert_eq!(producer_of(CHANNEL), None);
+    }
+}

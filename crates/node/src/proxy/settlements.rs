@@ -1,0 +1,54 @@
+//! Acks, requeues and rejections as they travel between nodes, for both sides of the proxy.
+
+use leveret_cluster::wire::proxy::{SettleAction, SettledRange};
+use leveret_engine::{ConsumerId, Effects, Queue, SeqRange, Settle, Settlement};
+
+use crate::state::{QueueCell, row};
+
+pub(super) fn settle_action(settlement: Settlement) -> SettleAction {
+    match settlement {
+        Settlement::Ack => SettleAction::Ack,
+        Settlement::Requeue => SettleAction::Requeue,
+        Settlement::RequeueFailed => SettleAction::RequeueFailed,
+        Settlement::Reject => SettleAction::Reject,
+        Settlement::RejectFailed => SettleAction::RejectFailed,
+    }
+}
+
+pub(super) fn settle_of(done: &SettledRange) -> Settle {
+    let how = match done.how {
+        SettleAction::Ack => Settlement::Ack,
+        SettleAction::Requeue => Settlement::Requeue,
+        SettleAction::RequeueFailed => Settlement::RequeueFailed,
+        SettleAction::Reject => Settlement::Reject,
+        SettleAction::RejectFailed => Settlement::RejectFailed,
+    };
+    Settle { consumer: done.consumer, range: done.range, how }
+}
+
+/// What a node says of messages that never reached a consumer's client.
+pub(super) fn requeued(consumer: ConsumerId, untaken: &[SeqRange]) -> Vec<SettledRange> {
+    let (consumer, how) = (Some(consumer), SettleAction::Requeue);
+    untaken.iter().map(|range| SettledRange { consumer, range: *range, how }).collect()
+}
+
+/// Settles what earlier leaders have delivered.
+pub(super) fn settle_earlier(
+    queue: &mut Queue,
+    cell: &QueueCell,
+    settles: &[Settle],
+    fx: &mut Effects,
+) {
+    settles.iter().for_each(|settle| queue.settle_from_earlier_leader(settle, fx));
+    if queue.is_leader() {
+        note_accounted(cell, settles.iter().map(|settle| settle.range));
+    }
+}
+
+/// Tells a new leader that it need not wait for these deliveries of the previous leader: they are
+/// settled, or a resumed consumer holds them.
+pub(super) fn note_accounted(cell: &QueueCell, ranges: impl Iterator<Item = SeqRange>) {
+    if let Some(copy) = cell.replica.lock().as_mut() {
+        ranges.for_each(|range| copy.note_accounted(row(range)));
+    }
+}

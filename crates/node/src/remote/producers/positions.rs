@@ -1,0 +1,169 @@
+//! Persists which publishes of other nodes' producers an unreplicated durable queue has, and restores that at a start.
+//!
+//! A replicated queue has this in its log. Producers on this node end with the process, so theirs is not stored. Nothing is
+//! written below feature level 1.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_cluster::ids::{Incarnation, ProducerId};
+use leveret_cluster::metadata::FeatureLevel;
+use leveret_cluster::replication::PublishSet;
+use leveret_cluster::replication::stored::Producers;
+use leveret_engine::queue::storage::ops::{DiskFootprint, Op};
+use leveret_engine::seq::RangeSet;
+use leveret_engine::{ConfirmOutcome, Effects, QueueId};
+
+use super::ProducerProgress;
+use crate::node::Node;
+use crate::state::{QueueCell, node_of_id, producer_channel};
+
+/// Producers in one checkpoint of a queue. Beyond that the oldest are left out, and what they resend after a restart is
+/// enqueued again.
+const PRODUCERS_MAX: usize = if cfg!(test) { 8 } else { 65_536 };
+
+/// Ranges of refused publishes in one stored position. Older ones are stored as one range, so an accepted publish between them
+/// that is resent after a restart is enqueued again. A refused one is never confirmed by mistake.
+const MISSING_RANGES_MAX: usize = 256;
+
+type ProgressMap = BTreeMap<(QueueId, ProducerId), ProducerProgress>;
+
+impl ProducerProgress {
+    /// The publishes that the queue has taken.
+    fn position(&self) -> PublishSet {
+        let mut missing = RangeSet::new();
+        for set in [&self.missing, &self.refused] {
+            let mut newest_first = set.iter().rev();
+            newest_first
+                .by_ref()
+                .take(MISSING_RANGES_MAX / 2 - 1)
+                .for_each(|range| missing.insert(range));
+            if let (Some(oldest), Some(newest_left)) = (set.first(), newest_first.next()) {
+                missing.insert(oldest.start..newest_left.end);
+            }
+        }
+        PublishSet::new(self.last, missing)
+    }
+}
+
+impl Node {
+    /// A producer has just published to a queue, with the effects `fx`: its new position goes into the record of those ops. The
+    /// caller holds the queue's lock.
+    pub(crate) fn store_position(&self, cell: &QueueCell, producer: ProducerId, fx: &Effects) {
+        if cell.replica.is_present() || cell.keep.is_none() {
+            return;
+        }
+        let mut sessions = self.remote.producers.progress.lock();
+        let Some(session) = sessions.get_mut(&(cell.id, producer)) else { return };
+        // Noted before the queue is unlocked, or a checkpoint could store them as taken.
+        let answers = fx.settled.iter().filter(|it| it.channel == producer_channel(producer));
+        for refused in answers.filter(|it| it.outcome == ConfirmOutcome::Rejected) {
+            session.refused.insert(refused.first_tag..refused.first_tag + u64::from(refused.n));
+        }
+        let is_persistent = fx
+            .ops
+            .iter()
+            .any(|it| matches!(it.op, Op::Publish { .. }) && it.trace != DiskFootprint::None);
+        if is_persistent && self.stores_position_of(producer) {
+            session.is_stored = true;
+            let position = session.position();
+            drop(sessions);
+            self.journal.stage_position(cell.id, producer, position);
+        }
+    }
+
+    fn stores_position_of(&self, producer: ProducerId) -> bool {
+        self.feature_level() >= FeatureLevel::V1 && self.is_foreign(producer.channel)
+    }
+
+    /// The replication log of a queue ends: the positions that it had are stored separately. The caller holds the queue's lock.
+    pub(crate) fn store_all_positions(&self, cell: &Arc<QueueCell>) {
+        let mut update = Producers::default();
+        for (producer, session) in of_queue(&mut self.remote.producers.progress.lock(), cell.id) {
+            session.is_stored = self.stores_position_of(producer);
+            if session.is_stored {
+                update.0.insert(producer, session.position());
+            }
+        }
+        self.journal.store_positions(cell, update);
+    }
+
+    /// The positions for a checkpoint of an unreplicated queue. The caller holds the queue's lock.
+    pub(crate) fn stored_positions(&self, queue: QueueId) -> Producers {
+        let mut sessions = self.remote.producers.progress.lock();
+        let stored = of_queue(&mut sessions, queue).rev().filter(|(_, session)| session.is_stored);
+        let newest = stored.take(PRODUCERS_MAX);
+        Producers(newest.map(|(producer, session)| (producer, session.position())).collect())
+    }
+
+    /// A producer has ended: its position is removed from memory and from the disk.
+    pub(crate) fn forget_position(&self, queue: QueueId, producer: ProducerId) {
+        let session = self.remote.producers.progress.lock().remove(&(queue, producer));
+        let Some(cell) = session.filter(|it| it.is_stored).and_then(|_| self.queues.get(queue))
+        else {
+            return;
+        };
+        let _queue = cell.queue.lock();
+        if !cell.replica.is_present() {
+            self.journal
+                .store_positions(&cell, Producers([(producer, PublishSet::default())].into()));
+        }
+    }
+
+    /// Takes over the positions that recovery found. Those that no longer apply are removed from the disk, because a cluster
+    /// that is founded anew with this data directory uses the same producer ids again.
+    pub(crate) fn restore_positions(&self, cell: &Arc<QueueCell>, found: Producers) {
+        let Some(me) = self.membership() else { return };
+        let applies = |producer: ProducerId| {
+            self.with_metadata(|metadata| {
+                let home = metadata.node(node_of_id(producer.channel));
+                home.is_some_and(|home| home.incarnation == producer.incarnation)
+                    && metadata.queue(cell.id).is_some_and(|record| record.is_in_sync(me.node))
+            })
+        };
+        let mut ended = Producers::default();
+        for (producer, position) in found.0 {
+            if applies(producer) && self.is_foreign(producer.channel) && !cell.replica.is_present()
+            {
+                let (last, missing) = (position.last(), position.missing().clone());
+                let session = ProducerProgress {
+                    last,
+                    missing,
+                    is_stored: true,
+                    ..ProducerProgress::default()
+                };
+                self.remote.producers.progress.lock().insert((cell.id, producer), session);
+            } else {
+                ended.0.insert(producer, PublishSet::default());
+            }
+        }
+        let _queue = cell.queue.lock();
+        self.journal.store_positions(cell, ended);
+    }
+}
+
+/// The sessions of a queue, oldest first.
+fn of_queue(
+    sessions: &mut ProgressMap,
+    queue: QueueId,
+) -> impl DoubleEndedIterator<Item = (ProducerId, &mut ProducerProgress)> {
+    let last = ProducerId { incarnation: Incarnation(u64::MAX), channel: u64::MAX };
+    let all = sessions.range_mut((queue, ProducerId::default())..=(queue, last));
+    all.map(|((_, producer), session)| (*producer, session))
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn a_position_with_too_many_refusals_is_bounded_and_takes_none_of_them_for_accepted() {
+        let mut session = ProducerProgress { last: 2_000, ..ProducerProgress::default() };
+        (0..1_000).for_each(|n| session.refused.insert(2 * n + 1..2 * n + 2));
+        let position = session.position();
+        assert!(position.missing().n_ranges() <= MISSING_RANGES_MAX);
+        assert!((0..1_000).all(|n| position.missing().contains(2 * n + 1)));
+        assert!(!position.missing().contains(1_900));
+    }
+}

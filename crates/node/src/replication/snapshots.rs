@@ -1,0 +1,246 @@
+//! What copies need of the store, done by its owner between two groups: queues are made again, and copies are sent to
+//! mirrors part by part.
+//!
+//! A copy that is sent is a checkpoint of the leader's queue with all that it holds in chunks, written here first. The
+//! chunks that the mirror lacks are read between two groups, at a [pace](super::pace) that spares publishers. One that is gone by then
+//! holds nothing that is not done, and the mirror is told of that by the entries that follow the copy.
+
+mod throttle;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use leveret_cluster::metadata::sync_batch_size;
+use leveret_cluster::replication::stored::{SnapshotChunk, SnapshotPayload};
+use leveret_cluster::replication::{NextPart, SnapshotRead};
+use leveret_engine::queue::storage::checkpoint::{ChunkMeta, check_chunk, cut_chunk};
+use leveret_engine::{Corrupt, Timestamp};
+use leveret_store::{ChunkIndex, ChunkKey, MessageStore, ReadError, StoreError};
+
+use crate::commit::ReplicaError;
+use crate::node::Node;
+use crate::state::{OutgoingSnapshot, QueueCell, SnapshotStage, Turn};
+
+pub(crate) use self::throttle::SnapshotThrottle;
+
+/// Bytes of parts that are read between two groups at most, about: publishers wait meanwhile.
+const PARTS_BYTES: isize = 1 << 20;
+
+/// As what a smaller part counts of these.
+const PART_BYTES_MIN: usize = 4 << 10;
+
+/// Bytes of parts that are on their way from this node, about, after which none follows: what waits for a slow network, or for
+/// the disk behind it, takes memory here and there.
+pub(super) const IN_FLIGHT_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 64 << 20 };
+
+impl Node {
+    /// A checkpoint of a queue has been written: it may be one for a copy.
+    pub(crate) fn snapshot_stored(&self, cell: &QueueCell, number: u64) {
+        if !cell.replica.is_present() {
+            return;
+        }
+        let _queue = cell.queue.lock();
+        if let Some(driver) = cell.replica.lock().as_mut() {
+            self.send_messages(cell.id, driver.snapshot_stored(number).into_iter().collect());
+            self.journal.request_tasks();
+        }
+    }
+
+    pub(crate) fn serve_parts(
+        &self,
+        store: &dyn MessageStore,
+        now: Timestamp,
+    ) -> Result<(), ReplicaError> {
+        if !self.replicas.throttle.lock().allows(now) {
+            return Ok(());
+        }
+        let (mut room, mut waiting) = (PARTS_BYTES, Vec::new());
+        let under_way = &self.replicas.in_flight;
+        let next = || {
+            let may = under_way.load(Ordering::Relaxed) < IN_FLIGHT_BYTES_MAX;
+            if may { self.replicas.snapshots.lock().pop_first() } else { None }
+        };
+        // A queue comes back at once if what was sent is to be followed by another part.
+        while room > 0
+            && let Some((id, cell)) = next()
+        {
+            let supplies = {
+                let _queue = cell.queue.lock();
+                let mut place = cell.replica.lock();
+                let sending = place.as_mut().and_then(|driver| driver.outgoing.as_mut());
+                sending.map_or_else(Vec::new, |sending| {
+                    if sending.begin_outgoing(under_way) {
+                        self.journal.request_checkpoints();
+                    }
+                    std::mem::take(&mut sending.reads)
+                })
+            };
+            let mut left = Vec::new();
+            for supply in supplies {
+                if room <= 0 || !self.serve_part(store, &cell, &supply, &mut room, now)? {
+                    left.push(supply);
+                }
+            }
+            let _queue = cell.queue.lock();
+            if let Some(driver) = cell.replica.lock().as_mut()
+                && (!left.is_empty() || driver.wants_snapshot())
+            {
+                if let Some(sending) = &mut driver.outgoing {
+                    let newer = std::mem::replace(&mut sending.reads, left);
+                    sending.request(newer);
+                }
+                waiting.push((id, Arc::clone(&cell)));
+            }
+        }
+        self.replicas.snapshots.lock().extend(waiting);
+        if room < PARTS_BYTES {
+            self.replicas.throttle.lock().sent(now);
+        }
+        // Otherwise it goes on when a group has been synced, or a part is asked for again.
+        if room <= 0 {
+            self.journal.request_tasks();
+        }
+        Ok(())
+    }
+
+    /// So many bytes of ops are on disk: parts that gave way to them may go on.
+    pub(crate) fn note_synced(&self, written: u64, now: Timestamp) {
+        self.replicas.throttle.lock().written(written, now);
+        if !self.replicas.snapshots.lock().is_empty() {
+            self.journal.request_tasks();
+        }
+    }
+
+    /// Serves a part; false if it has to wait.
+    fn serve_part(
+        &self,
+        store: &dyn MessageStore,
+        cell: &Arc<QueueCell>,
+        supply: &SnapshotRead,
+        room: &mut isize,
+        now: Timestamp,
+    ) -> Result<bool, ReplicaError> {
+        if !self.with_metadata(|metadata| metadata.is_live(supply.node)) {
+            // It would be on its way for ever, and keep others waiting. It is asked for again.
+            return Ok(true);
+        }
+        let Some(slot) = cell.journal.slot() else { return Ok(false) };
+        let Some(number) = supply.part.checked_sub(1) else {
+            self.send_part(cell, supply, &SnapshotPayload::Begins, NextPart::OnArrival, now);
+            return Ok(true);
+        };
+        let batch_size = self.queue_meta(cell.id).as_deref().and_then(sync_batch_size);
+        let (found, follows) = {
+            let _queue = cell.queue.lock();
+            let mut place = cell.replica.lock();
+            let Some(driver) = place.as_mut() else { return Ok(true) };
+            let own = |it: &&mut OutgoingSnapshot| it.node == supply.node && it.at == supply.at;
+            let Some(outgoing) = driver.outgoing_snapshots().find(own) else { return Ok(true) };
+            if let SnapshotStage::Stored { state } = &outgoing.stage {
+                let mut chunks = Vec::new();
+                store.chunk_indexes(slot, &mut |key, index| {
+                    if index.end_seq > has(supply, key.priority) {
+                        chunks.push((key, index));
+                    }
+                })?;
+                outgoing.stage = SnapshotStage::Listed { state: Arc::clone(state), chunks };
+            }
+            let SnapshotStage::Listed { state, chunks } = &outgoing.stage else { return Ok(false) };
+            match chunks.get(number as usize).copied() {
+                Some((key, index)) => (Ok((key, index)), outgoing.follows(index.n, batch_size)),
+                None => (Err(Arc::clone(state)), NextPart::Nothing),
+            }
+        };
+        let state = match found {
+            Ok((key, index)) => match read_part(store, &key, index, has(supply, key.priority))? {
+                Ok(state) => state,
+                Err(damage) if let Some(command) = self.repair_command(cell.id) => {
+                    tracing::error!(%damage, "a part of a queue cannot be copied; a mirror takes over. Look at the disk");
+                    // The part is asked for again for as long as this node leads.
+                    self.propose_cluster_command(command, now, Box::new(|_| {}));
+                    return Ok(true);
+                }
+                // What is damaged is lost here too, and the queue says so when it comes to it.
+                Err(_) => SnapshotPayload::Gone,
+            },
+            Err(state) => SnapshotPayload::State(state),
+        };
+        *room -= self.send_part(cell, supply, &state, follows, now).max(PART_BYTES_MIN) as isize;
+        Ok(true)
+    }
+
+    /// Sends a part; how many bytes that are.
+    fn send_part(
+        &self,
+        cell: &Arc<QueueCell>,
+        supply: &SnapshotRead,
+        state: &SnapshotPayload,
+        follows: NextPart,
+        now: Timestamp,
+    ) -> usize {
+        let bytes = state.to_bytes();
+        let n = bytes.len();
+        let mut turn = Turn::new(now);
+        self.with_replica(cell, &mut turn, |replica, now, fx| {
+            replica.send_snapshot_part(supply, bytes, follows, now, fx);
+        });
+        self.finish(&mut turn);
+        n
+    }
+}
+
+/// Up to which position of a priority a mirror has all that is left.
+fn has(supply: &SnapshotRead, priority: u8) -> u64 {
+    supply.has.iter().find(|(own, _)| *own == priority).map_or(0, |(_, end)| *end)
+}
+
+/// Reads a chunk from position `from` on. The inner error describes a chunk that is corrupt or cannot be decoded.
+fn read_part(
+    store: &dyn MessageStore,
+    key: &ChunkKey,
+    index: ChunkIndex,
+    from: u64,
+) -> Result<Result<SnapshotPayload, String>, StoreError> {
+    Ok(match store.read_chunk(key) {
+        Ok(data) => part_from(&data, key, index, from).map_err(|error| format!("{key}: {error}")),
+        Err(ReadError::Missing { .. }) => Ok(SnapshotPayload::Gone),
+        Err(damage @ ReadError::Damaged { .. }) => Err(damage.to_string()),
+        Err(ReadError::Store(error)) => return Err(error),
+    })
+}
+
+/// What a chunk has from a position on.
+fn part_from(
+    data: &Bytes,
+    key: &ChunkKey,
+    index: ChunkIndex,
+    from: u64,
+) -> Result<SnapshotPayload, Corrupt> {
+    let ChunkIndex { n, end_seq: end, bytes, min_expiry, first_at, flags } = index;
+    let meta = ChunkMeta { n, end, bytes, min_expiry, first_at, flags };
+    if key.first_seq >= from {
+        check_chunk(data)?;
+        return Ok(part(key.priority, key.first_seq, meta, data));
+    }
+    let rest = cut_chunk(data, &meta, from)?;
+    Ok(rest.map_or(SnapshotPayload::Gone, |(meta, rest)| part(key.priority, from, meta, &rest)))
+}
+
+pub(crate) fn part(priority: u8, first: u64, meta: ChunkMeta, data: &[u8]) -> SnapshotPayload {
+    let ChunkMeta { n, end, bytes, min_expiry, first_at, flags } = meta;
+    // All messages of a copy last.
+    let flags = flags & !ChunkMeta::TRANSIENT;
+    let data = Arc::from(data);
+    SnapshotPayload::Chunk(SnapshotChunk {
+        priority,
+        first,
+        end,
+        n,
+        bytes,
+        min_expiry,
+        first_at,
+        flags,
+        data,
+    })
+}

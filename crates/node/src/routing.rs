@@ -1,0 +1,190 @@
+//! Routes the messages that the node publishes itself, and applies stateful exchanges to all
+//! messages. The client protocols route their own publishes.
+
+mod dead_letters;
+mod firehose;
+mod history;
+
+use std::sync::Arc;
+
+use leveret_engine::drops::DropCause;
+use leveret_engine::{
+    Block, ConfirmRun, Exchange, PublishBatch, QueueMeta, Routable, RouteDecision, Routed,
+    Timestamp,
+};
+use leveret_frontend::Screening;
+use smallvec::SmallVec;
+
+use crate::node::Node;
+use crate::state::{ExchangeCell, QueueCell, Turn};
+
+pub(crate) use self::history::Replay;
+
+/// Unconfirmed bytes that the node itself may have for one queue before messages that no queue
+/// holds are slowed down (dead letters of refused publishes) or dropped (traces and events).
+pub(crate) const OWN_BACKLOG_BYTES_MAX: usize = 64 << 20;
+
+/// How long a connection is not read when its dead letters exceed that, in milliseconds.
+const BACKLOG_THROTTLE_MS: u64 = 1_000;
+
+/// The queues that an [`InternalMessage`] message goes to.
+struct Targets {
+    cells: SmallVec<[Arc<QueueCell>; 2]>,
+    /// Why a dead letter is dropped if there are none.
+    if_none: DropCause,
+    screening: Screening,
+}
+
+/// A message that no client sent: a dead letter, a delayed message, a copy for the firehose.
+pub(crate) struct InternalMessage<'a> {
+    pub(crate) exchange: &'a str,
+    pub(crate) keys: &'a [&'a [u8]],
+    /// Its one record.
+    pub(crate) block: &'a Block,
+}
+
+impl Node {
+    /// The confirm to hand a message in with: `confirm`, unless a deduplication exchange tracks it.
+    fn tracked_confirm(
+        &self,
+        screening: Screening,
+        n_queues: usize,
+        confirm: Option<ConfirmRun>,
+        turn: &mut Turn<'_>,
+    ) -> Option<ConfirmRun> {
+        let Some(ticket) = screening.ticket else { return confirm };
+        let confirm = confirm.map(|run| (run.channel, run.first_tag));
+        let (channel, first_tag) = self.track_publish(ticket, n_queues, confirm, turn);
+        Some(ConfirmRun { first_record: 0, n: 1, channel, first_tag })
+    }
+
+    /// Publishes a message that no client sent to the queues that it reaches and that are `wanted`: to none when its
+    /// exchange is missing or leads nowhere. In that case it returns the cause to record for a dead letter.
+    pub(crate) fn send(
+        &self,
+        vhost: &str,
+        message: &InternalMessage<'_>,
+        wanted: impl Fn(&QueueMeta) -> bool,
+        turn: &mut Turn<'_>,
+    ) -> Option<DropCause> {
+        let targets = self.targets(vhost, message, wanted, turn.now);
+        if targets.cells.iter().any(|cell| self.own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX) {
+            turn.throttle_ms = turn.throttle_ms.max(BACKLOG_THROTTLE_MS);
+        }
+        let dropped = targets.cells.is_empty().then_some(targets.if_none);
+        self.send_to(targets, message, turn);
+        dropped
+    }
+
+    /// Publishes a trace or an event. Watching the broker must not block its clients, so the
+    /// message is dropped for a queue whose leader has fallen too far behind.
+    pub(crate) fn send_diagnostic(
+        &self,
+        vhost: &str,
+        message: &InternalMessage<'_>,
+        turn: &mut Turn<'_>,
+    ) {
+        let mut targets = self.targets(vhost, message, |_| true, turn.now);
+        targets.cells.retain(|cell| {
+            let is_full = self.own_backlog(cell.id) >= OWN_BACKLOG_BYTES_MAX;
+            self.record_drop_in(cell.id, DropCause::Refused, u64::from(is_full), turn);
+            !is_full
+        });
+        self.send_to(targets, message, turn);
+    }
+
+    fn send_to(&self, targets: Targets, message: &InternalMessage<'_>, turn: &mut Turn<'_>) {
+        let confirm = self.tracked_confirm(targets.screening, targets.cells.len(), None, turn);
+        for cell in &targets.cells {
+            let incoming = PublishBatch {
+                block: message.block.clone(),
+                confirms: SmallVec::from_iter(confirm),
+            };
+            self.publish(cell, None, incoming, turn);
+        }
+    }
+
+    fn targets(
+        &self,
+        vhost: &str,
+        message: &InternalMessage<'_>,
+        wanted: impl Fn(&QueueMeta) -> bool,
+        now: Timestamp,
+    ) -> Targets {
+        let mut targets = Targets {
+            cells: SmallVec::new(),
+            if_none: DropCause::DeadLetterUnroutable,
+            screening: Screening::default(),
+        };
+        let topology = self.topology.read();
+        let Some(vhost) = topology.vhost(vhost) else { return targets };
+        let routable = Routable::from_record(&message.block.record(0), message.keys);
+        let mut routed = Routed::new(self.random_seed());
+        let pass = |exchange: &Exchange| {
+            let keep = || message.block.clone();
+            self.screen(exchange, routable.properties, &mut targets.screening, now, keep)
+        };
+        vhost.route(message.exchange, &routable, pass, &mut routed);
+        let queues = vhost.routed(&routed).filter(|queue| wanted(queue));
+        targets.cells.extend(queues.filter_map(|queue| self.queues.get(queue.id)));
+        if targets.screening.is_duplicate {
+            targets.if_none = DropCause::Duplicate;
+        } else if !routed.is_empty() {
+            targets.if_none = DropCause::DeadLetterCycle;
+        }
+        targets
+    }
+
+    /// Asks an exchange whether a message goes on; `keep` makes the message's one record. If
+    /// `screening` has a ticket after routing, the caller must call [`Node::track_publish`].
+    pub(crate) fn screen(
+        &self,
+        exchange: &Exchange,
+        properties: &[u8],
+        screening: &mut Screening,
+        now: Timestamp,
+        keep: impl FnOnce() -> Block,
+    ) -> RouteDecision {
+        let Some(cell) = self.exchanges.find(&exchange.vhost, &exchange.name) else {
+            return RouteDecision::Route;
+        };
+        let candidate = cell.candidate(properties, now);
+        if screening.is_preview && (candidate.is_some() || cell.state.lock().history().is_some()) {
+            screening.is_deferred = true;
+            return RouteDecision::Route;
+        }
+        match candidate {
+            Some(candidate) => self.dedup.screen(&cell, &candidate, screening, now),
+            None => self.pass_cell(&cell, properties, now, keep),
+        }
+    }
+
+    /// Like [`Node::screen`] for a caller that cannot report the outcome: a key is safe at once.
+    pub(crate) fn pass(
+        &self,
+        exchange: &Exchange,
+        properties: &[u8],
+        now: Timestamp,
+        keep: impl FnOnce() -> Block,
+    ) -> RouteDecision {
+        let Some(cell) = self.exchanges.find(&exchange.vhost, &exchange.name) else {
+            return RouteDecision::Route;
+        };
+        self.pass_cell(&cell, properties, now, keep)
+    }
+
+    fn pass_cell(
+        &self,
+        cell: &ExchangeCell,
+        properties: &[u8],
+        now: Timestamp,
+        keep: impl FnOnce() -> Block,
+    ) -> RouteDecision {
+        let mut state = cell.state.lock();
+        match state.admit(properties, now, keep) {
+            // In a cluster every node has in memory what came its way: its publishers wait for no other.
+            RouteDecision::Kept if self.membership().is_some() => RouteDecision::Route,
+            passage => passage,
+        }
+    }
+}

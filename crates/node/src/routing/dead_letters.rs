@@ -1,0 +1,110 @@
+//! Routes dead letters and delayed messages to their target queues.
+
+use leveret_engine::drops::DropCause;
+use leveret_engine::exchange::delay::DueMessage;
+use leveret_engine::settings::DeadLetterStrategy;
+use leveret_engine::{Block, DeadLetter, PublishBatch, QueueId, QueueMeta};
+use smallvec::SmallVec;
+
+use super::{InternalMessage, Targets};
+use crate::node::Node;
+use crate::state::{Letter, LetterOutcome, RetryPolicy, Turn};
+
+impl Node {
+    pub(crate) fn dead_letter(&self, dead: &DeadLetter, turn: &mut Turn<'_>) {
+        let held_at = |n: u64| {
+            let (queue, position) = (dead.source, dead.held_at?.plus(n));
+            Some(Letter { queue, position, tries: self.retry_policy(queue) })
+        };
+        for (letter, n) in dead.republish(turn.now).zip(0..) {
+            let mut block = Block::new();
+            letter.push_to(&mut block);
+            let keys = letter.routing_keys();
+            let message =
+                InternalMessage { exchange: letter.exchange(), keys: &keys, block: &block };
+            let wanted = |queue: &QueueMeta| !letter.is_cycle(&queue.name);
+            match held_at(n) {
+                None => {
+                    if let Some(cause) = self.send(&dead.vhost, &message, wanted, turn) {
+                        turn.record_drop(&dead.vhost, &dead.queue, cause, 1);
+                    }
+                }
+                Some(held) => self.send_tracked(&dead.vhost, &message, wanted, held, turn),
+            }
+        }
+    }
+
+    /// How often the dead letters of a queue are tried, which stay there until then.
+    fn retry_policy(&self, queue: QueueId) -> RetryPolicy {
+        match self.queue_meta(queue).map(|meta| meta.settings.dead_letter_strategy) {
+            Some(DeadLetterStrategy::AtMostOnce) => RetryPolicy::Once,
+            _ => RetryPolicy::UntilTaken,
+        }
+    }
+
+    /// Routes a message whose time has come. Without a target it is gone.
+    pub(crate) fn release_delayed(&self, due: &DueMessage, turn: &mut Turn<'_>) {
+        let (block, keys) = (due.released(turn.now), due.routing_keys());
+        let message = InternalMessage { exchange: &due.exchange, keys: &keys, block: &block };
+        let (queue, position) = (due.source, due.position);
+        let letter = Letter { queue, position, tries: RetryPolicy::UntilNotRefused };
+        self.send_tracked(&due.vhost, &message, |_| true, letter, turn);
+    }
+
+    /// Publishes a message whose queue keeps it until every target has it.
+    fn send_tracked(
+        &self,
+        vhost: &str,
+        message: &InternalMessage<'_>,
+        wanted: impl Fn(&QueueMeta) -> bool,
+        letter: Letter,
+        turn: &mut Turn<'_>,
+    ) {
+        if !self.is_current(turn.now) {
+            // This node may be missing a binding. The queue sends the message again later.
+            return turn.letter_outcomes.push(LetterOutcome {
+                letter,
+                taken: false,
+                dropped: None,
+            });
+        }
+        let Targets { cells, if_none, screening } = self.targets(vhost, message, wanted, turn.now);
+        // A duplicate of a pending message waits for the outcome of that message.
+        let waits = screening.is_duplicate && screening.ticket.is_some();
+        if cells.is_empty() && !waits {
+            self.tracked_confirm(screening, 0, None, turn);
+            let taken = letter.tries != RetryPolicy::UntilTaken || screening.is_duplicate;
+            let cause = match (if_none, letter.tries) {
+                (DropCause::DeadLetterUnroutable, RetryPolicy::UntilNotRefused) => {
+                    DropCause::DelayedUnroutable
+                }
+                (cause, _) => cause,
+            };
+            return turn.letter_outcomes.push(LetterOutcome {
+                letter,
+                taken,
+                dropped: taken.then_some(cause),
+            });
+        }
+        let confirm = self.letters.send(letter, screening.n_answers(cells.len()));
+        let confirm = self.tracked_confirm(screening, cells.len(), Some(confirm), turn);
+        for cell in cells {
+            let confirms = SmallVec::from_iter(confirm);
+            let incoming = PublishBatch { block: message.block.clone(), confirms };
+            self.publish(&cell, None, incoming, turn);
+        }
+    }
+
+    pub(crate) fn complete_letter(&self, answered: LetterOutcome, turn: &mut Turn<'_>) {
+        let LetterOutcome { letter, taken, dropped } = answered;
+        let Some(cell) = self.queues.get(letter.queue) else { return };
+        let now = turn.now;
+        self.with_queue(&cell, turn, |queue, fx| {
+            // After a failover the next leader sends the letter again and decides on it.
+            if let Some(cause) = dropped.filter(|_| queue.is_leader()) {
+                queue.report_drop(cause, 1, fx);
+            }
+            queue.confirm_dead_letter(letter.position, taken, now, fx);
+        });
+    }
+}

@@ -1,0 +1,44 @@
+//! Publishes copies of messages to the firehose of their vhost.
+// rabbitmq: rabbit_trace
+
+use leveret_engine::firehose::{EXCHANGE, Event, Observation, TraceMessage};
+use leveret_frontend::{Tap, TapEvent};
+
+use super::InternalMessage;
+use crate::node::Node;
+use crate::state::Turn;
+
+impl Node {
+    /// Copies what a client has published or is about to get, over the broker's end `local` of its connection.
+    pub(crate) fn tap(&self, tap: &Tap<'_>, local: &str, turn: &mut Turn<'_>) {
+        let connection = format!("{} -> {local}", tap.peer);
+        let Some(copy) = self.firehose_copy(tap, &connection) else { return };
+        let keys = [copy.routing_key.as_slice()];
+        let message = InternalMessage { exchange: EXCHANGE, keys: &keys, block: &copy.block };
+        self.send_diagnostic(tap.vhost, &message, turn);
+    }
+
+    fn firehose_copy(&self, tap: &Tap<'_>, connection: &str) -> Option<TraceMessage> {
+        let topology = self.topology.read();
+        let name = |id| topology.queue_by_id(id).map(|queue| &*queue.name);
+        let routed: Vec<&str>;
+        let event = match tap.event {
+            TapEvent::Published(queues) => {
+                routed = queues.iter().filter_map(|id| name(*id)).collect();
+                Event::Published(&routed)
+            }
+            TapEvent::Delivered { queue, redelivered } => {
+                Event::Delivered { queue: name(queue)?, redelivered }
+            }
+        };
+        let seen = Observation {
+            node: &self.name,
+            vhost: tap.vhost,
+            connection,
+            channel: tap.channel,
+            user: tap.user,
+            event,
+        };
+        TraceMessage::new(&tap.record, &seen)
+    }
+}

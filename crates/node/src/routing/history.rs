@@ -1,0 +1,64 @@
+//! Replays the messages of a recent-history exchange to a new binding.
+
+use std::sync::Arc;
+
+use leveret_engine::exchange::RetainedMessage;
+use leveret_engine::{BindingSpec, Destination, PublishBatch, QueueId, Topology};
+use smallvec::SmallVec;
+
+use super::InternalMessage;
+use crate::node::Node;
+use crate::state::Turn;
+
+/// Recent messages for a new binding.
+pub(crate) struct Replay {
+    vhost: Arc<str>,
+    to: ReplayTo,
+    /// Oldest first.
+    messages: Vec<RetainedMessage>,
+}
+
+enum ReplayTo {
+    Queue(QueueId),
+    Exchange(Arc<str>),
+}
+
+impl Node {
+    /// What a new binding receives of the exchange's recent messages. The topology is locked for writing, so every
+    /// message is either among these or finds the binding.
+    // rabbitmq: x-recent-history
+    pub(crate) fn replay_of(&self, topology: &Topology, spec: &BindingSpec) -> Option<Replay> {
+        let cell = self.exchanges.find(&spec.vhost, &spec.source)?;
+        let messages: Vec<_> = cell.state.lock().history()?.messages().cloned().collect();
+        if messages.is_empty() {
+            return None;
+        }
+        let to = match &spec.destination {
+            Destination::Queue(name) => ReplayTo::Queue(topology.queue(&spec.vhost, name)?.id),
+            Destination::Exchange(name) => ReplayTo::Exchange(Arc::clone(name)),
+        };
+        Some(Replay { vhost: Arc::clone(&spec.vhost), to, messages })
+    }
+
+    pub(crate) fn replay(&self, replay: &Replay, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        match &replay.to {
+            ReplayTo::Queue(id) => {
+                let Some(cell) = self.queues.get(*id) else { return };
+                for message in &replay.messages {
+                    let block = message.to_replay_block(now);
+                    let incoming = PublishBatch { block, confirms: SmallVec::new() };
+                    self.publish(&cell, None, incoming, turn);
+                }
+            }
+            ReplayTo::Exchange(name) => {
+                // rabbitmq: newest first, unlike to a queue; seen with 4.3 and 3.10
+                for message in replay.messages.iter().rev() {
+                    let (block, keys) = (message.to_replay_block(now), message.routing_keys());
+                    let message = InternalMessage { exchange: name, keys: &keys, block: &block };
+                    self.send(&replay.vhost, &message, |_| true, turn);
+                }
+            }
+        }
+    }
+}

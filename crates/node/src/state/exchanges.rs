@@ -1,0 +1,103 @@
+//! What exchanges of some types keep between messages, each behind its own lock: recent messages, headers that were seen.
+//!
+//! *Invariant:* the lock of an exchange may be taken while the topology is locked, never the other way round; no queue
+//! is locked while it is held.
+
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use leveret_cluster::wire::dedup::ExchangeName;
+use leveret_engine::exchange::deduplication::{Candidate, SeenKeys, Stamp, StampedKey};
+use leveret_engine::{Exchange, ExchangeState, Timestamp};
+use parking_lot::{Mutex, RwLock};
+
+/// What one exchange keeps.
+pub(crate) struct ExchangeCell {
+    pub(crate) name: ExchangeName,
+    pub(crate) state: Mutex<ExchangeState>,
+    pub(crate) deduplicates: bool,
+    /// Keys of peers with an earlier stamp may belong to a deleted exchange of the same name.
+    first_stamp: Stamp,
+}
+
+impl ExchangeCell {
+    /// The deduplication key that decides whether a message passes now, if there is one.
+    pub(crate) fn candidate(&self, properties: &[u8], now: Timestamp) -> Option<Candidate> {
+        self.deduplicates.then(|| self.state.lock().candidate(properties, now))?
+    }
+
+    /// Runs `work` on the deduplication keys, if the exchange has any.
+    pub(crate) fn with_keys<R>(&self, work: impl FnOnce(&mut SeenKeys) -> R) -> Option<R> {
+        self.state.lock().seen_mut().map(work)
+    }
+}
+
+/// All exchanges that keep something. Written when one comes or goes, while the topology is locked for writing.
+#[derive(Default)]
+pub(crate) struct ExchangeTable {
+    pub(crate) inner: RwLock<Inner>,
+}
+
+#[derive(Default)]
+pub(crate) struct Inner {
+    pub(crate) by_name: HashMap<ExchangeName, Arc<ExchangeCell>>,
+    /// The first stamp after the latest deletion of a deduplication exchange.
+    after_deletions: Stamp,
+}
+
+impl ExchangeTable {
+    /// Notes an exchange, if it is of a type that keeps something.
+    pub(crate) fn add(&self, exchange: &Exchange) {
+        let Some(state) = ExchangeState::new(exchange) else { return };
+        let (name, deduplicates) = (key(&exchange.vhost, &exchange.name), state.seen().is_some());
+        let mut inner = self.inner.write();
+        let (state, first_stamp) = (Mutex::new(state), inner.after_deletions);
+        let cell = ExchangeCell { name: name.clone(), state, deduplicates, first_stamp };
+        inner.by_name.insert(name, Arc::new(cell));
+    }
+
+    pub(crate) fn remove(&self, exchange: &Exchange, now: Timestamp) {
+        if !exchange.kind.keeps_state() {
+            return;
+        }
+        let mut inner = self.inner.write();
+        let removed = inner.by_name.remove(&key(&exchange.vhost, &exchange.name));
+        if removed.is_some_and(|cell| cell.deduplicates) {
+            inner.after_deletions = inner.after_deletions.max(Stamp::at(now.plus(1)));
+        }
+    }
+
+    /// The names of the exchanges that deduplicate.
+    pub(crate) fn deduplicating(&self) -> Vec<ExchangeName> {
+        let inner = self.inner.read();
+        let cells = inner.by_name.values().filter(|cell| cell.deduplicates);
+        cells.map(|cell| cell.name.clone()).collect()
+    }
+
+    /// Adds the keys of a peer. An exchange that is unknown here fetches its keys when it is added.
+    pub(crate) fn merge_keys(&self, name: &ExchangeName, keys: &[StampedKey], now: Timestamp) {
+        let Some(cell) = self.find(&name.0, &name.1) else { return };
+        cell.with_keys(|seen| {
+            seen.forget_expired(now);
+            let is_valid = |key: &&StampedKey| {
+                key.stamp >= cell.first_stamp && key.expires_at.is_none_or(|at| now < at)
+            };
+            keys.iter().filter(is_valid).for_each(|key| seen.merge(*key));
+        });
+    }
+
+    /// Forgets the deduplication keys of all exchanges.
+    pub(crate) fn clear_keys(&self) {
+        for cell in self.inner.read().by_name.values() {
+            cell.with_keys(SeenKeys::clear);
+        }
+    }
+
+    pub(crate) fn find(&self, vhost: &Arc<str>, name: &Arc<str>) -> Option<Arc<ExchangeCell>> {
+        self.inner.read().by_name.get(&key(vhost, name)).cloned()
+    }
+}
+
+fn key(vhost: &Arc<str>, name: &Arc<str>) -> ExchangeName {
+    (Arc::clone(vhost), Arc::clone(name))
+}

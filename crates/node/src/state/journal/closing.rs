@@ -1,0 +1,73 @@
+//! Closes the open group for the store's writer.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+
+use leveret_store::Slot;
+
+use super::cell::JournalState;
+use super::{ClosedGroup, HOLD_WAIT, Journal, OpenGroup};
+use crate::state::id_map::IdMap;
+use crate::state::queues::QueueCell;
+
+/// The slots that go with a group, and those of them that are read out first.
+pub(crate) struct DroppedSlots {
+    pub(crate) dropped: Vec<Slot>,
+    pub(crate) quarantined: IdMap<Slot, Arc<QueueCell>>,
+}
+
+impl Journal {
+    /// Whether there is something to seal; otherwise `waker` is left.
+    pub(crate) fn is_sealable(&self, waker: &Waker) -> bool {
+        let mut open = self.open.lock();
+        let any = open.is_due()
+            || (!self.is_writing_checkpoints() && (!open.dropped.is_empty() || self.wants_group()));
+        if !any && self.has_task_request() {
+            // For something else than a group.
+            waker.wake_by_ref();
+        } else if !any && !open.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
+            open.waker = Some(waker.clone());
+        }
+        any
+    }
+
+    /// Whether checkpoints are being written beside the groups.
+    pub(crate) fn is_writing_checkpoints(&self) -> bool {
+        self.writing_checkpoints.load(Ordering::Acquire)
+    }
+
+    /// Takes the oldest group, and the slots that are to be dropped with it. The open one is taken once nothing is on its way from
+    /// queue to queue: that is a matter of the microseconds in which another thread puts dead letters into their queues.
+    pub(crate) fn close(&self) -> (ClosedGroup, DroppedSlots) {
+        let mut open = self.open.lock();
+        let is_held = |open: &mut OpenGroup| open.full.is_empty() && open.holds > 0;
+        if self.released.wait_while_for(&mut open, is_held, HOLD_WAIT).timed_out() {
+            self.closing.store(true, Ordering::Relaxed);
+            self.released.wait_while(&mut open, is_held);
+            self.closing.store(false, Ordering::Relaxed);
+            self.closed.notify_all();
+        }
+        let closed = open.full.pop_front().unwrap_or_else(|| open.close());
+        self.waiting_bytes.fetch_sub(closed.bytes, Ordering::Relaxed);
+        if !self.is_behind() {
+            for publisher in open.throttled.drain(..) {
+                publisher.mailbox.resume_reading();
+            }
+        }
+        // After the checkpoints that may be on their way.
+        let dropped = if self.is_writing_checkpoints() {
+            Vec::new()
+        } else {
+            std::mem::take(&mut open.dropped)
+        };
+        (closed, DroppedSlots { dropped, quarantined: std::mem::take(&mut open.quarantined) })
+    }
+
+    /// Whether a queue has ops in a later group than the one that is sealed next.
+    pub(crate) fn has_later_ops(&self, place: &JournalState) -> bool {
+        let open = self.open.lock();
+        let next = open.full.front().map_or(open.number, |full| full.number);
+        place.group.load(Ordering::Relaxed) > next + 1
+    }
+}

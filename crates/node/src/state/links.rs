@@ -1,0 +1,246 @@
+//! The frames that wait to be sent to each peer, and the byte budget that makes senders wait.
+//!
+//! A link never discards a frame while it is up. Bulk senders (forwarded publishes, deliveries,
+//! replication, direct replies) check the budget first and queue up for it; control frames are
+//! always accepted. Each bulk sender has its own window, so waiting holds bounded memory.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
+
+use foldhash::HashSet;
+use leveret_cluster::ids::NodeId;
+use leveret_cluster::replication::ReplicaMessage;
+use leveret_cluster::wire::Frame;
+use leveret_cluster::wire::proxy::{ProxyEvent, ProxyRequest, ProxyResponse};
+use leveret_engine::{ConsumerId, QueueId};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::connections::ConnectionHandle;
+use super::id_map::IdMap;
+
+/// Bytes that may wait for one peer before bulk senders have to wait. The last frame may exceed
+/// it, so a message of any size gets through. It also bounds how long an ack waits behind bulk.
+pub(crate) const LINK_BYTES_MAX: usize = 8 << 20;
+
+/// The size that is assumed for a frame or replication message without its payload.
+const OVERHEAD_BYTES: usize = 64;
+
+/// A sender that stopped because its link was full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Sender {
+    /// Publishes for a queue that the peer leads.
+    Publishes(QueueId),
+    /// Deliveries to one of the peer's consumers.
+    Deliveries(ConsumerId),
+}
+
+enum Waiter {
+    Sender(Sender),
+    /// The parked replication frames of a queue.
+    Replication(QueueId),
+    /// A connection whose direct replies went over the budget.
+    Replies(Charge),
+}
+
+/// Bytes that count against a connection's limit of unconfirmed publishes until this is dropped.
+struct Charge(Arc<ConnectionHandle>, usize);
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        if self.0.unconfirmed.release(self.1) {
+            self.0.mailbox.resume_reading();
+        }
+    }
+}
+
+/// The outgoing links of this node.
+#[derive(Default)]
+pub(crate) struct Links {
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+pub(crate) struct Inner {
+    /// Connected peers. Frames for others are dropped; their protocols resend after a reconnect.
+    up: BTreeMap<NodeId, Link>,
+    waker: Option<Waker>,
+}
+
+#[derive(Default)]
+struct Link {
+    frames: Vec<Frame>,
+    bytes: usize,
+    /// Served first come, first served.
+    waiters: VecDeque<Waiter>,
+    /// The senders in `waiters`.
+    senders: HashSet<Sender>,
+    parked: IdMap<QueueId, Vec<Frame>>,
+}
+
+impl Link {
+    fn is_full(&self) -> bool {
+        self.bytes >= LINK_BYTES_MAX
+    }
+
+    fn push(&mut self, frame: Frame) {
+        self.bytes += OVERHEAD_BYTES + payload_bytes(&frame);
+        self.frames.push(frame);
+    }
+}
+
+/// The bytes of messages in a frame.
+fn payload_bytes(frame: &Frame) -> usize {
+    match frame {
+        Frame::Copies(messages) => messages.iter().map(ReplicaMessage::byte_len).sum(),
+        Frame::Ask(_, ProxyRequest::Publish { block, .. })
+        | Frame::Tell(ProxyEvent::Reply { block, .. }) => block.len(),
+        Frame::Tell(
+            ProxyEvent::Deliver { messages, .. }
+            | ProxyEvent::Answer { told: ProxyResponse::Got(Some((messages, _))), .. },
+        ) => messages.block.len(),
+        _ => 0,
+    }
+}
+
+/// Unlocks, then wakes the transport.
+fn wake(mut inner: MutexGuard<'_, Inner>) {
+    let waker = inner.waker.take();
+    drop(inner);
+    waker.into_iter().for_each(Waker::wake);
+}
+
+impl Links {
+    /// A peer is connected.
+    pub(crate) fn open(&self, node: NodeId) {
+        self.inner.lock().up.entry(node).or_default();
+    }
+
+    /// A peer is disconnected. Its frames and waiting senders are forgotten.
+    pub(crate) fn close(&self, node: NodeId) {
+        let link = self.inner.lock().up.remove(&node);
+        // Outside the lock, since it may wake connections.
+        drop(link);
+    }
+
+    /// The connected peers.
+    pub(crate) fn connected(&self) -> Vec<NodeId> {
+        self.inner.lock().up.keys().copied().collect()
+    }
+
+    /// Queues a frame whatever the budget says.
+    pub(crate) fn send(&self, to: NodeId, frame: Frame) {
+        let mut inner = self.inner.lock();
+        if let Some(link) = inner.up.get_mut(&to) {
+            link.push(frame);
+            wake(inner);
+        }
+    }
+
+    /// Whether a bulk sender may go on. If not, [`Self::next_sender`] returns it later.
+    pub(crate) fn admits(&self, to: NodeId, sender: Sender) -> bool {
+        let mut inner = self.inner.lock();
+        let Some(link) = inner.up.get_mut(&to).filter(|link| link.is_full()) else { return true };
+        if link.senders.insert(sender) {
+            link.waiters.push_back(Waiter::Sender(sender));
+        }
+        false
+    }
+
+    /// Queues the replication messages of one queue, or parks them until the link has room.
+    pub(crate) fn send_replication(
+        &self,
+        to: NodeId,
+        queue: QueueId,
+        messages: Vec<ReplicaMessage>,
+    ) {
+        let frame = Frame::Copies(messages);
+        let mut inner = self.inner.lock();
+        let Some(link) = inner.up.get_mut(&to) else { return };
+        if let Some(parked) = link.parked.get_mut(&queue) {
+            parked.push(frame);
+        } else if link.is_full() && payload_bytes(&frame) > 0 {
+            link.parked.insert(queue, vec![frame]);
+            link.waiters.push_back(Waiter::Replication(queue));
+        } else {
+            link.push(frame);
+            wake(inner);
+        }
+    }
+
+    /// The peers for which replication frames of a queue are parked.
+    pub(crate) fn parked_for(&self, queue: QueueId) -> Vec<NodeId> {
+        let inner = self.inner.lock();
+        let parked = inner.up.iter().filter(|(_, link)| link.parked.contains_key(&queue));
+        parked.map(|(node, _)| *node).collect()
+    }
+
+    /// How many replication frames are parked for a peer.
+    #[cfg(test)]
+    pub(crate) fn n_parked(&self, node: NodeId) -> usize {
+        self.inner.lock().up[&node].parked.values().map(Vec::len).sum()
+    }
+
+    /// Queues a direct reply. On a full link it counts against its publisher's connection.
+    pub(crate) fn send_reply(&self, to: NodeId, frame: Frame, publisher: &Arc<ConnectionHandle>) {
+        let mut inner = self.inner.lock();
+        let Some(link) = inner.up.get_mut(&to) else { return };
+        if link.is_full() {
+            let bytes = OVERHEAD_BYTES + payload_bytes(&frame);
+            publisher.unconfirmed.add(bytes);
+            link.waiters.push_back(Waiter::Replies(Charge(Arc::clone(publisher), bytes)));
+        }
+        link.push(frame);
+        wake(inner);
+    }
+
+    /// Takes the frames of the peers that `has_room` names, in order per peer. `waker` is woken
+    /// when more are queued.
+    pub(crate) fn take(
+        &self,
+        waker: &Waker,
+        has_room: &dyn Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, Frame)> {
+        let mut inner = self.inner.lock();
+        if !inner.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
+            inner.waker = Some(waker.clone());
+        }
+        let mut taken = Vec::new();
+        for (&node, link) in &mut inner.up {
+            if !link.frames.is_empty() && has_room(node) {
+                link.bytes = 0;
+                taken.extend(std::mem::take(&mut link.frames).into_iter().map(|it| (node, it)));
+            }
+        }
+        taken
+    }
+
+    /// Serves the waiters of links with room, up to the first that the caller has to resume.
+    pub(crate) fn next_sender(&self) -> Option<Sender> {
+        let (mut sender, mut unparked, mut charges) = (None, false, Vec::new());
+        let mut inner = self.inner.lock();
+        for link in inner.up.values_mut() {
+            while sender.is_none()
+                && !link.is_full()
+                && let Some(waiter) = link.waiters.pop_front()
+            {
+                match waiter {
+                    Waiter::Sender(next) => sender = link.senders.take(&next),
+                    Waiter::Replication(queue) => {
+                        let frames = link.parked.remove(&queue).unwrap_or_default();
+                        frames.into_iter().for_each(|frame| link.push(frame));
+                        unparked = true;
+                    }
+                    Waiter::Replies(charge) => charges.push(charge),
+                }
+            }
+        }
+        if unparked {
+            wake(inner)
+        } else {
+            drop(inner)
+        }
+        drop(charges);
+        sender
+    }
+}

@@ -1,0 +1,163 @@
+//! The [`Turn`]: the work list of one call into the node.
+//!
+//! Code that holds a queue's lock, or that sits low in the import order, puts follow-up work here
+//! instead of doing it. The list is drained before the call returns. Dead-lettering therefore never
+//! holds two queue locks at once.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use leveret_cluster::ids::{NodeId, ProducerId};
+use leveret_engine::drops::{DropCause, Dropped};
+use leveret_engine::exchange::delay::DueMessage;
+use leveret_engine::queue::storage::ops::OpIndex;
+use leveret_engine::{
+    Block, ChannelKey, Confirm, ConfirmOutcome, ConnectionId, ConsumerId, DeadLetter, Effects,
+    QueueId, Timestamp,
+};
+use leveret_frontend::Event;
+use smallvec::SmallVec;
+
+use super::connections::ConnectionHandle;
+use super::journal::GroupHold;
+use super::letters::LetterOutcome;
+use super::mailbox::Ready;
+use super::queues::{Deletion, QueueCell};
+use crate::dedup::Dedup;
+use crate::node::Node;
+
+/// The channel that tracked publishes are confirmed to. No client has connection 0.
+pub(crate) const DEDUP_CHANNEL: ChannelKey =
+    ChannelKey { connection: ConnectionId(0), number: 1, incarnation: 0 };
+
+/// What one turn of a connection (or of the timers) brings about beyond the queue it touches.
+pub(crate) struct Turn<'a> {
+    pub(crate) now: Timestamp,
+    /// The connection whose turn it is: what concerns itself needs no mailbox.
+    pub(crate) local: Option<(ConnectionId, &'a mut LocalMail)>,
+    /// How long whoever published is not to be read, in milliseconds, since others cannot keep up.
+    pub(crate) throttle_ms: u64,
+    pub(crate) fx: Effects,
+    pub(crate) dead_letters: VecDeque<DeadLetter>,
+    /// Messages whose time has come.
+    pub(crate) due: VecDeque<DueMessage>,
+    /// Dead letters whose queues are to be told what became of them.
+    pub(crate) letter_outcomes: Vec<LetterOutcome>,
+    /// Holds the journal's open group until the dead letters are in their queues.
+    pub(crate) hold: Option<GroupHold>,
+    pub(crate) deletes: SmallVec<[Deletion; 1]>,
+    /// Consumers of other nodes that have something to take.
+    pub(crate) ready_remote: SmallVec<[ConsumerId; 2]>,
+    /// Answers to sessions, and who gives them.
+    pub(crate) producer_confirms: Vec<(QueueId, ProducerId, Confirm)>,
+    /// Answers for publishes through deduplication exchanges.
+    pub(crate) tracked: Vec<Confirm>,
+    /// Work for the proxies, oldest first.
+    pub(crate) proxy_work: VecDeque<ProxyWork>,
+}
+
+/// Work for the proxies that arises in code which the proxies call themselves.
+pub(crate) enum ProxyWork {
+    /// Retries a `basic.get` that another node has sent as `request`.
+    RetryGet { cell: Arc<QueueCell>, node: NodeId, request: u64, asked_at: OpIndex },
+    /// Admits the new consumers that waited until the existing ones had resumed after a failover.
+    AdmitConsumers(QueueId),
+    /// Tells a queue's leader that a producer has ended, with all its publishes confirmed.
+    EndProducer(QueueId, ProducerId),
+}
+
+/// What a turn brings about for the connection whose turn it is.
+#[derive(Default)]
+pub(crate) struct LocalMail {
+    pub(crate) events: Vec<Event>,
+    pub(crate) ready: Vec<Ready>,
+}
+
+impl<'a> Turn<'a> {
+    pub(crate) fn new(now: Timestamp) -> Self {
+        Self {
+            now,
+            local: None,
+            throttle_ms: 0,
+            fx: Effects::default(),
+            dead_letters: VecDeque::new(),
+            due: VecDeque::new(),
+            letter_outcomes: Vec::new(),
+            hold: None,
+            deletes: SmallVec::new(),
+            ready_remote: SmallVec::new(),
+            producer_confirms: Vec::new(),
+            tracked: Vec::new(),
+            proxy_work: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn for_connection(
+        connection: ConnectionId,
+        own: &'a mut LocalMail,
+        now: Timestamp,
+    ) -> Self {
+        Self { local: Some((connection, own)), ..Self::new(now) }
+    }
+}
+
+impl Turn<'_> {
+    /// Tells a connection that there is something for one of its consumers.
+    pub(crate) fn ready(&mut self, to: &ConnectionHandle, ready: Ready) {
+        match &mut self.local {
+            Some((own, out)) if *own == to.id => out.ready.push(ready),
+            _ => to.mailbox.ready(ready),
+        }
+    }
+
+    /// Schedules work for the proxies at the end of this turn.
+    pub(crate) fn defer(&mut self, work: ProxyWork) {
+        self.proxy_work.push_back(work);
+    }
+
+    /// The messages dropped in this turn; they are counted and logged when it ends.
+    pub(crate) fn dropped(&mut self) -> &mut Vec<Dropped> {
+        &mut self.fx.dropped
+    }
+
+    /// A block that the queue handed back empty.
+    pub(crate) fn take_spare(&mut self) -> Option<Block> {
+        self.fx.spare.take()
+    }
+
+    /// Confirms a message whose queue was deleted meanwhile: that is how a deletion answers what was outstanding.
+    // rabbitmq: publisher confirms
+    pub(crate) fn confirm_at_once(&mut self, channel: ChannelKey, tag: u64) {
+        let settled = Confirm { channel, first_tag: tag, n: 1, outcome: ConfirmOutcome::Accepted };
+        if Dedup::owns(&settled) {
+            self.tracked.push(settled);
+        } else if let Some((_, own)) = &mut self.local {
+            own.events.push(Event::Settled(settled));
+        }
+    }
+
+    /// Records that `n` messages of a queue are dropped for good. Cheap enough to call per message.
+    pub(crate) fn record_drop(
+        &mut self,
+        vhost: &Arc<str>,
+        queue: &Arc<str>,
+        cause: DropCause,
+        n: u64,
+    ) {
+        Dropped::in_queue(self.dropped(), (vhost, queue), cause, n);
+    }
+}
+
+pub(crate) fn post(
+    node: &Node,
+    own: &mut Option<(ConnectionId, &mut LocalMail)>,
+    to: ConnectionId,
+    event: Event,
+) {
+    match own {
+        Some((connection, own)) if *connection == to => own.events.push(event),
+        _ => {
+            node.connections.with(to, |handle| handle.mailbox.post(event));
+        }
+    }
+}

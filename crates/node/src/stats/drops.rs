@@ -1,0 +1,153 @@
+//! Counts and logs messages that are dropped for good.
+//!
+//! Code that has a [`Turn`] calls [`Turn::record_drop`]; queues report through their effects.
+//! Both are collected per turn and reach the counters and the log in [`Node::finish`], when no
+//! queue is locked. Code without a scope calls [`Node::record_drop`].
+//! Only the node that decides on a drop records it, never a follower or a replay.
+
+mod limiter;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use leveret_cluster::metadata::MetadataEvent;
+use leveret_engine::drops::{DropCause, DropSite, DropTotal, Dropped};
+use leveret_engine::{Command, Timestamp};
+use parking_lot::Mutex;
+
+use self::limiter::{Limiter, Line};
+use crate::node::Node;
+use crate::state::{Armed, Timer};
+
+/// The drop counters of a node and the state of their log.
+#[derive(Default)]
+pub(crate) struct DropLog {
+    /// Indexed by cause. Each has its own log budget, so routine drops cannot crowd out warnings.
+    accounts: [Account; DropCause::ALL.len()],
+    armed: Armed,
+}
+
+#[derive(Default)]
+struct Account {
+    n_messages: AtomicU64,
+    n_unmeasured: AtomicU64,
+    limiter: Mutex<Limiter>,
+}
+
+impl DropLog {
+    /// The counters of every cause.
+    pub(crate) fn totals(&self) -> Vec<DropTotal> {
+        let total = |(cause, account): (DropCause, &Account)| DropTotal {
+            cause,
+            n_messages: account.n_messages.load(Ordering::Relaxed),
+            n_unmeasured: account.n_unmeasured.load(Ordering::Relaxed),
+        };
+        DropCause::ALL.into_iter().zip(&self.accounts).map(total).collect()
+    }
+
+    /// Logs the suppressed counts that are due at `now`, and returns when the next are.
+    fn flush(&self, now: Timestamp) -> Option<Timestamp> {
+        let flush = |(cause, account): (DropCause, &Account)| {
+            let (lines, due) = {
+                let mut limiter = account.limiter.lock();
+                (limiter.flush(now), limiter.due())
+            };
+            lines.iter().for_each(|line| log(cause, line));
+            due
+        };
+        DropCause::ALL.into_iter().zip(&self.accounts).filter_map(flush).min()
+    }
+}
+
+impl Node {
+    /// Counts dropped messages and logs them, now or as part of a later summary.
+    pub(crate) fn record_drop(&self, dropped: Dropped, now: Timestamp) {
+        let Dropped { vhost, site, cause, n } = dropped;
+        let account = &self.drops.accounts[cause as usize];
+        account.n_messages.fetch_add(n, Ordering::Relaxed);
+        let (line, due) = {
+            let mut limiter = account.limiter.lock();
+            (limiter.admit((vhost, site), n, now), limiter.due())
+        };
+        self.timers.arm(Timer::DropLog, &self.drops.armed, due);
+        if let Some(line) = line {
+            log(cause, &line);
+        }
+    }
+
+    /// Records that a queue may have lost messages whose number is known only to a lost node.
+    pub(crate) fn record_unmeasured_drop(
+        &self,
+        vhost: &Arc<str>,
+        queue: &Arc<str>,
+        cause: DropCause,
+        now: Timestamp,
+    ) {
+        self.drops.accounts[cause as usize].n_unmeasured.fetch_add(1, Ordering::Relaxed);
+        let (vhost, site) = (Arc::clone(vhost), DropSite::Queue(Arc::clone(queue)));
+        self.record_drop(Dropped { vhost, site, cause, n: 0 }, now);
+    }
+
+    /// Records the stale promotions that make this node a leader. A promotion that is replayed
+    /// from the log names an earlier incarnation as the leader, so it is not counted again.
+    pub(crate) fn record_stale_promotions(&self, notices: &[MetadataEvent], now: Timestamp) {
+        for notice in notices {
+            if let MetadataEvent::UncleanPromotion { queue, .. } = notice
+                && self.leads(*queue)
+                && let Some(meta) = self.queue_meta(*queue)
+            {
+                self.record_unmeasured_drop(
+                    &meta.vhost,
+                    &meta.name,
+                    DropCause::StalePromotion,
+                    now,
+                );
+            }
+        }
+    }
+
+    /// Records that `deletion` removes a non-durable queue because its node is lost. Every node
+    /// applies it; the live node with the lowest id records it.
+    pub(crate) fn record_lost_queue(&self, deletion: &Command, now: Timestamp) {
+        let first_live =
+            self.peers.metadata().nodes().find(|(_, node)| node.is_live()).map(|(id, _)| id);
+        if let Command::DeleteQueue { vhost, name, .. } = deletion
+            && self.membership().map(|me| me.node) == first_live
+        {
+            self.record_unmeasured_drop(vhost, name, DropCause::NodeLost, now);
+        }
+    }
+
+    /// Logs the suppressed counts that are due.
+    pub(crate) fn tick_drop_log(&self, now: Timestamp) {
+        self.drops.armed.reset();
+        self.timers.arm(Timer::DropLog, &self.drops.armed, self.drops.flush(now));
+    }
+
+    /// Logs all drops that the rate limit has held back. To be called before the process exits.
+    pub fn flush_drop_log(&self) {
+        self.drops.flush(Timestamp(u64::MAX));
+    }
+}
+
+/// Writes one line. Names are fields, which the log formatter quotes and escapes.
+fn log(cause: DropCause, line: &Line) {
+    let (vhost, queue, exchange) = match &line.place {
+        Some((vhost, DropSite::Queue(name))) => (Some(&**vhost), Some(&**name), None),
+        Some((vhost, DropSite::Exchange(name))) => (Some(&**vhost), None, Some(&**name)),
+        None => (None, None, None),
+    };
+    let (reason, count) = (cause.as_str(), (line.n > 0).then_some(line.n));
+    let text = match (&line.place, count) {
+        (Some(_), Some(_)) => "messages dropped",
+        (Some(_), None) => "messages may have been dropped; their number is unknown",
+        (None, _) => "messages dropped in further queues or exchanges",
+    };
+    if cause.is_routine() {
+        tracing::info!(vhost, queue, exchange, reason, count, "{text}");
+    } else {
+        tracing::warn!(vhost, queue, exchange, reason, count, "{text}");
+    }
+}

@@ -1,0 +1,69 @@
+//! How long messages took for the stages of their way, over all queues of this node. Counters that are read.
+
+use leveret_engine::view::Distribution;
+use leveret_engine::{LatencySample, Stage};
+use leveret_store::{BUCKETS, Histogram, Recorder};
+
+/// Bounds of the classes in milliseconds: what clients notice, and what operators do.
+const BOUNDS: [u64; BUCKETS - 1] =
+    [1, 5, 10, 25, 50, 100, 250, 500, 1_000, 5_000, 10_000, 60_000, 600_000, 3_600_000];
+
+pub(crate) struct StageTimes {
+    queue: Recorder,
+    consumer: Recorder,
+}
+
+impl Default for StageTimes {
+    fn default() -> Self {
+        Self { queue: Recorder::new(&BOUNDS), consumer: Recorder::new(&BOUNDS) }
+    }
+}
+
+impl StageTimes {
+    pub(crate) fn add(&self, timed: LatencySample) {
+        self.of(timed.stage).add_many(timed.ms, timed.n);
+    }
+
+    /// In seconds.
+    pub(crate) fn distribution(&self, stage: Stage) -> Distribution {
+        distribution(&self.of(stage).get(), &BOUNDS, 1000)
+    }
+
+    fn of(&self, stage: Stage) -> &Recorder {
+        match stage {
+            Stage::Queue => &self.queue,
+            Stage::Consumer => &self.consumer,
+        }
+    }
+}
+
+/// Counts as Prometheus has them: summed up, in units of which each has `parts` of what was counted.
+#[must_use]
+pub fn distribution(values: &Histogram, bounds: &[u64], parts: u32) -> Distribution {
+    let whole = |value: u64| value as f64 / f64::from(parts);
+    let mut below = 0;
+    let buckets = bounds.iter().zip(values.counts).map(|(bound, count)| {
+        below += count;
+        (whole(*bound), below)
+    });
+    Distribution { buckets: buckets.collect(), count: values.count(), sum: whole(values.sum) }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn times_are_counted_in_the_class_that_holds_them() {
+        let stages = StageTimes::default();
+        for (ms, n) in [(0, 3), (1, 1), (2, 1), (10_000_000, 2)] {
+            stages.add(LatencySample { stage: Stage::Queue, ms, n });
+        }
+        let queue = stages.distribution(Stage::Queue);
+        assert_eq!(queue.buckets[..2], [(0.001, 4), (0.005, 5)]);
+        assert_eq!(queue.buckets.last(), Some(&(3600.0, 5)));
+        assert_eq!((queue.count, queue.sum), (7, 20_000.003));
+        assert_eq!(stages.distribution(Stage::Consumer).count, 0);
+    }
+}
